@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -27,6 +28,12 @@ the stall lasted, but at most `MAX_AFTERMATH_US`."""
 MAX_AFTERMATH_US: Final = 1_000_000
 BUSY_SHARE: Final = 0.25
 """The machine is called busy during a time of which stalls took this share."""
+OTHERS_SHARE: Final = 0.2
+"""Other programs are blamed for a busy machine if they used this share of all CPU time. The kernel's own threads use less."""
+OTHER_PROGRAMS: Final = "Other programs competed for the CPU"
+OWN_PROCESSES: Final = "The drill's own processes took the CPU"
+MIN_CPU_WINDOW_US: Final = 500_000
+"""The use of the CPU is averaged over at least this time, because Linux counts idle time in steps of 10 ms."""
 BEFORE_ABORT_US: Final = 10_000_000
 """If a run could not go on, stalls within this time before its end may be the cause."""
 _STEP_US: Final = 5_000
@@ -47,6 +54,17 @@ class Sample(NamedTuple):
     """The same for the processes that start the nodes and carry their messages."""
     steal_us: int = 0
     """The longest time for which the host of this virtual machine withheld one core."""
+    nodes_cpu_us: int = 0
+    """The CPU time of all nodes together."""
+    harness_cpu_us: int = 0
+    """The CPU time of the drill, with its clients, and of the relay."""
+    all_cpu_us: int = 0
+    """The time in which the drill's cores were not idle, summed over these cores. It includes the two figures above."""
+
+    @property
+    def longest_stall_us(self) -> int:
+        """The longest of the durations in which something could not run."""
+        return max(self.harness_us, self.nodes_us, self.relay_us, self.steal_us)
 
 
 _CAUSES: Final = {
@@ -98,9 +116,10 @@ class Stalls:
 
     def __init__(self, samples: Sequence[Sample]) -> None:
         """`samples`: at least one, in the order of time."""
+        self._samples = samples
         self.last_us = samples[-1].t
         """The time of the last sample."""
-        self._begin_us = samples[0].t - max(SAMPLE_US, *samples[0][1:])
+        self._begin_us = samples[0].t - max(SAMPLE_US, samples[0].longest_stall_us)
         steps = self._step(samples[-1].t + MAX_AFTERMATH_US) + 1
         self._by_cause = {cause: np.zeros(steps) for cause in _CAUSES}
         """Cause -> the share of each step that it took."""
@@ -158,6 +177,31 @@ class Stalls:
         )
         return f"{message} ({_CAUSES[longest]} {took_ms[longest]:,} ms)" if took_ms[longest] else message
 
+    def blame(self, begin_us: int, end_us: int, origin_us: int) -> str:
+        """Like `describe`, and add who used the CPU. A node that has become more expensive makes a machine busy, too."""
+        return ". ".join(filter(None, (self.describe(begin_us, end_us, origin_us), self._users_of_cpu(begin_us, end_us))))
+
+    def _users_of_cpu(self, begin_us: int, end_us: int) -> str:
+        """Say who used the CPU in this time. Empty if the samples do not tell, as those of release 0.4.0."""
+        begin_us = min(begin_us, end_us - MIN_CPU_WINDOW_US)
+        spans = [
+            (sample.t - previous.t, sample)
+            for previous, sample in pairwise(self._samples)
+            if sample.t > begin_us and previous.t < end_us
+        ]
+        total_us = sum(sample.all_cpu_us for _, sample in spans)
+        nodes_us = sum(sample.nodes_cpu_us for _, sample in spans)
+        harness_us = sum(sample.harness_cpu_us for _, sample in spans)
+        if not total_us or not nodes_us + harness_us:
+            return ""
+        others_us = max(0, total_us - nodes_us - harness_us)
+        length_us = sum(span_us for span_us, _ in spans)
+        culprit = OTHER_PROGRAMS if others_us >= OTHERS_SHARE * total_us else OWN_PROCESSES
+        return (
+            f"{culprit}: the nodes used {nodes_us / length_us:.1f} cores, the drill and its relay {harness_us / length_us:.1f}, "
+            f"and other programs {others_us / length_us:.1f}"
+        )
+
 
 def read_stalls(folder: Path) -> Stalls | None:
     """Return the stalls of the run in `folder`. None if it has no samples: it ran on virtual time, or with an earlier release.
@@ -194,10 +238,10 @@ def excuse(verdict: RunVerdict, lateness: Mapping[str, Lateness], stalls: Stalls
             continue
         unexplained = [delay for delay in late.delays if not stalls.explain(delay)]
         if len(unexplained) > late.tolerated:
-            measured = _describe_longest(unexplained, stalls, verdict["begin_us"])
+            measured = stalls.describe(*_longest(unexplained), verdict["begin_us"])
             check["detail"] += f"; the machine does not explain this: {measured}"
             continue
-        measured = _describe_longest([delay for delay in late.delays if stalls.explain(delay)], stalls, verdict["begin_us"])
+        measured = stalls.blame(*_longest([delay for delay in late.delays if stalls.explain(delay)]), verdict["begin_us"])
         reason = f"{BUSY_MACHINE}: {measured}. Found: {check['detail']}"
         verdict.setdefault("not_made", []).append({"name": check["name"], "reason": reason})
         excused.append(check)
@@ -209,9 +253,10 @@ def excuse(verdict: RunVerdict, lateness: Mapping[str, Lateness], stalls: Stalls
         verdict["void_reasons"].insert(0, f"{BUSY_MACHINE} to check {names}: {evidence}")
 
 
-def _describe_longest(delays: Sequence[Delay], stalls: Stalls, origin_us: int) -> str:
+def _longest(delays: Sequence[Delay]) -> tuple[int, int]:
+    """Return the beginning and the end of the time in which stalls count for the longest of these delays."""
     longest = max(delays, key=lambda delay: delay.end_us - delay.since_us)
-    return stalls.describe(longest.since_us, longest.end_us, origin_us)
+    return longest.since_us, longest.end_us
 
 
 def name_busy_machine(verdict: RunVerdict, missed: Mapping[str, tuple[int, int]], stalls: Stalls) -> None:
@@ -222,7 +267,7 @@ def name_busy_machine(verdict: RunVerdict, missed: Mapping[str, tuple[int, int]]
         return
     for when, (begin_us, end_us) in missed.items():
         if stalls.were_frequent(begin_us, end_us):
-            verdict["void_reasons"].append(f"{BUSY_MACHINE} {when}: {stalls.describe(begin_us, end_us, verdict['begin_us'])}")
+            verdict["void_reasons"].append(f"{BUSY_MACHINE} {when}: {stalls.blame(begin_us, end_us, verdict['begin_us'])}")
             return
 
 
@@ -237,4 +282,4 @@ def stalls_before_abort(folder: Path, begin_us: int) -> list[str]:
     since_us = max(begin_us, stalls.last_us - BEFORE_ABORT_US)
     if not stalls.were_frequent(since_us, stalls.last_us):
         return []
-    return [f"{BUSY_MACHINE}: {stalls.describe(since_us, stalls.last_us, begin_us)}"]
+    return [f"{BUSY_MACHINE}: {stalls.blame(since_us, stalls.last_us, begin_us)}"]

@@ -15,7 +15,7 @@ from sim.check.history import HistoryError, Operation
 from sim.check.run.all_checks import bare_verdict
 from sim.check.run.availability import check_outages, check_ranking, rank_availability, write_outages
 from sim.check.run.goodput import check_goodput, goodput
-from sim.check.run.stalls import SAMPLE_US, STALLS_FILE, Delay, Sample, Stalls, read_stalls
+from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALLS_FILE, Delay, Sample, Stalls, read_stalls
 from sim.check.verdict import BUSY_MACHINE, FAILED, VOID, Check, Requirements, RunFacts, exit_code, sentence
 from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reasons_for_void
@@ -46,7 +46,7 @@ OUTAGE = Delay(5 * S, 7 * S, limit_us=S)
 TIMEOUT = Delay(5 * S, 5500 * MS, limit_us=500 * MS, ended=False)
 
 
-@pytest.mark.parametrize("cause", Sample._fields[1:])
+@pytest.mark.parametrize("cause", ["harness_us", "nodes_us", "relay_us", "steal_us"])
 def test_a_stall_of_any_kind_explains_the_outage_in_which_it_lies(cause: str) -> None:
     assert Stalls(samples((5 * S, 7 * S), cause=cause)).explain(OUTAGE)
 
@@ -219,6 +219,34 @@ def test_a_run_with_too_few_cuts_names_the_machine_if_that_was_busy(tmp_path: Pa
     verdict = verdict_of(tmp_path, operations(), min_cuts=2)
     assert exit_code(verdict) == VOID
     assert (f"{BUSY_MACHINE} to recover in time" in sentence(verdict)) is (waiting == 0.5)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "said"),
+    [
+        (1.5, f"{OWN_PROCESSES}: the nodes used 1.5 cores, the drill and its relay 0.4, and other programs 0.1"),
+        (0.6, f"{OTHER_PROGRAMS}: the nodes used 0.6 cores, the drill and its relay 0.4, and other programs 1.0"),
+    ],
+)
+@pytest.mark.parametrize(("silences", "min_cuts"), [([SILENCE], 1), ([], 2)], ids=["late answers", "too few cuts"])
+def test_a_void_run_says_who_took_the_cpu(tmp_path: Path, nodes: float, said: str, silences: list[Any], min_cuts: int) -> None:
+    used = {"nodes_cpu_us": int(nodes * SAMPLE_US), "harness_cpu_us": int(0.4 * SAMPLE_US), "all_cpu_us": 2 * SAMPLE_US}
+    record(tmp_path, [sample._replace(**used) for sample in samples(waiting=1.0)])
+    verdict = verdict_of(tmp_path, operations(*silences), min_cuts=min_cuts)
+    assert exit_code(verdict) == VOID, explained(verdict)
+    assert said in sentence(verdict)
+
+
+def test_the_cpu_is_blamed_on_those_who_used_it_during_the_stall() -> None:
+    taken = [Sample(at, nodes_cpu_us=SAMPLE_US // 2, all_cpu_us=SAMPLE_US // 2) for at in range(0, END_US, SAMPLE_US)]
+    stalls = Stalls([one._replace(all_cpu_us=2 * SAMPLE_US) if 5 * S < one.t <= 6 * S else one for one in taken])
+    assert OTHER_PROGRAMS in stalls.blame(5 * S, 6 * S, origin_us=0)
+    assert OWN_PROCESSES in stalls.blame(7 * S, 8 * S, origin_us=0)
+
+
+def test_samples_of_an_earlier_release_blame_nobody() -> None:
+    stalls = Stalls(samples(waiting=0.6))
+    assert stalls.blame(5 * S, 6 * S, origin_us=0) == stalls.describe(5 * S, 6 * S, origin_us=0)
 
 
 # A whole run folder
