@@ -13,10 +13,12 @@ MISSED_US: Final = 3_000_000
 
 
 class OptionalFields(TypedDict, total=False):
-    """The fields that a status may lack. The first three come from a real node's process, so a simulated node has none."""
+    """The fields that a status may lack. The first four come from a real node's process, so a simulated node has none."""
 
     version: str
     """The version of Ridethrough that the node runs. Those before 0.4.0 do not say."""
+    compiled: bool
+    """Whether the node's hot modules are compiled to machine code (`make native`). Those before 0.5.0 do not say."""
     certificates: dict[str, int]
     """Certificate -> whole days until it expires."""
     not_a_member: str | None

@@ -9,6 +9,7 @@ requests never delays a leader's heartbeats. Reasons: docs/explanation/node-proc
 
 from __future__ import annotations
 
+import inspect
 import os
 import random
 import threading
@@ -145,6 +146,7 @@ class Node:
         try:
             self.replica = recover(config, self.disk)
             self.replica.process_status["version"] = VERSION
+            self.replica.process_status["compiled"] = not inspect.getfile(type(self.replica)).endswith(".py")
         except BaseException:
             self.disk.close()
             raise
