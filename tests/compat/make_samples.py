@@ -157,6 +157,9 @@ class Release:
             if name == "raft" and "cluster.py backup" in offered:
                 self.script("cluster.py backup backup" + on)
                 shutil.move(self.folder / "backup", kept)
+            if name == "bft" and "--trust" in offered.get("cluster.py recover", ()):
+                self.script("cluster.py backup bft-backup" + on)
+                shutil.move(self.folder / "bft-backup", kept)
             found = {"routes": [[route, *answer(up["nodes"][0]["http"], *route)] for route in ROUTES[name]], "up": shape(up)}
             if name == "raft":
                 found["commands"] = [[line, shape(self.script(f"cluster.py {line}{on}"))] for line in CLUSTER_COMMANDS]

@@ -82,6 +82,7 @@ def imported(cluster, file: Path | str, *options: str, code: int = 0):
     return result, trio.run(recorded) - before
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", TABLES)
 def test_an_import_that_the_release_began_is_finished_as_it_read_the_file(cluster, files, name):
     for before in (2, ROWS[name]):
@@ -90,6 +91,7 @@ def test_an_import_that_the_release_began_is_finished_as_it_read_the_file(cluste
         assert "an earlier release" in result["warnings"][0]
 
 
+@pytest.mark.medium
 def test_an_import_that_the_release_finished_is_not_repeated(cluster, files, monkeypatch):
     assert imported(cluster, files / "finished")[1] == 0
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO((files / "finished").read_bytes())))

@@ -100,6 +100,7 @@ def later_configuration(home):
     path.write_text("format = 99\n" + path.read_text())
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("kind", "change"),
@@ -140,6 +141,7 @@ def test_a_later_run_folder_is_refused(samples, line):
     assert re.search(LATER, " ".join(done.stderr.split()))
 
 
+@pytest.mark.medium
 def test_later_plans_scenarios_client_files_and_benchmark_results_are_refused(samples):
     edit_json(samples / "raft.json", format=99)
     (samples / "bench.json").write_text('{"format": 99}')

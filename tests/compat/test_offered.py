@@ -62,7 +62,8 @@ def test_every_documented_name_exists_and_has_its_arguments(release):
     broken = {}
     for name, before in recorded(release)["names"].items():
         now = release_surface.arguments(name)
-        wanted = [one for one in before if (name, one) not in NEVER_OFFERED]
+        is_enum = before[:2] == ["value", "names"]  # its arguments are Python's own, and differ between versions of Python
+        wanted = [one for one in before if not is_enum and (name, one) not in NEVER_OFFERED]
         # The first two releases differ in the order of some optional arguments, so only one of them can be kept.
         if now is None or not (set(wanted) <= set(now) if release == RELEASES[0] else now[: len(wanted)] == wanted):
             broken[name] = (before, now)

@@ -19,6 +19,7 @@ from node.storage import segment, snapshot
 from node.storage.journal import Identity
 from sim.check.audit.folders import ReadOnlyDisk
 from sim.dashboard.recording import play_back
+from sim.local import LocalCluster
 from sim.local.folder import layout
 from sim.scenario import scenario
 from sim.virtual import plan
@@ -28,12 +29,13 @@ LOSSES = {"bad_snapshot", "diverged", "healed", "installed", "crashed", "cannot_
 """Events of a node that could not use its own data. It might get it from the others, and the answers would not show that."""
 
 
+@pytest.mark.medium
 def test_the_samples_have_what_they_are_to_test_and_nothing_that_ages():
-    for release, journal in zip(WRITERS, (1, 3, 3, 2), strict=True):
+    for release, journal in zip(WRITERS, (1, 3, 3, 3, 2), strict=True):
         found = {name: data for name, (data, _) in files(release).items()}
         assert {segment.decode_header(data)[0].version for name, data in found.items() if "/journal-" in name} == {journal}
         for kind, nodes in zip(CLUSTERS, (3, 3, 4), strict=True):
-            assert len({name.split("/")[2] for name in found if name.startswith(kind) and name.endswith(".snap")}) == nodes
+            assert len({name.split("/")[2] for name in found if name.startswith(f"{kind}/") and name.endswith(".snap")}) == nodes
         for name, data in found.items():
             assert b"BEGIN CERTIFICATE" not in data, name
             assert f"{tempfile.gettempdir()}/".encode() not in data, name
@@ -47,6 +49,7 @@ def test_a_truncation_in_the_marks_of_the_first_release_keeps_its_meaning():
     assert state.files["a"] == Extent(50, 50, [Cut(50, "kept-1", 70, 100)])
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("release", WRITERS)
 def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tmp_path):
@@ -67,6 +70,7 @@ def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tm
         assert lost(shape(was), shape(now)) == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_a_state_gives_the_same_snapshot_as_in_a_release(release, tmp_path):
     """Members of a BFT cluster sign the hash of a snapshot, so releases that run together must make the same bytes."""
@@ -82,6 +86,7 @@ def events(cluster):
     return {json.loads(line)["event"] for line in lines if line.startswith("{")}
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("release", "kind"),
@@ -149,6 +154,16 @@ def test_a_run_folder_is_exported_compared_played_back_and_checked(release, tmp_
     assert "comparable" in json.loads(done.stdout), done.stderr
     assert play_back(run).info["title"].endswith("seed 5: passed")
     assert run_inside("check_history.py", str(run / "history.jsonl"), "--model", "kv").returncode == 0
+
+
+@pytest.mark.medium
+@pytest.mark.medium
+@pytest.mark.process
+@pytest.mark.parametrize("release", RELEASES[3:])
+def test_a_recovered_bft_backup_ranks_as_its_cluster_did(release, tmp_path):
+    unpack(release, tmp_path)
+    with LocalCluster.recover(tmp_path / "bft-backup", tmp_path / "new", trust=make_usable(tmp_path / "bft").folder) as cluster:
+        assert release_client.read(cluster.client(), "ranking") == recorded(release)["clusters"]["bft"]["reads"]
 
 
 @pytest.mark.parametrize("release", RELEASES)
