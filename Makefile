@@ -2,9 +2,10 @@
 PYTHON ?= $(shell python3 scripts/fastest_python.py 2>/dev/null || echo python3)
 BIN := .venv/bin
 READY := .venv/.ready
-# A drill needs no linters and test tools; where they are installed, it takes that set-up.
+# These three jobs install only what they need. Where everything is installed, they take that set-up.
 DRILLS := $(if $(wildcard $(READY)),$(READY),.venv/.drills)
 DOCS := $(if $(wildcard $(READY)),$(READY),.venv/.docs)
+QUICK_TESTS := $(if $(wildcard $(READY)),$(READY),.venv/.tests)
 
 # The targets need the project installed as a link to this folder. If pip has removed that link, or a copy or the remains of
 # one would hide it, the set-up is done again.
@@ -19,15 +20,16 @@ endif
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: repair help setup native drill test-unit test test-slow test-all test-browser check format bench bench-page bench-full docs clean
+.PHONY: repair help setup native drill test-unit test test-medium test-slow test-all test-browser check format bench bench-page bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
 
 .venv/.drills: PACKAGES := -e '.[baselines,data,systems]' mypy setuptools
 .venv/.docs: PACKAGES := -e '.[docs]'
+.venv/.tests: PACKAGES := -e '.[test]'
 $(READY): PACKAGES := -e '.[data,dev]'
-.venv/.drills .venv/.docs $(READY): pyproject.toml constraints.txt $(wildcard .venv/pyvenv.cfg) $(REPAIR)
+.venv/.drills .venv/.docs .venv/.tests $(READY): pyproject.toml constraints.txt $(wildcard .venv/pyvenv.cfg) $(REPAIR)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	  || { echo "ridethrough needs Python 3.11 or newer; $(PYTHON) is $$($(PYTHON) --version). Try: make PYTHON=python3.12 ..."; exit 2; }
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null \
@@ -60,28 +62,32 @@ WORKERS ?= auto
 TESTS ?= tests
 PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist loadfile -rfEs
 
-test-unit: $(READY) ## the tests that start no process and simulate little
-	$(PYTEST) -m "not (process or simulation or slow)" $(TESTS)
+test-unit: $(QUICK_TESTS) ## the part of `test` that starts no process and simulates little
+	$(PYTEST) --quick -m "not (process or simulation)" $(TESTS)
 
-test: check ## lint, types, import rules, and all tests except the slow ones (CONTRIBUTING.md has the durations)
-	$(PYTEST) -m "not slow" $(TESTS)
+test: check ## lint, types, the quick tests, a real cluster that loses a domain, and short campaigns (a few minutes)
+	@echo "running the quick tests; collecting them takes up to half a minute"
+	$(PYTEST) --quick $(TESTS)
+
+test-medium: $(READY) ## the tests of up to ten seconds that `test` leaves out; CI always runs them
+	$(PYTEST) -m "medium and not slow" $(TESTS)
 
 test-slow: $(READY) ## exhaustive searches, the compiled build, the site, incidents, the manual's commands, what needs root or other programs
 	$(PYTEST) --no-loadscope-reorder -m slow $(TESTS)
 
-test-all: check ## `test` and `test-slow`
+test-all: $(READY) check ## `test`, `test-medium` and `test-slow`
 	$(PYTEST) $(TESTS)
 
 test-browser: $(READY) ## only the slow tests that need Chromium (Debian's package chromium)
 	$(PYTEST) -m browser tests/browser
 
-check: $(READY) ## ruff, mypy strict, import-linter
+check: $(QUICK_TESTS) ## ruff, mypy strict, import-linter
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy
+	$(BIN)/mypy --num-workers 2
 	$(BIN)/lint-imports
 
-format: $(READY) ## put the sources in form
+format: $(QUICK_TESTS) ## put the sources in form
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import signal
 from collections.abc import Generator
 from pathlib import Path
@@ -19,10 +20,13 @@ settings.register_profile("untimed", settings(), deadline=None, suppress_health_
 settings.load_profile("untimed")
 
 CORES = pytest.StashKey[Cores]()
+LONGER_TIERS = ("medium", "slow")
+WHOLE_FILE_IS_LONGER = re.compile(rf"^pytestmark = .*pytest\.mark\.({'|'.join(LONGER_TIERS)})\b", re.M)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the cores' transcripts and the dashboard's screenshot")
+    parser.addoption("--quick", action="store_true", help="only the tests of `make test`: those that are not medium or slow")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -42,6 +46,20 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.collect()
         gc.freeze()
         gc.enable()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """With --quick, do not import a file that has no quick test. It may need a package that `make test` does not install."""
+    if config.option.quick and collection_path.match("test_*.py"):
+        return bool(WHOLE_FILE_IS_LONGER.search(collection_path.read_text(encoding="utf-8"))) or None
+    return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.option.quick:
+        longer = {item for item in items if any(item.get_closest_marker(tier) for tier in LONGER_TIERS)}
+        config.hook.pytest_deselected(items=[item for item in items if item in longer])
+        items[:] = [item for item in items if item not in longer]
 
 
 @pytest.hookimpl(wrapper=True)

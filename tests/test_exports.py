@@ -83,6 +83,7 @@ def test_the_documentation_imports_public_names_from_the_front_door():
             assert not public & {(package, name) for name in names.split(", ")}, file
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_project_itself_uses_no_old_path():
     old = []
@@ -94,6 +95,7 @@ def test_the_project_itself_uses_no_old_path():
     assert old == []
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_importing_a_package_does_not_import_the_simulator():
     """Compiled modules and mutants are chosen later."""

@@ -1,6 +1,7 @@
 """The main job from end to end: real nodes lose a power domain, and each protocol goes through a short campaign.
 
-These tests must pass on one core beside a busy loop. So they wait for events, and their only deadline guards against hanging."""
+These tests must pass on one core beside a busy loop. So they wait for events, and their only deadline guards against hanging.
+They use the compiled build if there is one; tests/sim/native runs them again with it."""
 
 import json
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from ridethrough import Consistency, LocalCluster
+from sim.native import node_program
 
 pytestmark = pytest.mark.process
 
@@ -64,7 +66,8 @@ def test_a_cluster_learns_without_one_domain_and_has_everything_after_a_blackout
         assert_every_node_knows("Alien", "Brazil", "Casablanca", "Dune")
         for node in cluster.nodes:
             with urllib.request.urlopen(f"{cluster.http_url(node)}/status", timeout=HANG_S) as answer:
-                assert json.load(answer)["node"] == node
+                status = json.load(answer)
+            assert (status["node"], status["compiled"]) == (node, "sim.native.node" in node_program())
     finally:
         cluster.close()
     assert cluster.verify().passed
@@ -76,3 +79,4 @@ def test_a_short_campaign_passes(protocol, seeds, tmp_path):
     assert result["seeds"] == seeds
     assert result["operations"]["acknowledged"] > 0
     assert any(result["faults"].values())
+    assert result["native"] == ("sim.native.node" in node_program())

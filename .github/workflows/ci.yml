@@ -11,7 +11,11 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 150
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [gate, manual, systems, rest]
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
       image: python:3.11-bookworm
@@ -25,4 +29,4 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run --long
+      - run: .ci/run --long ${{ matrix.part }}

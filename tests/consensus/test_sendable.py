@@ -103,6 +103,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("hint", [int, float | None, list[int], list[bytes], list[list[str] | None], dict[str, int], Any])
 def test_a_message_is_refused_exactly_if_the_wire_would_lose_or_change_it(hint: Any) -> None:
     cls = sample(hint)

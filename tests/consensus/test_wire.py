@@ -64,6 +64,7 @@ def test_every_message_class_is_in_the_table_once() -> None:
     assert len(MESSAGES) > 20
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
 def test_a_decoded_message_equals_the_encoded_one(cls: type) -> None:
@@ -76,6 +77,7 @@ def test_a_decoded_message_equals_the_encoded_one(cls: type) -> None:
     law()
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @given(st.data())
 @settings(max_examples=200, deadline=None)
@@ -96,6 +98,7 @@ def test_random_bytes_are_a_message_or_a_wire_error(body: bytes) -> None:
         assert type(decode(body)) in MESSAGES
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @given(st.lists(st.sampled_from(sorted(wire.kinds())) | plain, max_size=9))
 @settings(max_examples=150, deadline=None)
@@ -162,6 +165,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("body", HOSTILE.values(), ids=HOSTILE.keys())
 def test_refusing_a_malformed_message_takes_at_most_twice_the_work_of_decoding_a_valid_one(body: bytes) -> None:
     count = max(1, len(body) // 20)

@@ -20,7 +20,7 @@ from sim.examples.fixed_leader import Append, FixedLeader
 from sim.faults.byzantine.committee import committee, notary
 from sim.selfcheck.mutants.catalogue import ROOT
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
 
 class DeliversUnsyncedEntries(FixedLeader):

@@ -49,6 +49,7 @@ def shows(run: list[Step], drawn: list[Step], follower: str) -> bool:
     )
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("number", range(3), ids=["write", "rank request", "power cut"])
 def test_a_diagram_shows_what_a_simulated_run_does(number: int, moments: list[Moment]) -> None:
     drawn = re.findall(r"^ +(\w+)->>(\w+): (\w+)$", DIAGRAMS[number], re.M)

@@ -247,6 +247,7 @@ def test_the_drills_campaigns_and_benchmarks_of_a_page_print_what_it_shows(page:
         follow(page, sandbox)
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("page", COMMANDS, ids=name_of)
 def test_every_command_is_accepted_by_its_own_parser(page: Path) -> None:

@@ -51,6 +51,7 @@ def test_the_page_on_other_systems_runs_each_example_system_and_links_to_it(name
     assert f"(../../sim/examples/{name}.py)" in page
 
 
+@pytest.mark.medium
 def test_the_example_protocol_passes_random_plans() -> None:
     for seed in range(8):
         result = observed(replace(draw(seed, Options(protocol=LEADER)), duration=4_000_000, operations=60)).run()
@@ -68,6 +69,7 @@ def test_the_example_check_finds_the_example_mutant_and_nothing_else() -> None:
         assert {found["oracle"] for found in json.loads(done.stdout)["violations"]} == ({"short elections"} if mutant else set())
 
 
+@pytest.mark.medium
 def test_without_rule_1_the_example_protocol_loses_what_its_leader_had_not_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     """In this version, the leader's messages to its followers do not wait for the disk."""
     plain = FixedLeader.timeout

@@ -7,9 +7,9 @@ import sys
 import pytest
 from installing import ROOT, environment
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
-LINK = "__editable__.ridethrough-0.4.0.pth"
+LINK = "__editable__.ridethrough-0.5.0.pth"
 PIP = f"#!/bin/sh\ntouch installed .venv/lib/python3.11/site-packages/{LINK}\n"
 """Stands in for pip. The real one runs when `.ci/run` follows the README."""
 

@@ -27,6 +27,7 @@ from node.io.terminal import echo
 MARKUP = st.lists(st.sampled_from([*"\\`*_[]()<>|~$#!&;-+=.:1a é\n", "&amp;", "<b>", "1. ", "http://a"]), min_size=1).map("".join)
 
 
+@pytest.mark.medium
 @given(MARKUP)
 def test_markdown_shows_a_text_in_a_paragraph_a_heading_and_a_table(text: str) -> None:
     line, plain = escape.markdown(text), " ".join(text.split())

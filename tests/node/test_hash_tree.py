@@ -41,6 +41,7 @@ class Parts:
 _step = st.tuples(st.integers(0, 2 * FEW), st.integers(0, 2 * FEW), st.none() | st.integers(0, 2), st.booleans())
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(_step, max_size=8), st.integers(0, 2 * FEW))
 def test_trees_have_equal_digests_exactly_if_their_parts_are_equal(steps: list, last: int) -> None:

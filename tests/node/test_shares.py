@@ -40,6 +40,7 @@ def test_owners_take_turns_in_a_fair_queue_and_the_items_of_each_keep_their_orde
         queue.take()
 
 
+@pytest.mark.medium
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=40))
 def test_a_fair_queue_returns_every_item_exactly_once(steps: list[tuple[str, bool]]) -> None:
     queue: FairQueue[int] = FairQueue()

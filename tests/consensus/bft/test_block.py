@@ -159,6 +159,7 @@ values = st.recursive(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @given(st.data())
 @settings(max_examples=300, derandomize=True, deadline=None)

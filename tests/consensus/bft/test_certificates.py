@@ -221,6 +221,7 @@ def tampered(value: Any, data: st.DataObject) -> Any:
     return data.draw(values)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize(("decode", "good"), DECODERS, ids=["qc", "tc", "checkpoint", "body"])
 @given(st.data())

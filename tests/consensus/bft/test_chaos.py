@@ -10,6 +10,7 @@ from bft_world import QUICK, BftWorld
 from consensus.bft.committee import Committee
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(12))
 def test_despite_random_faults_logs_agree_no_node_votes_twice_and_the_log_grows(seed: int) -> None:
@@ -19,6 +20,7 @@ def test_despite_random_faults_logs_agree_no_node_votes_twice_and_the_log_grows(
     assert world.stats["crashes"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(2))
 def test_the_same_with_six_members_of_which_two_may_fail_one_of_them_byzantine(seed: int) -> None:
     names = tuple(f"n{number}" for number in range(1, 7))
@@ -28,6 +30,7 @@ def test_the_same_with_six_members_of_which_two_may_fail_one_of_them_byzantine(s
     world.settle(without=("n2", "n5"))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("size", "stop"), [(3, 1), (5, 2)])
 @pytest.mark.parametrize("seed", range(3))
 def test_without_byzantine_members_a_majority_suffices_and_unreachable_leaders_are_replaced(
@@ -79,6 +82,7 @@ def test_messages_slower_than_a_round_do_not_stop_the_log_for_ever() -> None:
     assert world.run(20_000_000, lambda: b"slow" in world.payloads())
 
 
+@pytest.mark.medium
 def test_a_crashed_leader_costs_only_a_few_rounds_until_it_loses_its_turn() -> None:
     world = BftWorld(3)
     world.settle()
@@ -129,6 +133,7 @@ def test_a_node_that_has_missed_one_checkpoint_fetches_blocks_but_no_snapshot(se
     assert not world.stats["installed"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_memory_and_journal_stay_small_in_a_long_run() -> None:
     world = BftWorld(6)

@@ -104,6 +104,7 @@ def message() -> st.SearchStrategy[Any]:
     return st.one_of(*made) | st.sampled_from(REAL)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=100, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from([*FOUR, "n9"]), message()), max_size=16), st.sampled_from(FOUR))

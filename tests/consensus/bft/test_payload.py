@@ -327,6 +327,7 @@ def test_queues_keep_their_limits_and_their_order_after_random_steps(steps: list
         assert held.waiting == any(queues.values())
 
 
+@pytest.mark.medium
 @given(
     st.lists(st.tuples(st.sampled_from("abc"), st.integers(1, 4)), min_size=1, max_size=30), st.integers(0, 3), st.integers(1, 3)
 )

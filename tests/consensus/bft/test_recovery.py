@@ -175,6 +175,7 @@ def test_a_batch_is_recorded_again_with_a_second_block_that_contains_it() -> Non
     assert records.batch("n2", BLOCK, b"a") in solo.records
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(6))
 def test_any_prefix_of_a_journal_can_be_recovered_and_keeps_the_last_vote_in_it(seed: int) -> None:
     """Simulates a power cut after each record."""
@@ -219,6 +220,7 @@ def test_the_log_grows_again_after_all_nodes_lost_power_before_their_timeouts_ar
     world.settle()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(8))
 def test_after_power_cuts_of_all_nodes_no_entry_is_lost_and_no_node_votes_twice(seed: int) -> None:
     """`BftWorld` checks every message and every committed entry."""

@@ -355,6 +355,7 @@ def test_two_of_six_members_rejoin_at_once() -> None:
     world.settle(without=("n1", "n3"))
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(8))
 def test_despite_random_faults_and_a_second_loss_no_member_contradicts_itself(seed: int) -> None:

@@ -93,6 +93,7 @@ def test_a_vote_that_breaks_a_rule_raises_a_safety_violation() -> None:
         rules.vote(Safety(), 5, 2, None)
 
 
+@pytest.mark.medium
 @settings(max_examples=200, derandomize=True, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["vote", "give up", "see"]), ROUNDS, ROUNDS), max_size=30))
 def test_after_random_calls_the_rounds_have_only_increased_and_no_round_has_two_votes(asked: list[tuple[str, int, int]]) -> None:

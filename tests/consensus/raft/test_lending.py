@@ -94,6 +94,7 @@ def test_malformed_or_unconnected_entries_are_ignored(message: LentEntries) -> N
     assert solo.terms() == [1, 2]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", ["quorum loss", "constrained election", "chain"])
 def test_writes_resume_within_four_election_timeouts_while_one_server_reaches_a_majority(name: str) -> None:
     """The longest election time-out is 240 ms. Without lending, a constrained election lasts until the links are repaired."""

@@ -38,6 +38,7 @@ def steps(old: list[str], new: list[str], votes: dict[str, int] = no_votes) -> l
     return found
 
 
+@pytest.mark.medium
 @given(sets, sets, st.sets(st.sampled_from(NAMES)), votes_of_some)
 @settings(max_examples=300)
 def test_any_quorum_of_a_membership_meets_every_quorum_of_the_next_one(

@@ -82,6 +82,7 @@ def test_the_exported_numbers_give_the_scores_of_the_model(tmp_path: Path) -> No
     assert (facts["version"], facts["items"]) == ("v1", 600)
 
 
+@pytest.mark.medium
 def test_a_published_version_is_the_same_in_every_export_and_in_both_formats(tmp_path: Path) -> None:
     cluster = Cluster()
     cluster.apply(commands.publish("v1"))
@@ -116,6 +117,7 @@ def test_an_unknown_version_is_refused_with_the_names_of_those_that_exist() -> N
         trio.run(main)
 
 
+@pytest.mark.medium
 def test_a_killed_export_leaves_the_old_one_or_the_new_one_or_one_that_load_refuses(tmp_path: Path) -> None:
     def files(folder: Path) -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in folder.iterdir() if path.is_file()}

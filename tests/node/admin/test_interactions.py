@@ -381,6 +381,7 @@ WORDS = st.text("abcé ,;|\t\n\"'", max_size=6).map(lambda middle: f"x{middle}y"
 IDS = st.integers(0, 10**6) | WORDS
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(derandomize=True, max_examples=300)
 @given(

@@ -32,6 +32,7 @@ _operation = st.one_of(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=150, deadline=None)
 @given(st.lists(_operation, max_size=40))
 def test_the_machine_behaves_like_a_dictionary(operations: list) -> None:
@@ -111,6 +112,7 @@ def test_an_invalid_query_is_refused(query: bytes) -> None:
         KvMachine().query(query)
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.binary(max_size=3), st.binary(max_size=9)), max_size=30), st.randoms())
 def test_equal_contents_have_equal_digests_whatever_was_written_before(rows: list, rng) -> None:
@@ -172,6 +174,7 @@ def test_a_failed_compare_and_set_returns_the_value_or_only_its_length_if_it_is_
 _sized = st.sampled_from([0, 1, 254, 255, 256, 257, 1024]).map(lambda size: b"\xc4" * size)
 
 
+@pytest.mark.medium
 @settings(max_examples=300, deadline=None)
 @given(_sized, _sized | st.just(bytes(65_535)) | st.just(bytes(65_536)), st.data())
 def test_the_shortcut_for_puts_reads_what_msgpack_reads(key: bytes, value: bytes, data: st.DataObject) -> None:

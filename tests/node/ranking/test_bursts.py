@@ -66,6 +66,7 @@ def columns_in_memory(machine: RankingMachine) -> int:
     return len(found)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("between", BETWEEN)
 def test_publishing_and_resetting_in_turn_keeps_few_columns_and_undo_logs(between: str) -> None:
     machine = filled()
@@ -77,6 +78,7 @@ def test_publishing_and_resetting_in_turn_keeps_few_columns_and_undo_logs(betwee
     assert max(table.guard[UNDO_COUNT] for table in state.tables.values()) <= links
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("between", BETWEEN)
 def test_a_burst_gives_the_same_state_as_its_commands_one_by_one_also_during_a_snapshot_and_a_digest(between: str) -> None:
     prompt, late = filled(), filled()
@@ -102,6 +104,7 @@ def test_publishing_and_resetting_an_unchanged_model_copies_nothing(monkeypatch:
     assert reads == []
 
 
+@pytest.mark.medium
 def test_600_pairs_of_publish_and_reset_leave_the_digest_that_release_31bbd3b0_gives_for_them_one_by_one() -> None:
     machine = filled(2)
     machine.apply(rounds("nothing", range(600)))
@@ -146,6 +149,7 @@ def lines_of_a_full_entry(make: Make) -> int:
     return lines_executed(machine.apply, entry)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("kind", SLOW)
 def test_an_entry_of_any_kind_is_no_more_work_than_one_of_interactions(kind: str) -> None:
     assert lines_of_a_full_entry(SLOW[kind]) <= lines_of_a_full_entry(BETWEEN["new rows"])

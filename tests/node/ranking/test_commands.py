@@ -117,6 +117,7 @@ _PLAIN = st.recursive(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.binary(max_size=40) | _PLAIN.map(msgpack.packb) | st.lists(_PLAIN, max_size=5).map(msgpack.packb)))
@@ -128,6 +129,7 @@ def test_apply_never_raises_and_agrees_with_check_on_any_bytes(garbage: list[byt
         assert (machine.check(command) is not None) == (decode_result(result).status == Status.MALFORMED)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=40) | st.lists(_PLAIN, max_size=8).map(msgpack.packb))

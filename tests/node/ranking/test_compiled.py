@@ -23,6 +23,7 @@ from node.io.server.command import main as node_command
 from node.ranking import blend_loops, compiled, compiler, loops, object_code, sketch_loops, warm
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_a_node_loads_its_model_without_the_compiler() -> None:
     code = "import sys, node.ranking.machine; print('numba' in sys.modules)"

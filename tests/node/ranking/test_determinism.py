@@ -40,6 +40,7 @@ def answers(machine: RankingMachine) -> list[bytes]:
     return [machine.query(queries.rank(user, 20, version=version)) for user in (0, 1, 7, 99) for version in ("serving", "live")]
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(_history, st.data())
 def test_grouping_of_commands_and_asking_for_digests_change_no_bit(history: list[bytes], data: st.DataObject) -> None:
@@ -59,6 +60,7 @@ def test_grouping_of_commands_and_asking_for_digests_change_no_bit(history: list
     assert answers(other) == answers(one)
 
 
+@pytest.mark.medium
 @settings(max_examples=40, deadline=None)
 @given(st.lists(_pair, min_size=1, max_size=80), st.lists(st.integers(1, 20), min_size=80, max_size=80))
 def test_grouping_of_interactions_into_commands_changes_no_bit(pairs: list[tuple[int, int]], sizes: list[int]) -> None:
@@ -74,6 +76,7 @@ def test_grouping_of_interactions_into_commands_changes_no_bit(pairs: list[tuple
     assert answers(other) == answers(one)
 
 
+@pytest.mark.medium
 @settings(max_examples=40, deadline=None)
 @given(_history, _history)
 def test_restoring_a_snapshot_and_going_on_is_the_same_as_never_stopping(first: list[bytes], then: list[bytes]) -> None:
@@ -101,6 +104,7 @@ def test_a_digest_updated_block_by_block_equals_one_computed_from_scratch_when_t
     assert fresh.digest() == kept.digest()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("negatives", [0, 1])
 def test_every_row_block_that_a_single_command_touches_is_hashed_again(negatives: int) -> None:
     # Each command changes few rows, in different blocks of 64 rows. The digest is wrong if one of these blocks is not hashed
@@ -122,6 +126,7 @@ def test_every_row_block_that_a_single_command_touches_is_hashed_again(negatives
         assert fresh.digest() == kept.digest()
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(_history, _command)
 def test_the_digest_changes_exactly_when_the_snapshot_does(history: list[bytes], command: bytes) -> None:
@@ -237,6 +242,7 @@ def test_the_counter_based_generator_is_evenly_distributed_and_reproducible() ->
     assert counts.max() < 500
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_an_address_that_the_uncompiled_loops_load_can_be_added_to_an_int32() -> None:
     """The test of the uncompiled loops shows this only with a Python whose heap lies above 2 GiB."""

@@ -75,6 +75,7 @@ def test_candidates_that_do_not_exist_yet_follow_the_static_list_whatever_the_ty
 IDS = st.integers(0, 30) | st.text("abc\N{SNOWMAN}0123", min_size=1, max_size=3)
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(IDS, IDS, st.integers(1, 5)), min_size=1, max_size=80))
 def test_a_snapshot_keeps_ids_counts_and_digest(interactions: list[tuple[Id, Id, int]]) -> None:

@@ -313,6 +313,7 @@ ATTACKS = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_one_user_cannot_put_an_item_first_for_others(attack: str) -> None:
     machine = new(max_seen=100)
@@ -350,6 +351,7 @@ def test_the_manual_lists_every_setting_with_its_default() -> None:
     assert {name: int(value.replace(",", "")) for name, value in listed} == ModelSettings().to_table()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("options", [{}, {"exclude_seen": True}, {"candidates": [3, 25, "new", 999]}, {"exclude": [0, 20]}])
 def test_users_ranked_together_get_what_each_gets_alone(
     shop: RankingMachine, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch

@@ -70,6 +70,7 @@ def answers(machine: RankingMachine) -> list[bytes]:
     return [machine.query(query) for query in asked]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("model", [2, 3])
 @pytest.mark.parametrize("seed", range(6))
 def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int, model: int) -> None:
@@ -168,6 +169,7 @@ def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow() -> None:
     assert json.loads(done.stdout) == [[fingerprint(model), at_the_bounds(model)] for model in (2, 3)]
 
 
+@pytest.mark.medium
 def test_rankings_and_learning_copy_only_the_neighbours_that_they_need_after_a_publish_or_a_reset() -> None:
     def machine() -> RankingMachine:
         made = RankingMachine()

@@ -103,6 +103,7 @@ def test_the_latest_deleted_ids_are_remembered_and_no_id_of_a_user(monkeypatch: 
     assert b"Annabel" not in b"".join(machine.snapshot())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("model", [1, 2])
 def test_imports_go_on_after_the_switch_and_none_is_forgotten(model: int) -> None:
     machine = new(model)
@@ -143,6 +144,7 @@ def test_a_reset_of_model_2_keeps_the_counts_of_imports() -> None:
     assert imported(machine, "a") == [1]
 
 
+@pytest.mark.medium
 def test_replicas_that_restore_at_any_time_agree_and_snapshots_keep_their_moment() -> None:
     rng, machine, replica = Random(3), new(), new()
     frozen = []

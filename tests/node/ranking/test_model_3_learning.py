@@ -76,6 +76,7 @@ def votes_of_a_flood(machine: RankingMachine, accounts: int, honest: int = 0, ru
     return votes(machine, list(range(10_000)))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("accounts", "honest", "run", "most"),
     [(1, 0, 1, 520), (2, 0, 1, 650), (2, 0, 50, 650), (5, 0, 1, 1100), (10, 0, 1, 2400), (1, 5, 1, 1200), (2, 1, 1, 700)],
@@ -84,11 +85,13 @@ def test_floods_fade_also_in_turn_and_among_honest_traffic(accounts: int, honest
     assert 450 < votes_of_a_flood(new(half_life=NO_DECAY), accounts, honest, run) < most
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("model", "allowance"), [(2, 256), (3, 65_536)])
 def test_two_accounts_count_fully_in_model_2_and_with_the_rule_turned_off(model: int, allowance: int) -> None:
     assert votes_of_a_flood(new(model, half_life=NO_DECAY, allowance=allowance), accounts=2) > 9500
 
 
+@pytest.mark.medium
 def test_twenty_busy_accounts_are_a_flood_only_on_a_site_with_many_other_users() -> None:
     small, large = new(half_life=NO_DECAY), new(half_life=NO_DECAY)
     feed(large, [(f"visitor{number}", "honest") for number in range(800)])
@@ -159,6 +162,7 @@ def test_the_switch_keeps_repeats_and_the_order_of_items() -> None:
 # --------------------------------------------------------------------------------------------------- untrained items
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("cause", ["reset", "title", "frozen", "dislike"])
 def test_an_untrained_item_comes_after_the_trained_ones_and_before_unknown_ones(cause: str) -> None:
     machine, bots = shop(), [(f"bot{number}", "new") for number in range(50)]

@@ -91,6 +91,7 @@ class Model:
                 assert all(score <= bounds[slots[item] // BLOCK] for item, score in zip(exact.items, exact.scores, strict=True))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("model", [2, 3])
 def test_the_ranking_of_a_model_that_keeps_changing_is_the_plain_one(seed, model, monkeypatch):
@@ -124,6 +125,7 @@ def test_the_ranking_of_a_model_that_keeps_changing_is_the_plain_one(seed, model
     assert made.shortcuts > 1000
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("factors", [1, 6, 16, 128])
 @pytest.mark.parametrize(
     "choices",

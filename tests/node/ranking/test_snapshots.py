@@ -29,6 +29,7 @@ def changed(edit: Callable[[dict[str, Any]], object]) -> list[bytes]:
     return [msgpack.packb(manifest), *chunks[1:]]
 
 
+@pytest.mark.medium
 def test_chunks_of_a_snapshot_have_a_limited_size_and_later_commands_do_not_change_them() -> None:
     machine = RankingMachine(RankingSettings(factors=32, max_items=10_000))
     for start in range(0, 9216, 256):

@@ -46,6 +46,7 @@ def some_command(rng: random.Random, step: int) -> bytes:
     return rng.choice(rare) if rng.random() < 0.5 else commands.observe([(some_id(rng), some_id(rng)) for _ in range(20)])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_unfinished_work_changes_no_result(seed: int) -> None:
     rng = random.Random(seed)

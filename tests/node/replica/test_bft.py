@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from signers import Ring, Signer
 
 from consensus import wire
@@ -150,6 +151,7 @@ class Cluster:
         return translate(iter(records))
 
 
+@pytest.mark.medium
 def test_all_nodes_report_the_same_outcomes_and_their_journals_contain_the_same_log() -> None:
     cluster = Cluster()
     ann = cluster.ring.signer("ann")
@@ -194,6 +196,7 @@ def test_a_request_that_is_submitted_to_every_node_takes_effect_once() -> None:
     assert cluster.replicas["n1"].state.commands_applied == 1
 
 
+@pytest.mark.medium
 def test_a_node_that_was_off_for_long_installs_a_certified_snapshot_and_then_has_the_same_state() -> None:
     cluster = Cluster()
     ann = cluster.ring.signer("ann")
@@ -217,6 +220,7 @@ def test_a_node_that_was_off_for_long_installs_a_certified_snapshot_and_then_has
     assert len(list(log)) == states[0].applied_index
 
 
+@pytest.mark.medium
 def test_a_node_catches_up_under_load_although_many_checkpoints_pass_while_it_fetches_the_state() -> None:
     # The queues of the node have no room for all commands of that time.
     cluster = Cluster(piece_ms=500, timing=replace(TIMING, snapshot_bytes=12_000, author_bytes=8000))
@@ -240,6 +244,7 @@ def test_a_node_catches_up_under_load_although_many_checkpoints_pass_while_it_fe
     assert cluster.replicas["n4"].state.applied_index >= cluster.replicas["n1"].state.applied_index - 2
 
 
+@pytest.mark.medium
 def test_a_snapshot_that_a_peer_is_fetching_is_kept_unless_the_disk_may_soon_need_its_space() -> None:
     cluster = Cluster()
     ann = cluster.ring.signer("ann")
@@ -256,6 +261,7 @@ def test_a_snapshot_that_a_peer_is_fetching_is_kept_unless_the_disk_may_soon_nee
     assert [name for name in NAMES if index in snapshot.snapshot_indexes(cluster.disks[name].names())] == ["n1"]
 
 
+@pytest.mark.medium
 def test_after_a_power_cut_of_all_nodes_repeated_requests_have_the_same_outcomes_and_no_second_effect() -> None:
     cluster = Cluster()
     ann = cluster.ring.signer("ann")
@@ -284,6 +290,7 @@ def test_after_a_power_cut_of_all_nodes_repeated_requests_have_the_same_outcomes
     assert all(value.count(b"<%d>" % seq * 30) == 1 for seq in range(1, 13))
 
 
+@pytest.mark.medium
 def test_checkpoints_are_certified_if_many_follow_while_a_snapshot_is_written_and_no_two_nodes_are_equally_fast() -> None:
     cluster = Cluster(slow={"n1": 150, "n2": 165, "n3": 185, "n4": 205})
     ann = cluster.ring.signer("ann")

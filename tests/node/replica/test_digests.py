@@ -141,6 +141,7 @@ _report = st.tuples(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(_report, max_size=120))
 def test_no_replica_is_named_whose_report_equals_the_majoritys_and_memory_is_limited(reports: list) -> None:

@@ -217,6 +217,7 @@ class OtherKeys(Keys):
         return signature(node + "'", data) == signed
 
 
+@pytest.mark.medium
 @settings(max_examples=200, derandomize=True)
 @given(st.data())
 def test_no_byte_of_blocks_and_certificate_can_be_changed(data: st.DataObject) -> None:

@@ -43,6 +43,7 @@ class ByReference(World):
         return found
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_a_run_is_the_same_with_objects_as_with_bytes() -> None:
     kinds: Counter[type] = Counter()

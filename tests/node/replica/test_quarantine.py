@@ -251,6 +251,7 @@ def test_if_two_replicas_differ_and_there_is_no_majority_this_is_logged_and_neit
     assert not bench.replica.quarantined
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("culprit", ["leader", "follower"])
 def test_a_replica_that_corrupts_its_state_is_found_at_the_next_mark_while_the_others_go_on(culprit: str) -> None:
     machines: dict[str, Corrupting] = {}
@@ -318,6 +319,7 @@ class CorruptingOnce(Corrupting):
         return results
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_diverged_replica_fetches_the_majoritys_state_and_serves_again(restarts: bool) -> None:
     machines: dict[str, CorruptingOnce] = {}

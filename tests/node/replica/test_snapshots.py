@@ -328,6 +328,7 @@ def live(alone: Alone, session: int, upto: int) -> bool:
     raise AssertionError("no progress")
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.parametrize("due", [{"snapshot_bytes": 700}, {"snapshot_commands": 5, "snapshot_rest": 0, "snapshot_bytes": 1500}])

@@ -69,6 +69,7 @@ def test_no_turn_is_due_while_a_later_entry_waits_for_a_query_and_the_query_for_
     assert bench.state.applied_index == 3
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("keys", "intervals"), [(1, 1), (2_000, 3), (9_000, MAX_WAIT_INTERVALS)])
 def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys: int, intervals: int) -> None:
     interval = 2_000 * PART_WAIT_US // 3

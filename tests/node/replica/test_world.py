@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from replica_world import World
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
 SEEDS = 32
 """Number of runs. Each takes about 0.3 s. To run more: `python tests/support/replica_world.py FIRST LAST`."""

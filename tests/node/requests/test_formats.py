@@ -100,6 +100,7 @@ def test_a_switch_that_may_be_in_the_log_is_not_refused_for_good():
     assert [reply.code for reply in leader.submit(2, SWITCH)] == [Code.BAD_COMMAND]
 
 
+@pytest.mark.medium
 def test_every_block_of_a_new_cluster_has_the_first_command_until_it_is_applied(monkeypatch):
     monkeypatch.setattr(RankingMachine, "block_bytes", 1 << 20)
     leader = Leader({}, FIRST)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from node.requests.pinned_queries import MAX_AHEAD, Lead, TargetEntry
 
 
+@pytest.mark.medium
 @given(
     st.integers(1, 3),
     st.lists(st.tuples(st.sampled_from("abcdefg"), st.integers(1, 500)), min_size=1, max_size=30),
@@ -33,6 +34,7 @@ def test_fewer_than_the_needed_nodes_cannot_move_the_target(need: int, answers: 
             assert entry > honest[-need]
 
 
+@pytest.mark.medium
 @given(st.lists(st.integers(0, 1 << 62).filter(lambda lie: lie != 11), min_size=1, max_size=50))
 def test_one_liar_of_four_cannot_change_the_lead(lies: list[int]) -> None:
     """The target is entry 11, so a node that reports this entry does not lie."""

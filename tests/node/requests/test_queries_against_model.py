@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from query_scheduler import ANY, BOUNDED, FRESH, LINEARIZABLE, query
@@ -122,6 +123,7 @@ _step = st.one_of(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=150, deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 120), _step), max_size=60))
 def test_no_query_is_lost_and_every_answer_has_the_requested_consistency(steps: list) -> None:

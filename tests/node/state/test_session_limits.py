@@ -27,6 +27,7 @@ SMALL = Limits(sessions=8, results=16 * ROW_BYTES)
 """Room for 16 results. A session may always have 2, and is full with 4."""
 
 
+@pytest.mark.medium
 @settings(max_examples=200, deadline=None)
 @given(st.integers(1, 5), st.lists(_use, max_size=120))
 def test_a_full_table_always_forgets_the_least_recently_used_session(most: int, steps: list) -> None:

@@ -153,6 +153,7 @@ _batch = st.tuples(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=200, deadline=None)
 @given(st.lists(_batch, max_size=30))
 def test_commands_take_effect_once_and_get_the_same_answer_however_often_and_in_whatever_order_they_arrive(batches: list) -> None:
@@ -182,6 +183,7 @@ def test_commands_take_effect_once_and_get_the_same_answer_however_often_and_in_
         assert set(client.known) <= {seq for one, seq in effects if one == who}
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(st.lists(_batch, max_size=20))
 def test_how_numbers_are_grouped_makes_no_difference_to_what_takes_effect(batches: list) -> None:
@@ -238,6 +240,7 @@ def test_an_invalid_session_table_is_refused_and_the_old_one_stays(data: bytes) 
     assert table.dump() == before
 
 
+@pytest.mark.medium
 def test_the_digest_hashes_only_sessions_and_results_that_have_changed() -> None:
     table, tally = Sessions(Limits()), Tally()
     names = [table.open(1, place, chain(1), 0).session for place in range(500)]
@@ -275,6 +278,7 @@ _step = st.tuples(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=150, deadline=None)
 @given(st.lists(_step, max_size=30))
 def test_the_digest_depends_only_on_the_table_and_not_on_earlier_digests(steps: list) -> None:
@@ -303,6 +307,7 @@ def test_the_digest_depends_only_on_the_table_and_not_on_earlier_digests(steps: 
         assert fresh.digest() != table.digest()
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=300, deadline=None)
 @given(

@@ -137,6 +137,7 @@ def test_a_forged_signature_is_detected_even_if_a_valid_one_of_the_same_request_
     assert "does not verify" in refusal(check, signed_open_group(ann.key, 1, eve.sign(open_statement("bench", ann.key, 1))))
 
 
+@pytest.mark.medium
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(st.data())
 def test_a_block_with_any_changed_bit_is_refused(data: st.DataObject) -> None:
@@ -287,6 +288,7 @@ _value = st.recursive(
 )  # fmt: skip
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=300, deadline=None, derandomize=True)
 @given(st.one_of(st.binary(max_size=60), _value.map(msgpack.packb), st.lists(_value, max_size=3).map(msgpack.packb)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from signers import Signer
@@ -152,6 +153,7 @@ def test_sessions_without_signed_requests_are_stored_without_key_and_nonce() -> 
 _copy = st.tuples(st.integers(0, 2), st.sampled_from(["open", "first", "second", "third"]), st.booleans())
 
 
+@pytest.mark.medium
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(st.lists(_copy, max_size=40))
 def test_no_command_takes_effect_twice_however_often_and_in_whatever_order_requests_are_repeated(copies: list[Any]) -> None:

@@ -168,6 +168,7 @@ def said(applied: list) -> list:
     return [one.message if isinstance(one, OpenedSession) else one for one in applied]
 
 
+@pytest.mark.medium
 @settings(max_examples=120, deadline=None)
 @given(_log, _log)
 def test_a_restored_state_gives_the_same_answers_as_the_original_also_to_repeated_commands(first: list, then: list) -> None:

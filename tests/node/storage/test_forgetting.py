@@ -97,6 +97,7 @@ def rotten_snapshot() -> CountingDisk:
     return with_snapshots(20, 10, 20)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("make", [rotten, rotten_snapshot, restored, lost])
 def test_after_a_power_cut_at_any_step_the_journal_forbids_signing_and_the_old_files_are_kept(
     make: Callable[[], CountingDisk],

@@ -150,6 +150,7 @@ def act(node: Node, step: tuple) -> None:  # type: ignore[type-arg]
         getattr(node, kind)(*rest)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=300, deadline=None)
 @given(archive=st.booleans(), steps=STEPS)
@@ -162,6 +163,7 @@ def test_no_durable_record_is_lost_or_reordered_and_no_dropped_record_returns(ar
     node.check_audit()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("archive", [False, True])
 @pytest.mark.parametrize("in_flight", [False, True])
 def test_a_power_cut_at_any_point_of_a_rotation_loses_no_durable_record(archive: bool, in_flight: bool) -> None:
@@ -190,6 +192,7 @@ def test_a_power_cut_at_any_point_of_a_rotation_loses_no_durable_record(archive:
     assert len(outcomes) == 2, "in some runs the old segment is the newest after the cut, in others the new one"
 
 
+@pytest.mark.medium
 def test_a_power_cut_at_any_point_of_a_recovery_loses_no_durable_record() -> None:
     for fuse in range(14):
         for seed in range(30):
@@ -231,6 +234,7 @@ def test_power_cuts_do_tear_and_drop_journal_writes() -> None:
     assert 5 < notes < 55
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("archive", [False, True])
 def test_a_power_cut_at_any_point_of_a_recovery_after_a_kill_loses_no_durable_record(archive: bool) -> None:
     """After a process is killed, the kernel still has unsynced data and unfinished renames. They are lost only in the later power
@@ -250,6 +254,7 @@ def test_a_power_cut_at_any_point_of_a_recovery_after_a_kill_loses_no_durable_re
                 node.open()
 
 
+@pytest.mark.medium
 def test_recovery_removes_an_unfinished_segment_durably_before_it_changes_the_older_one() -> None:
     torn_openings = 0
     for seed in range(400):

@@ -265,6 +265,7 @@ def _used_journal() -> tuple[MemoryDisk, list[Record]]:
     return disk, [(1, b"state" * 9), *((7, data) for data in (b"one", b"two", b"three", b"four" * 8, b"five"))]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_every_changed_byte_below_the_last_mark_is_reported_as_corruption() -> None:
     disk, records = _used_journal()
@@ -416,6 +417,7 @@ OPS = st.one_of(
 )
 
 
+@pytest.mark.medium
 @settings(max_examples=100, deadline=None)
 @given(lists=st.lists(st.lists(OPS, max_size=6), max_size=4))
 def test_merged_operations_write_and_sync_the_same_bytes_before_each_other_operation(lists: list[list[Op]]) -> None:

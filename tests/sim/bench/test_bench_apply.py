@@ -8,6 +8,7 @@ from work import counting_lines
 from sim.bench.apply import measure_apply, run
 
 
+@pytest.mark.medium
 def test_the_rates_match_the_duration_and_the_digest_does_not_depend_on_the_grouping() -> None:
     one = measure_apply(2000, 4)
     other = measure_apply(2000, 64, group=3)
@@ -19,6 +20,7 @@ def test_the_rates_match_the_duration_and_the_digest_does_not_depend_on_the_grou
     assert one.items == 9066
 
 
+@pytest.mark.medium
 def test_the_measured_time_is_that_of_the_compiled_loops(monkeypatch: pytest.MonkeyPatch) -> None:
     measure_apply(100, 4)  # loads the loops
     with counting_lines() as lines:

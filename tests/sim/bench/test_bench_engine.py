@@ -42,6 +42,7 @@ def bench(*arguments: str) -> Result:
     return CliRunner().invoke(command.main, [*arguments, "--json"])
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_workers_simulate_the_same_runs_as_this_process(scheduler: str) -> None:
     there, here = bench(*WAN, "--engine", scheduler), bench(*WAN)
@@ -85,6 +86,7 @@ def test_workers_with_other_sources_are_refused(
     assert "bring it to the same commit" in done.stderr
 
 
+@pytest.mark.medium
 def test_a_repetition_that_fails_does_not_cost_the_others(scheduler: str) -> None:
     results, problems = workers.on_workers(scheduler, "-ab".__getitem__, 3, None, lambda words: None)
     assert (results, problems) == (["a", "b"], ["repetition 3 failed: string index out of range"])

@@ -76,6 +76,7 @@ def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
     assert (done.exit_code, "is not a result of `bench serve`" in done.stderr) == (2, True)
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_all_systems_are_measured_and_the_page_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "LOCK", tmp_path / "lock")

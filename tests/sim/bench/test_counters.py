@@ -126,6 +126,7 @@ def test_the_work_of_raft_for_one_update_for_many_and_for_reads(tmp_path: Path) 
         assert (reads["messages"], reads["fsyncs"], reads["wake-ups"]) == (4, 0, 5)
 
 
+@pytest.mark.medium
 def test_the_work_of_the_bft_protocol_for_an_update(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     key, sodium = keys.SigningKey(), keys._sodium()
     with counted(tmp_path, "bft", 4) as nodes:
@@ -160,6 +161,7 @@ def reads_and_writes(pids: list[int]) -> int:
     return sum(int(count) for name, count in lines if name in ("syscr:", "syscw:"))
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="this kernel does not count the system calls of a process")
 def test_real_nodes_make_no_system_call_in_vain_for_an_update(tmp_path: Path) -> None:

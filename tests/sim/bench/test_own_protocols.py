@@ -132,6 +132,7 @@ def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_
     assert "updates/s" not in (tmp_path / "images/benchmarks-protocols.svg").read_text()
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_real_nodes_of_paxos_fill_their_column_and_the_page_can_be_written_again(tmp_path: Path) -> None:
     for name in ("reference", "images"):

@@ -19,6 +19,7 @@ from sim.cli.bench.reproduce import reproduce
 PAIR = Spread(("us-east-1",) * 3 + ("eu-west-1",) * 2, 156)
 
 
+@pytest.mark.medium
 def test_a_narrower_range_of_timeouts_splits_more_votes() -> None:
     wide, narrow = (fmean(run_trial(Setup(150, longest, 1), seed).terms for seed in range(60)) for longest in (200, 152))
     # A server whose log is too short to win may start an election, too. So there is more than one term even without split votes.
@@ -44,6 +45,7 @@ def test_a_result_that_differs_from_the_published_one_is_reported() -> None:
     assert [row.verdict for row in rows] == ["NO", "NO", "NO"]
 
 
+@pytest.mark.medium
 def test_a_constrained_election_lasts_as_long_as_the_partition(monkeypatch: pytest.MonkeyPatch) -> None:
     (row,) = partitions.reproduce(1, [partitions.constrained(5)])
     assert row.within

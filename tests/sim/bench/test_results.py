@@ -172,6 +172,7 @@ def test_runs_can_be_written_to_json_csv_and_parquet_and_read_back(tmp_path: Pat
     assert parse_runs(parquet.read_table(tmp_path / "runs.parquet").to_pylist()) == runs
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     runs = [*make_runs("raft", 50_000.0, 51_000.0), *make_runs("etcd", 10_000.0, 10_100.0)]

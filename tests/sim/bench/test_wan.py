@@ -60,6 +60,7 @@ def test_bft_takes_a_batch_two_rounds_of_proposal_and_votes_and_the_reply_of_a_s
     assert min(latencies) >= 5 * 10_000  # the batch needs no message if the client's member leads the round
 
 
+@pytest.mark.medium
 def test_updates_are_sent_again_after_a_change_of_the_leader_and_the_outage_counts_as_latency() -> None:
     conditions = Conditions(uniform("abc", 20), outliers=0.02, outlier_us=400_000)
     setup = Setup(tuple("abc"), conditions, rate=20, duration_us=10_000_000, sync_us=1000, timeout_us=100_000)

@@ -108,6 +108,7 @@ def test_old_spellings_are_the_same_commands_but_are_not_offered() -> None:
         assert name not in [item.value for item in GROUPS[group].shell_complete(click.Context(GROUPS[group]), name)]
 
 
+@pytest.mark.medium
 def test_no_message_or_page_uses_an_old_spelling() -> None:
     old = re.compile(
         rf"(ridethrough |`)cluster ({'|'.join(entries(model_commands.SECTIONS))})\b|partition disk .*--(system|run)\b"
@@ -207,6 +208,7 @@ print(sorted({"numba", "node.ranking.compiled"} & set(sys.modules)), file=sys.st
 """
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_help_of_a_group_imports_nothing_slow_and_no_help_compiles_the_model() -> None:
     done = subprocess.run([sys.executable, "-c", IMPORTS, *GROUPS], cwd=ROOT, capture_output=True, text=True, timeout=120)

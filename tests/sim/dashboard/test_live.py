@@ -53,6 +53,7 @@ async def test_each_switch_calls_an_operation_of_the_supervisor(cluster: Path) -
     ]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("action", "target", "words"),
     [

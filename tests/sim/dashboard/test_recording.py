@@ -29,6 +29,7 @@ def leader(frame: dict[str, Any]) -> str | None:
     return next((node for node, state in frame["nodes"].items() if state["state"] == "leader"), None)
 
 
+@pytest.mark.medium
 def test_a_run_is_played_back_with_its_cuts_leaders_and_requests(run: Path) -> None:
     feed, made = play_back(run), InventedRun(SECONDS, 3)
     frames = feed.latest(10_000)
@@ -46,6 +47,7 @@ def test_a_run_is_played_back_with_its_cuts_leaders_and_requests(run: Path) -> N
     assert not feed.info["roles_only"]
 
 
+@pytest.mark.medium
 def test_a_long_run_has_a_limited_number_of_frames(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recording, "MAX_FRAMES", 20)
     frames = play_back(run).latest(10_000)

@@ -78,6 +78,7 @@ def test_the_drill_fails_if_the_hostile_client_can_write_in_the_sessions_of_othe
     assert exit_code(run(tmp_path)) == FAILED
 
 
+@pytest.mark.medium
 def test_a_write_of_the_hostile_client_in_its_own_session_is_no_violation(tmp_path, monkeypatch):
     outcomes = []
 

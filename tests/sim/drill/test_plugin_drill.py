@@ -52,6 +52,7 @@ min_writes_per_s = 1
 """
 
 
+@pytest.mark.medium
 def test_outages_are_excused_only_while_the_protocol_lacks_a_node_that_it_needs(tmp_path: Path, without_trace: None) -> None:
     verdict = run(made(tmp_path, SCENARIO), tmp_path / "run")
     assert exit_code(verdict) == PASSED, explained(verdict)

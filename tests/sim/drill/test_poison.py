@@ -27,6 +27,7 @@ def verdict_of(folder: Path, changes: dict[str, str]) -> dict[str, Any]:
     return run(changed(folder, SHORT | changes), folder / "run", stream=synthetic())
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_after_the_alarm_a_rollback_with_reset_restores_the_quality(tmp_path: Path) -> None:
     verdict = verdict_of(tmp_path, {})

@@ -96,6 +96,7 @@ SMALL = '[cluster]\nnodes = 3\n[workload]\nmachine = "kv"\nper_s = 40\n'
 BLACKOUT = '[[cuts]]\nat_s = 0.5\ndark_s = 1.5\ndomain = "all"\n'
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_one_cut_is_enough_and_a_stated_limit_holds_beyond_the_promise(tmp_path):
@@ -107,6 +108,7 @@ def test_one_cut_is_enough_and_a_stated_limit_holds_beyond_the_promise(tmp_path)
     assert failed(verdict) == ["write_outages", "reads_answered"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_a_load_without_reads_is_not_void(tmp_path):

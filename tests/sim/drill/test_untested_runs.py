@@ -172,6 +172,7 @@ max_progress_ms = 400
 DAMAGE = SMALL + '[[faults]]\nkind = "damage"\nat_s = 0.5\nfor_s = 0.5\nnode = "n3"\nprogress = false\n'
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 @pytest.mark.parametrize("kind", ["kill", "pause", "hang", "upgrade"])
@@ -182,6 +183,7 @@ def test_a_fault_of_a_simulated_node_without_power_has_no_effect(tmp_path: Path,
     assert f"fault 1 ({kind} n1) had no effect: its node had no power" in verdict["void_reasons"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_a_change_to_the_same_members_makes_the_run_void(tmp_path: Path) -> None:
@@ -191,6 +193,7 @@ def test_a_change_to_the_same_members_makes_the_run_void(tmp_path: Path) -> None
     assert not verdict["faults"][0]["bit"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_the_journal_of_a_damaged_node_is_read(tmp_path: Path) -> None:
@@ -204,6 +207,7 @@ def test_the_journal_of_a_damaged_node_is_read(tmp_path: Path) -> None:
     assert failed(judge(folder, plan, None)) == ["damage_repaired"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_damage_that_changed_nothing_makes_the_run_void(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,6 +70,7 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 """Each client waits for its write before it starts the next one. So there are few requests while all nodes are dark."""
 
 
+@pytest.mark.medium
 def test_members_rejoin_after_a_lost_and_a_rotten_disk_and_are_then_needed(tmp_path: Path, without_trace: None) -> None:
     verdict = run(scenario.load("bft-disks"), tmp_path / "run")
     assert exit_code(verdict) == PASSED, explained(verdict)
@@ -78,6 +79,7 @@ def test_members_rejoin_after_a_lost_and_a_rotten_disk_and_are_then_needed(tmp_p
     assert outage_ms < 1_000  # the domain is dark for 5 s
 
 
+@pytest.mark.medium
 def test_power_cuts_of_single_nodes_and_of_all_nodes_at_once_lose_nothing(tmp_path: Path, without_trace: None) -> None:
     cuts = cut(0.5, "leader", trap="true") + cut(1.5, "untouched") + cut(2.5, "all", trap="true")
     # No request is answered while all nodes are dark.
@@ -108,6 +110,7 @@ def equivocated(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[str, Any
     return run(made(base, lying("n2", "equivocate")), base / "run", command="again"), base
 
 
+@pytest.mark.medium
 def test_a_byzantine_node_is_reported_with_its_lies_and_evidence_and_its_own_state_is_not_checked(
     equivocated: tuple[dict[str, Any], Path],
 ) -> None:
@@ -146,6 +149,7 @@ def test_a_run_with_a_byzantine_node_depends_only_on_the_seed_also_in_another_pr
         assert (base / "run" / name).read_bytes() == (base / "fresh" / name).read_bytes(), name
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("strategy", [name for name in STRATEGIES if name != "equivocate"])
 def test_a_drill_passes_whatever_strategy_a_byzantine_node_has(strategy: str, tmp_path: Path, without_trace: None) -> None:
     verdict = run(made(tmp_path, lying("n3", strategy), seconds=1.5), tmp_path / "run")
@@ -153,6 +157,7 @@ def test_a_drill_passes_whatever_strategy_a_byzantine_node_has(strategy: str, tm
     assert sum(verdict["liars"][0]["lies"].values()) > 0
 
 
+@pytest.mark.medium
 def test_a_run_is_void_if_the_byzantine_node_never_lied(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +174,7 @@ def remove_oracles(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster, "oracles_of", lambda plan: ())
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("watched", [True, False])
 def test_votes_that_are_sent_before_they_are_durable_are_caught_by_the_oracles_and_without_them_by_the_journals(
     watched: bool, tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch

@@ -27,6 +27,7 @@ pytestmark = pytest.mark.simulation
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.mark.medium
 def test_a_fault_without_effect_makes_the_run_void(tmp_path: Path, without_trace: None) -> None:
     free = '[[faults]]\nat_s = 0.2\nfor_s = 0.5\nkind = "rate"\nkbytes_per_s = 1e9\n'
     verdict = run(made(tmp_path, KV.format(nodes=3) + free), tmp_path / "run")
@@ -49,6 +50,7 @@ max_progress_ms = 1500
 )
 
 
+@pytest.mark.medium
 def test_a_run_is_void_if_its_partition_drops_no_message_even_if_all_checks_pass(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -66,6 +68,7 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[str, Any], Pa
     return run(made(base, LOST.format(nodes=3)), base / "run", seed=9, command="again"), base / "run"
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_a_run_depends_only_on_the_seed_also_in_another_process_and_without_a_trace(
     traced: tuple[dict[str, Any], Path], tmp_path: Path, without_trace: None
@@ -91,6 +94,7 @@ def test_a_run_depends_only_on_the_seed_also_in_another_process_and_without_a_tr
     assert exit_code(other) == PASSED
 
 
+@pytest.mark.medium
 def test_the_report_shows_the_partition_and_the_change_of_leader(traced: tuple[dict[str, Any], Path]) -> None:
     verdict, folder = traced
     assert exit_code(verdict) == PASSED, explained(verdict)
@@ -122,6 +126,7 @@ def test_a_leader_that_commits_without_a_majority_is_caught_by_the_oracles(
     assert "oracles_silent" in failed(verdict)
 
 
+@pytest.mark.medium
 def test_such_a_leader_is_also_caught_by_the_checks_for_real_processes_if_there_are_no_oracles(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -153,6 +158,7 @@ min_cuts = 1
 """
 
 
+@pytest.mark.medium
 def test_a_ranking_machine_learns_and_answers_during_a_power_cut_on_virtual_time(tmp_path: Path) -> None:
     stream = synthetic(users=60, items=400, events=4_400, seed=3)
     verdict = run(made(tmp_path, RANKING), tmp_path / "run", stream=stream)
@@ -213,6 +219,7 @@ rank_requests_may_fail = 1000
 """
 
 
+@pytest.mark.medium
 def test_if_too_few_requests_are_answered_the_drill_ends_early_and_restores_the_power(tmp_path: Path) -> None:
     plan = made(tmp_path, EXPERIMENT.format(capacity=0))
     verdict = run(plan, tmp_path / "run", stream=synthetic(seed=1, events=5_000))

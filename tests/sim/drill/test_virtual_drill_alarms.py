@@ -11,7 +11,7 @@ from virtual_drills import KV, explained, made, run
 from sim.check.verdict import PASSED, exit_code
 from sim.workload.synthetic import synthetic
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
 QUIET = """
 seconds = {seconds}

@@ -60,6 +60,7 @@ max_outage_ms = 1500
 )
 
 
+@pytest.mark.medium
 def test_power_cuts_drop_unsynced_bytes_between_write_and_fsync_and_nothing_acknowledged_is_lost(
     tmp_path: Path, without_trace: None
 ) -> None:
@@ -116,6 +117,7 @@ max_progress_ms = 1200
 )
 
 
+@pytest.mark.medium
 def test_delays_rates_pauses_kills_and_partitions_from_clients_have_effects_that_are_counted(
     tmp_path: Path, without_trace: None
 ) -> None:
@@ -150,6 +152,7 @@ def test_a_domain_in_which_only_the_network_loses_power_loses_no_data_and_return
     assert set(within) == {None}, "the node cannot be reached"
 
 
+@pytest.mark.medium
 def test_a_throttled_node_is_paused_for_the_given_share_of_the_time_and_the_drill_passes(tmp_path: Path) -> None:
     fault = """
 [[faults]]
@@ -165,6 +168,7 @@ share = 0.75
     assert 0.7 < found["counts"]["paused_us"] / 4e6 < 0.8
 
 
+@pytest.mark.medium
 def test_a_cluster_goes_on_while_disks_hang_are_damaged_and_erased(tmp_path: Path) -> None:
     faults = """
 [[faults]]
@@ -216,6 +220,7 @@ def test_faults_of_disks_need_a_protocol_that_can_recover(tmp_path: Path) -> Non
         scenario.with_protocol(made(tmp_path, KV.format(nodes=4) + fault), "sim.examples.paxos:Paxos")
 
 
+@pytest.mark.medium
 def test_nodes_are_restarted_one_by_one_while_writes_go_on(tmp_path: Path) -> None:
     faults = "".join(
         f'[[faults]]\nat_s = {2 + 2 * number}\nfor_s = 1.5\nkind = "upgrade"\nnode = "n{number}"\n' for number in (1, 2, 3)

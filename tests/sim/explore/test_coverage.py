@@ -50,6 +50,7 @@ def nothing_reached() -> Iterator[None]:
     marks.clear()
 
 
+@pytest.mark.medium
 def test_every_mark_is_a_short_sentence_in_lower_case_at_the_listed_place() -> None:
     found = places()
     assert len(found) >= 80
@@ -61,6 +62,7 @@ def test_every_mark_is_a_short_sentence_in_lower_case_at_the_listed_place() -> N
         assert 15 < len(name) < 80
 
 
+@pytest.mark.medium
 def test_every_part_with_safeguards_has_marks() -> None:
     files = {place.split(":")[0] for place in places().values()}
     raft = "core election follower leader persistent progress reads records"
@@ -104,6 +106,7 @@ def test_marks_are_counted_until_they_are_cleared() -> None:
     assert marks.reached() == {}
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_a_run_reaches_marks_and_is_the_same_without_them(monkeypatch: pytest.MonkeyPatch) -> None:
     marked = World(6)
@@ -132,6 +135,7 @@ def test_the_module_of_the_marks_imports_no_other_and_a_mark_executes_one_line()
 # -------------------------------------------------------------------------------------------------------------------- protocols
 
 
+@pytest.mark.medium
 def test_marks_of_one_protocol_are_not_required_of_the_other() -> None:
     raft, bft = mark_places("raft"), mark_places("bft")
     assert not [place for place in raft.values() if place.startswith("consensus/bft")]
@@ -155,6 +159,7 @@ def test_a_mark_that_was_reached_unexpectedly_is_listed_with_its_place() -> None
     assert mark not in summary.unreached()
 
 
+@pytest.mark.medium
 def test_every_entry_of_own_marks_and_own_places_exists() -> None:
     places = coverage.places()
     assert not [mark for names in OWN_MARKS.values() for mark in names if mark not in places]
@@ -169,6 +174,7 @@ def test_byzantine_faults_are_on_the_menu_only_if_the_committee_tolerates_byzant
     assert not [name for name in menu(Options(protocol="bft", nodes=3)) if name.startswith("byzantine")]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "options",
     [

@@ -33,6 +33,7 @@ ROOT = Path(__file__).parents[3]
 ONE_ELECTION = replace(SCOPES["elections"], timeouts=1)
 
 
+@pytest.mark.medium
 def test_a_small_scope_is_searched_completely_and_twice_with_the_same_result() -> None:
     first, second = Search(ONE_ELECTION).run(60), Search(ONE_ELECTION).run(60)
     assert first.complete
@@ -45,6 +46,7 @@ LARGE = {"figure-8", "lost-entries", "snapshot-and-conflict", "handover", "equiv
 searches them, too."""
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", sorted(SCOPES.keys() - LARGE))
 def test_a_built_in_scope_is_searched_completely(name: str) -> None:
     found = Search(SCOPES[name]).run(300)

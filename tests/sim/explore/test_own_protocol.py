@@ -48,6 +48,7 @@ def test_the_search_tells_states_apart_whatever_containers_a_core_uses(make: Any
     assert len({canonical(make(number)) for number in (1, 1, 2)}) == 2
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_search_needs_only_the_class_and_finds_a_leader_that_ignores_what_was_accepted(
     monkeypatch: pytest.MonkeyPatch,
@@ -106,6 +107,7 @@ def test_a_candidate_that_is_far_behind_gets_the_log_in_several_promises(monkeyp
     bench.settle()
 
 
+@pytest.mark.medium
 def test_the_conformance_suite_demands_reads_at_followers(monkeypatch: pytest.MonkeyPatch) -> None:
     test = suite.test_every_node_serves_read_barriers_unless_the_protocol_has_vital_members
     test(Paxos, subjects.protocol(PAXOS))
@@ -115,6 +117,7 @@ def test_the_conformance_suite_demands_reads_at_followers(monkeypatch: pytest.Mo
         test(Paxos, subjects.protocol(PAXOS))
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_conform_tests_a_file_in_the_current_folder_whatever_configuration_lies_there(tmp_path: Path) -> None:
     source = Path(paxos.__file__).read_text(encoding="utf-8")

@@ -31,6 +31,7 @@ def _prepared() -> None:
     prepare(REQUEST)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_a_seed_passes_with_enough_operations_and_gives_the_same_run_again(protocol: str) -> None:
@@ -55,6 +56,7 @@ def test_a_plan_file_gets_links_that_the_client_can_use_and_no_fault_that_it_can
         load_plan(str(path), REQUEST)
 
 
+@pytest.mark.medium
 def test_a_client_that_presents_stale_reads_as_linearizable_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     ask = Client.query
 
@@ -76,6 +78,7 @@ def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
     assert not {*UNSUITED, "members"} & {*Summary(request=REQUEST).without_effect()}
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Campaign] = []

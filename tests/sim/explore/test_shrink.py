@@ -98,6 +98,7 @@ def failing_if(needed: set[int], clients: int) -> Any:
     return play_it
 
 
+@pytest.mark.medium
 @given(needed=st.sets(st.integers(0, 8)), clients=st.integers(1, 5))
 @settings(max_examples=60, derandomize=True, deadline=None)
 def test_shrinking_finds_exactly_the_faults_and_clients_that_a_failure_needs(needed: set[int], clients: int) -> None:

@@ -60,6 +60,7 @@ def test_code_that_waits_for_ever_is_interrupted_although_it_uses_no_processor_t
         threading.Event().wait(LONG_S)
 
 
+@pytest.mark.medium
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_the_time_limit_interrupts_again_if_its_first_exception_was_lost_in_a_destructor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_limit, "AGAIN_S", 0.2)
@@ -96,6 +97,7 @@ def test_in_another_thread_there_is_no_limit() -> None:
     assert ran == [True]
 
 
+@pytest.mark.medium
 def test_a_limit_on_processor_time_does_not_count_time_in_which_the_process_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
     with limited(0.2):

@@ -60,6 +60,7 @@ def test_the_manual_shows_the_real_error() -> None:
     assert first_seed("NegativeIndex").text.partition(":")[2] in page
 
 
+@pytest.mark.medium
 def test_simulated_nodes_do_not_share_a_message() -> None:
     assert first_seed("ClearsWhatItReceives").outcome == OK
 
@@ -87,6 +88,7 @@ machine = "kv"
 """
 
 
+@pytest.mark.medium
 def test_a_virtual_drill_that_cannot_begin_says_why(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match=re.escape(f"ProtocolError: cannot send a message: {NEGATIVE}")):
         run(made(tmp_path, SCENARIO), tmp_path / "run")

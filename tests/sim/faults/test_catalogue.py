@@ -93,6 +93,7 @@ def play(world: World, fault: Fault) -> ActiveFault:
     return running
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("name", KINDS)
 def test_a_fault_has_an_effect_and_everything_is_restored_when_it_ends(name: str) -> None:

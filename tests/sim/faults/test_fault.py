@@ -30,6 +30,7 @@ _faults = st.lists(
 )
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @given(_faults)
 @settings(max_examples=60, derandomize=True, deadline=None)

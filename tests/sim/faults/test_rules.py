@@ -53,6 +53,7 @@ def test_a_kind_knows_the_parameters_that_it_draws_and_no_others(name: str) -> N
     assert {key for key, rule in rules.items() if rule.needed} <= set.intersection(*drawn)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize(
     "options",
@@ -83,6 +84,7 @@ def test_kept_plans_are_valid() -> None:
         catalogue.check(plan.schedule, topology(plan))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_the_schedules_for_mutants_are_valid(protocol: str) -> None:
     checked = 0

@@ -81,6 +81,7 @@ def test_the_two_directions_of_a_shape_mirror_each_other_and_together_are_the_wh
     assert {(b, a) for a, b in out} == into
 
 
+@pytest.mark.medium
 @given(drawn, st.sampled_from(shapes.names()))
 @laws
 def test_with_a_shape_that_promises_a_quorum_some_node_reaches_a_majority_in_an_odd_cluster(

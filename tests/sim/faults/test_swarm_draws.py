@@ -24,6 +24,7 @@ def many() -> tuple[Plan, ...]:
     return tuple(draw(seed) for seed in range(2000))
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_same_seed_gives_the_same_plan_whatever_the_hash_seed() -> None:
     assert [draw(seed) for seed in range(50)] == list(many()[:50])
@@ -35,11 +36,13 @@ def test_the_same_seed_gives_the_same_plan_whatever_the_hash_seed() -> None:
         assert said.strip() == dumps(many()[77])
 
 
+@pytest.mark.medium
 def test_every_plan_survives_being_written_down() -> None:
     for plan in many()[:200]:
         assert loads(dumps(plan)) == plan
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5, 7])
 def test_no_more_nodes_are_damaged_than_the_protocol_survives(nodes: int) -> None:
     most = 0
@@ -80,6 +83,7 @@ def test_with_the_option_over_budget_some_plans_damage_more_nodes() -> None:
     assert all(plan.over_budget for plan in plans)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("over_budget", [False, True])
 def test_nodes_that_a_protocol_needs_are_not_damaged(over_budget: bool) -> None:
     options = Options(protocol="sim.examples.fixed_leader:FixedLeader", over_budget=over_budget)
@@ -156,6 +160,7 @@ def test_kinds_of_faults_can_be_chosen_and_excluded_by_name() -> None:
         draw(1, Options(kinds=("earthquake",)))
 
 
+@pytest.mark.medium
 def test_prepared_combinations_of_byzantine_faults_are_drawn_and_have_one_byzantine_node() -> None:
     # Only plans with such a prepared combination (`sim.faults.bft_themes`) have these pauses.
     themed = [plan for plan in bft_plans() if plan.load.pause in ((130_000, 400_000), (90_000, 300_000))]

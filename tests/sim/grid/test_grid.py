@@ -99,6 +99,7 @@ def test_the_command_of_a_run_repeats_it(grid: GridResult, tmp_path: Path) -> No
     assert (tmp_path / "history.jsonl").read_bytes() == (run.folder / "history.jsonl").read_bytes()
 
 
+@pytest.mark.medium
 def test_an_interrupted_grid_has_tables_of_its_finished_runs_and_goes_on(grid: GridResult, scenario: Path, copy: Path) -> None:
     for marker in copy.glob("*/seed-2/report.html"):
         marker.unlink()
@@ -163,6 +164,7 @@ def test_a_run_that_is_not_possible_does_not_end_the_grid(scenario: Path, copy: 
     assert (copy / "results/results.csv").read_text().count(",3,error,no node has started,") == 2
 
 
+@pytest.mark.medium
 def test_a_worker_on_another_machine_sends_the_whole_folder(
     grid: GridResult, scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,7 @@ NODES = {"n1": "A", "n2": "B", "n3": "C"}
 GRID = Grid([Part("board 1"), Part("board 2"), Part("n1", ("board 1",)), Part("n2", ("board 1",)), Part("n3", ("board 2",))])
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_a_majority_writes_and_a_single_node_only_answers() -> None:
     assert try_out(3, {0}) == Trial(writes=True, reads=True)

@@ -110,6 +110,7 @@ def test_all_operators_compute_the_same_first_state(backups: Backups) -> None:
     assert len(one.state.sessions) == 0
 
 
+@pytest.mark.medium
 def test_a_recovered_cluster_serves_and_is_backed_up_again(backups: Backups, tmp_path: Path) -> None:
     with LocalCluster.recover(backups.loaded, tmp_path / "new", trust=backups.fingerprint) as cluster:
         client = cluster.client()

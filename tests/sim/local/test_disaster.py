@@ -47,6 +47,7 @@ def write_log(data: Path, identity: Identity, terms: list[int], *more: Record) -
     disk.close()
 
 
+@pytest.mark.medium
 def test_the_state_comes_from_the_log_that_ends_in_the_latest_term(tmp_path: Path) -> None:
     cluster = stopped_cluster(tmp_path / "c", n1=[1, 1, 1, 1], n2=[1, 1, 2], n3=[1, 1])
     found = disaster.survey(cluster.folder)
@@ -69,6 +70,7 @@ def test_one_lost_disk_of_three_loses_nothing_but_two_may(tmp_path: Path) -> Non
         disaster.survey(cluster.folder)
 
 
+@pytest.mark.medium
 def test_only_the_disks_of_members_that_vote_make_a_backup_complete(tmp_path: Path) -> None:
     cluster = stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1])
     disk = FileDisk(cluster.node_folder("n3") / "data")
@@ -88,6 +90,7 @@ def test_a_quarantined_nodes_disk_is_not_used(tmp_path: Path) -> None:
     assert (found.source, list(found.lost)) == ("n2", ["n1"])
 
 
+@pytest.mark.medium
 def test_a_new_cluster_continues_the_log_of_the_backup_under_another_id(tmp_path: Path) -> None:
     old = stopped_cluster(tmp_path / "c", n1=[1, 3], n2=[1, 3], n3=[1])
     about = disaster.backup(old.folder, tmp_path / "backup")
@@ -148,6 +151,7 @@ def test_a_recovered_cluster_has_the_old_settings_and_the_command_names_what_it_
     assert "warning: not kept: storage.commit_domains = 3; it is 2 now" in said
 
 
+@pytest.mark.medium
 def test_a_backup_of_an_earlier_version_is_said_to_have_no_settings(tmp_path: Path) -> None:
     about = disaster.backup(stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1]).folder, tmp_path / "backup")
     del about["not_kept"], about["storage"]
@@ -156,6 +160,7 @@ def test_a_backup_of_an_earlier_version_is_said_to_have_no_settings(tmp_path: Pa
     assert "storage.commit_domains" in missing
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("damage", "words"),
     [
@@ -186,6 +191,7 @@ def test_the_error_about_a_damaged_backup_says_what_to_do(tmp_path: Path, damage
     assert "replace" not in str(refusal.value)
 
 
+@pytest.mark.medium
 def test_a_recovered_node_whose_snapshot_was_not_copied_has_no_empty_state(tmp_path: Path) -> None:
     old = stopped_cluster(tmp_path / "c", n1=[1, 1], n2=[1, 1], n3=[1])
     new = disaster.recover(disaster.survey(old.folder), tmp_path / "new", 3, 3)
@@ -202,6 +208,7 @@ def recover(*words: object) -> subprocess.CompletedProcess[str]:
     return run_inside("cluster.py", "recover", *map(str, words), together=True)
 
 
+@pytest.mark.medium
 def test_a_recovered_deployment_has_the_state_and_the_settings_and_gives_these_to_later_nodes(tmp_path: Path) -> None:
     settings = {"storage": {"commit_domains": 3}, "limits": {"max_command_bytes": 500_000}}
     layout.create(tmp_path / "c", 3, 3, "kv", settings=settings)
@@ -232,6 +239,7 @@ def test_a_deployed_cluster_is_recovered_from_copies_of_its_disks_and_never_from
     assert (both["from"], both["index"], both["complete"], both["not_kept"]) == ("n3", 2, True, [])
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("others", [[1, 2], [1, 2, 2, 2]])
 def test_committed_entries_that_only_one_disk_has_are_named_and_can_be_recovered(tmp_path: Path, others: list[int]) -> None:
     cluster = stopped_cluster(tmp_path / "c", n1=others, n2=others)
@@ -270,6 +278,7 @@ def test_wrong_options_of_recover_are_refused(tmp_path: Path, words: tuple[str, 
     assert error in done.stdout
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_writes_of_a_node_that_has_raised_the_alarm_are_recovered_while_the_others_serve(tmp_path: Path) -> None:
     old = stopped_cluster(tmp_path / "c", n1=[1, 2, 2], n2=[1, 2, 2])
@@ -295,6 +304,7 @@ def test_the_writes_of_a_node_that_has_raised_the_alarm_are_recovered_while_the_
 # Commands that are killed
 
 
+@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("command", ["backup", "recover", "recover to hosts"])
 def test_a_killed_command_leaves_no_folder_or_a_complete_one_and_can_be_repeated(

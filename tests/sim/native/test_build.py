@@ -39,6 +39,7 @@ def fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
 
 
+@pytest.mark.medium
 def test_the_key_changes_with_the_sources_and_is_computed_quickly(checkout: Path) -> None:
     assert key(checkout) == key(ROOT)
     before = key(checkout)
@@ -50,6 +51,7 @@ def test_the_key_changes_with_the_sources_and_is_computed_quickly(checkout: Path
         before = key(checkout)
 
 
+@pytest.mark.medium
 def test_the_key_covers_every_module_that_a_compiled_module_imports() -> None:
     outside = []
     for module in MODULES:
@@ -145,6 +147,7 @@ def test_an_interruption_ends_the_compiler_and_its_child_processes(tmp_path: Pat
     assert wait_gone(child, 10)
 
 
+@pytest.mark.medium
 def test_no_compiled_function_gives_one_name_to_two_kinds_of_exceptions() -> None:
     """mypyc uses the type of the first exception for all uses of the name, and raises TypeError for others."""
     found = []

@@ -236,6 +236,15 @@ def test_real_nodes_run_compiled_modules_where_they_have_been_built(built: Path,
         assert not measured.recorder.errors
 
 
+def test_the_main_job_passes_on_the_compiled_build() -> None:
+    """These tests check that their nodes and campaigns are compiled if there is a build."""
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "tests/test_main_job.py"],
+        cwd=ROOT, capture_output=True, text=True, timeout=1200, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout[-4000:] + done.stderr
+
+
 def test_a_nodes_compiled_connections_pass_the_tests_of_the_interpreted_ones(tmp_path: Path) -> None:
     (tmp_path / "compiled.py").write_text("from sim.native import use\n\nassert use() == 'native', use()\n", encoding="utf-8")
     files = [str(ROOT / f"tests/node/io/{name}.py") for name in IO_TESTS]

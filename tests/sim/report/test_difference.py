@@ -72,6 +72,7 @@ def test_settings_and_checks_that_differ_are_listed_and_nothing_else(changed: Ch
     assert all(name.startswith("[[cuts]]") for name in listed)
 
 
+@pytest.mark.medium
 def test_runs_with_another_load_world_or_machine_cannot_be_compared(changed: Change) -> None:
     one = changed("one", {}, {})
     settings = settings_of(one)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from trace_maker import make
@@ -20,6 +21,7 @@ def test_a_run_does_not_differ_from_itself() -> None:
     assert list(lines(None)) == ["the two runs do not differ"]
 
 
+@pytest.mark.medium
 @settings(max_examples=30, derandomize=True)
 @given(place=st.integers(0, len(COMPARED) - 1), how=st.sampled_from(["data", "later", "missing"]))
 def test_the_first_moment_changed_is_the_one_found(place: int, how: str) -> None:

@@ -64,6 +64,7 @@ def text(made: Made) -> str:
     return page_of(made)
 
 
+@pytest.mark.medium
 def test_every_recorded_moment_is_in_the_page_once(text: str, made: Made) -> None:
     run = data_of(text)
     kinds = Counter(moment.kind for moment in made.trace.moments)
@@ -85,6 +86,7 @@ def test_every_recorded_moment_is_in_the_page_once(text: str, made: Made) -> Non
     assert 'id="left-out"' not in text
 
 
+@pytest.mark.medium
 def test_messages_and_operations_are_drawn_at_their_times(text: str, made: Made) -> None:
     run = data_of(text)
     sent = sorted(moment.at for moment in made.trace.moments if moment.kind == "send")
@@ -95,6 +97,7 @@ def test_messages_and_operations_are_drawn_at_their_times(text: str, made: Made)
         assert row[2] <= row[8] <= row[3]
 
 
+@pytest.mark.medium
 def test_the_page_opens_at_the_violation_with_few_enough_messages_to_follow(text: str, made: Made) -> None:
     begin, end = data_of(text)["window"]
     assert made.facts.violation is not None
@@ -124,6 +127,7 @@ def test_a_violation_that_is_only_in_the_trace_is_found() -> None:
     assert "two leaders in term 4" in page(trace, [], [], facts)
 
 
+@pytest.mark.medium
 def test_the_side_panel_has_the_violation_the_replay_command_and_every_fault_and_mark(text: str, made: Made) -> None:
     assert made.facts.violation is not None
     assert made.facts.violation.text in text
@@ -138,12 +142,14 @@ def test_the_side_panel_has_the_violation_the_replay_command_and_every_fault_and
         assert f"<th>{name}</th><td>{value}</td>" in text
 
 
+@pytest.mark.medium
 def test_the_illegal_operation_is_marked_and_no_other(text: str, made: Made) -> None:
     assert made.facts.violation is not None
     rows = data_of(text)["ops"]
     assert [place for place, row in enumerate(rows) if row[10]] == list(made.facts.violation.operations)
 
 
+@pytest.mark.medium
 def test_operations_of_a_client_that_overlap_stand_in_different_rows(text: str) -> None:
     run = data_of(text)
     seen = 0
@@ -159,6 +165,7 @@ def test_operations_of_a_client_that_overlap_stand_in_different_rows(text: str) 
     assert [about["name"] for about in run["clients"]] == ["c1", "c2", "c3", "c4"]
 
 
+@pytest.mark.medium
 def test_the_page_loads_nothing_from_anywhere(text: str) -> None:
     assert "http" not in text.replace("http://www.w3.org/2000/svg", "")
     assert re.findall(r'\bsrc="', text) == []
@@ -206,6 +213,7 @@ def test_text_from_a_run_is_never_interpreted_as_html_or_control_characters() ->
     assert "�" not in json.dumps(run)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("note", ["n", "x" * 5_000])
 def test_thirty_thousand_moments_fit_in_five_megabytes_with_little_work_for_each(note: str) -> None:
@@ -222,6 +230,7 @@ def test_thirty_thousand_moments_fit_in_five_megabytes_with_little_work_for_each
     assert ('id="left-out"' in text) == (len(note) > 10 and len(text) > MAX_PAGE_BYTES - 10_000)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("limit", [600_000, 300_000, 160_000])
 def test_if_a_page_would_be_too_large_what_is_farthest_from_the_violation_is_left_out(made: Made, limit: int) -> None:
     text = page_of(made, size_limit=limit)
@@ -244,6 +253,7 @@ def test_if_a_page_would_be_too_large_what_is_farthest_from_the_violation_is_lef
     assert ends(kept) == ends(whole)[: len(kept["messages"])]
 
 
+@pytest.mark.medium
 def test_the_overview_is_valid_svg_stays_within_its_frame_and_has_a_limited_size(text: str, made: Made) -> None:
     drawing = re.search(r'<figure id="still">(.*?)</figure>', text, re.S)
     assert drawing
@@ -260,6 +270,7 @@ def test_the_overview_is_valid_svg_stays_within_its_frame_and_has_a_limited_size
     assert len(drawing[1]) < 400_000
 
 
+@pytest.mark.medium
 def test_render_writes_the_page_to_the_given_path(made: Made, tmp_path: Path) -> None:
     path = render(tmp_path / "run.html", made.trace, made.history, made.schedule, made.facts)
     assert path.read_text(encoding="utf-8").startswith("<!doctype html>")

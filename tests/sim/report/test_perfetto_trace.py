@@ -123,6 +123,7 @@ def test_client_operations_are_pairs_that_begin_when_invoked_and_end_when_answer
     assert sum("illegal" in event["args"] for event in begins.values()) == 1
 
 
+@pytest.mark.medium
 def test_the_same_run_gives_the_same_bytes_compressed_too(made: Made, tmp_path: Path) -> None:
     plain = [write(tmp_path / f"{n}.json", made.trace, made.history, made.facts).read_bytes() for n in (1, 2)]
     packed = [write(tmp_path / f"{n}.json.gz", made.trace, made.history, made.facts).read_bytes() for n in (1, 2)]

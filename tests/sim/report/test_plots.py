@@ -5,9 +5,12 @@ from __future__ import annotations
 from io import StringIO
 from xml.etree import ElementTree
 
+import pytest
+
 from sim.report.plots import plotting
 
 
+@pytest.mark.medium
 def test_dollar_signs_begin_no_formula() -> None:
     svg, text = StringIO(), r"from $5 to \frac $6"
     with plotting(svg, 4, 3, caption=text) as canvas:

@@ -42,6 +42,7 @@ def played(rows: list[tuple[int, str, str, int]]) -> Trace:
     return trace
 
 
+@pytest.mark.medium
 @settings(max_examples=80, derandomize=True)
 @given(rows=steps)
 def test_for_any_events_no_two_states_of_a_node_overlap_and_no_message_is_lost(rows: list) -> None:
@@ -109,6 +110,7 @@ def test_packing_uses_no_more_rows_than_allowed_and_overlaps_only_when_it_must(s
             assert all(own[n][1] <= begin for n in range(place) if rows[n] == rows[place])
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=100, derandomize=True)
 @given(text=st.text())

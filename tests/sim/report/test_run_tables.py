@@ -33,6 +33,7 @@ def rows(path: Path) -> list[dict[str, str]]:
         return list(csv.DictReader(file))
 
 
+@pytest.mark.medium
 def test_both_formats_have_every_row_and_parquet_keeps_integers_beside_missing_values(run: Path, tmp_path: Path) -> None:
     counts = export(run, tmp_path / "tables", FORMATS)
     history = read_history(run / "history.jsonl")

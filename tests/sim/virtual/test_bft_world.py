@@ -52,6 +52,7 @@ def run(*faults: Fault, seed: int = 5, **changes: Any) -> tuple[RunResult, World
     return world.run(), world
 
 
+@pytest.mark.medium
 def test_everything_that_clients_ask_for_is_answered_by_enough_nodes() -> None:
     result, world = run()
     assert (result.outcome, result.text) == ("ok", "")
@@ -60,6 +61,7 @@ def test_everything_that_clients_ask_for_is_answered_by_enough_nodes() -> None:
     assert all(host.replica is not None and host.applied > 20 for host in world.hosts.values())
 
 
+@pytest.mark.medium
 def test_a_healthy_node_that_never_votes_is_reported_even_if_the_others_are_a_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     """Node n3 neither votes nor proposes."""
     vote, propose = Voter.vote_if_allowed, BftCore._lead
@@ -75,6 +77,7 @@ def test_a_healthy_node_that_never_votes_is_reported_even_if_the_others_are_a_qu
     assert "n3: up to date and connected, but took no part in the protocol" in result.text
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("variant", STRATEGIES)
 def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> None:
     bites: dict[str, int] = {}
@@ -88,6 +91,7 @@ def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> N
     assert any(name.startswith(f"byzantine {variant}: lies") for name in bites)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "params"), [("wipe", {}), ("rot", {"variant": "segment state"}), ("older disk", {"age": 200_000, "rest": 20_000})]
 )
@@ -99,6 +103,7 @@ def test_a_member_rejoins_through_power_cuts_beside_one_that_replays_the_past(ki
     assert not result.lost
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("nodes", [6, 7])
 def test_larger_clusters_tolerate_more_byzantine_and_more_stopped_nodes(nodes: int) -> None:
     faults = [lying("equivocate", "n3"), Fault(1, "gone", 400_000, 400_000, {"node": "n1"})]
@@ -115,6 +120,7 @@ def test_thresholds_are_those_of_the_committee() -> None:
         assert committee([f"n{k}" for k in range(nodes)]).quorum == quorum(nodes)
 
 
+@pytest.mark.medium
 def test_no_more_nodes_become_byzantine_than_the_protocol_tolerates() -> None:
     other = Fault(1, "byzantine", 200_000, QUICK.duration, {"node": "n3", "variant": "forge"})
     result, world = run(lying("garbage"), other)
@@ -135,6 +141,7 @@ def test_unknown_strategies_and_protocols_that_tolerate_no_byzantine_node_are_re
         observed(dataclasses.replace(QUICK, timing={"hop": 1}))
 
 
+@pytest.mark.medium
 def test_an_equivocator_is_found_out() -> None:
     blamed = set()
     for seed in range(3):
@@ -145,6 +152,7 @@ def test_an_equivocator_is_found_out() -> None:
     assert blamed == {"n1"}
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_same_seed_gives_the_same_trace_in_a_fresh_process_whatever_the_hash_seed() -> None:
     program = (

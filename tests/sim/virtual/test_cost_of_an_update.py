@@ -52,6 +52,7 @@ def counted(plan: Plan) -> Counter[str]:
     return Counter(Costs.counts)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize(
     ("protocol", "nodes", "messages", "size", "syncs"), [("raft", 3, 4, 250, 3.3), ("bft", 4, 30, 5_000, 11)]
@@ -67,6 +68,7 @@ def test_a_lone_update_costs_a_bounded_number_of_messages_bytes_and_syncs(
         assert (busy[name] - idle[name]) / updates <= most, name
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_simulated_runs_make_a_bounded_number_of_function_calls() -> None:
     """The number of calls stands for the speed of simulated runs, and does not depend on the machine. It is counted for each turn

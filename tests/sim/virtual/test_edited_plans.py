@@ -110,6 +110,7 @@ def test_valid_plans_are_accepted(edit: Any) -> None:
     assert loads(dumps(plan)) == plan
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize(
     "options",

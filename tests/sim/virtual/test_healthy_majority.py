@@ -37,6 +37,7 @@ def test_a_witness_and_a_new_member_that_has_missed_its_promotion_elect_a_leader
     assert any(op.op == "write" and op.outcome == "ok" and op.invoke > began for op in world.history)
 
 
+@pytest.mark.medium
 def test_a_snapshot_arrives_although_several_newer_ones_are_taken_meanwhile() -> None:
     plan = Plan(
         1, nodes=3, clients=2, timing={"retain_bytes": 16_000}, settings={"snapshot_bytes": 8_000},

@@ -24,6 +24,7 @@ def _run(protocol: str, variant: str, seed: int) -> World:
     return world
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("protocol", PLANS)
 @pytest.mark.parametrize("variant", ATTACKS)

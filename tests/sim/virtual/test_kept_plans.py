@@ -71,6 +71,7 @@ def run_as_it_failed(name: str) -> RunResult:
         return run.__wrapped__(name)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
 def test_a_plan_that_once_failed_passes(path: Path) -> None:
@@ -78,6 +79,7 @@ def test_a_plan_that_once_failed_passes(path: Path) -> None:
     assert result.outcome == OK, f"{result.oracle}: {result.text}"
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("steps_down", [True, False])
 def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_election(
     monkeypatch: pytest.MonkeyPatch, steps_down: bool
@@ -108,6 +110,7 @@ def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_
     assert (world.leader() in (hub, *rest)) == steps_down
 
 
+@pytest.mark.medium
 def test_after_a_kill_a_snapshot_may_replace_a_conflicting_tail_before_it_is_synced() -> None:
     """n1 has a log tail of term 1 on its disk and installs a snapshot of term 2 that ends within this tail. It is killed when the
     kernel has the new segment but before that is synced. n1 recovers correctly, but the oracle wrongly expected the old tail."""
@@ -116,6 +119,7 @@ def test_after_a_kill_a_snapshot_may_replace_a_conflicting_tail_before_it_is_syn
     assert result.marks["a snapshot is installed, and a conflicting tail is dropped"] >= 1
 
 
+@pytest.mark.medium
 def test_a_candidate_may_ask_for_votes_although_the_same_sync_has_truncated_its_log() -> None:
     """n5's disk is slow. One sync makes three things durable: the entries up to 278, n5's vote for itself, and the truncation to
     228 by the leader that has won the same term. The vote request had waited only for the first two, but the oracle also took the
@@ -126,6 +130,7 @@ def test_a_candidate_may_ask_for_votes_although_the_same_sync_has_truncated_its_
     assert result.marks["durable entries are dropped from the log"] >= 1
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_without_three_fixes_a_member_would_wait_forever_for_batches_that_are_already_ordered(
     monkeypatch: pytest.MonkeyPatch,

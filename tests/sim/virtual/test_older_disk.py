@@ -44,6 +44,7 @@ def test_a_follower_on_an_older_disk_raises_the_alarm_and_catches_up() -> None:
     run.world.settle()
 
 
+@pytest.mark.medium
 def test_it_is_also_reminded_of_entries_that_the_leader_has_since_replaced_by_a_snapshot() -> None:
     run = Run(1_500_000, timing={"retain_bytes": 300}, settings={"snapshot_bytes": 2_500})
     run.wait(1_400_000)
@@ -97,6 +98,7 @@ def blackout(seed: int, late: int, nodes: int = 3) -> RunResult:
     return observed(Plan(seed, nodes=nodes, clients=2, load=load, duration=3_000_000, schedule=faults, quorum=0)).run()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_after_a_blackout_an_older_disk_loses_nothing_if_all_nodes_return_together(nodes: int) -> None:
     result = blackout(SEED, 0, nodes)

@@ -20,6 +20,7 @@ def test_the_workload_switches_the_model_and_then_succeeds_with_the_commands_of_
     assert succeeded >= {kind for kind in Kind if kind >= Kind.CONFIGURE} - {Kind.IMPORT_SIGNED}
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize(
     ("machine", "protocol"),

@@ -37,6 +37,7 @@ def last_index(world: World, node: str) -> int:
     return core.observe().last_index
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("snapshot_bytes", "retain_bytes", "mark"),
     [
@@ -65,6 +66,7 @@ def test_a_cluster_survives_the_loss_of_its_leader_when_only_the_witness_has_the
     assert all(client.done > before for client, before in zip(world.clients, done, strict=True))
 
 
+@pytest.mark.medium
 def test_a_witness_refuses_queries_never_leads_and_becomes_a_full_member_when_its_setting_is_removed() -> None:
     world, leader, other = begun(3_000)
     asked = world.clients[0].ask("n3", Consistency.ANY, 400_000)

@@ -50,6 +50,7 @@ def _this_module_can_be_named(monkeypatch: pytest.MonkeyPatch) -> None:
 # ------------------------------------------------------------------------------------------- a function of the plan
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", range(5))
 def test_a_run_goes_well_and_the_same_plan_gives_the_same_hash_traced_or_not(seed: int) -> None:
     plan = replace(draw(seed), duration=4_000_000)
@@ -60,6 +61,7 @@ def test_a_run_goes_well_and_the_same_plan_gives_the_same_hash_traced_or_not(see
     assert (one.messages, one.turns, one.bites) == (traced.messages, traced.turns, traced.bites)
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_the_hash_is_the_same_in_a_fresh_process_whatever_its_hash_seed() -> None:
     plan = replace(draw(3), duration=2_000_000, operations=40)
@@ -127,6 +129,7 @@ def test_a_wiped_node_refuses_to_start_and_counts_as_lost() -> None:
     assert result.details["wipe: refused to start"] == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("until", [1_100_000, 401_000])
 def test_a_node_that_was_shut_down_is_started_once_even_if_the_fault_ends_during_the_shutdown(until: int) -> None:
     leave = Fault(0, "leave", 400_000, until, {"node": 1, "linger": 2_000, "rest": 5_000})

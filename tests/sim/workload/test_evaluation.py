@@ -45,6 +45,7 @@ def plainly(rows: list[tuple[int, int, bool]], at: int) -> tuple[int, int]:
     return (by_count, by_score) if wanted in counts else (DEPTH, DEPTH)
 
 
+@pytest.mark.medium
 def test_the_baselines_follow_their_definitions_also_with_repetitions_and_dislikes() -> None:
     rng = random.Random(3)
     rows = [(rng.randrange(60), min(rng.randrange(90), rng.randrange(90)), rng.random() > 0.15) for _ in range(900)]
@@ -78,6 +79,7 @@ def test_no_recommender_sees_an_item_before_it_is_asked_for_it() -> None:
     assert {score.hr_at_10.high for score in result.scores} == {0.0}
 
 
+@pytest.mark.medium
 def test_a_large_catalogue_needs_no_matrix_of_items() -> None:
     rows = [(number // 3, number % 150_000, 1) for number in range(300_000)]  # each three items are taken together twice
     users, items, _ = (np.array(column) for column in zip(*rows, strict=True))

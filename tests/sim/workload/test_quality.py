@@ -63,6 +63,7 @@ def test_a_tally_of_known_answers_has_the_right_values() -> None:
     assert tally.sources == {"model": 2, "popularity": 1, "static": 1}
 
 
+@pytest.mark.medium
 def test_every_answer_is_given_before_its_own_interaction_is_learned() -> None:
     class Watched(RankingMachine):
         """Records how many interactions the model knows at each query."""
@@ -111,6 +112,7 @@ def test_a_full_ranking_leaves_out_all_that_the_user_has_taken(monkeypatch: pyte
     assert not set(ranking.items) & set(range(100))
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_on_a_stream_with_trends_a_fresh_model_is_far_better_than_a_stale_one_and_than_chance() -> None:
     stream = trending(5000)

@@ -29,6 +29,7 @@ def test_users_come_in_bursts() -> None:
     assert same > 1500
 
 
+@pytest.mark.medium
 def test_with_drifts_other_items_become_popular() -> None:
     steady, drifting = (synthetic(20, 2000, 6000, drifts=drifts, seed=2) for drifts in (0, 12))
     half = len(steady) // 2

@@ -239,6 +239,7 @@ scalars = st.one_of(st.booleans(), st.integers(-(1 << 62), 1 << 62), st.floats(a
 tables = st.dictionaries(st.text(max_size=8), scalars, max_size=4)
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @given(
     st.dictionaries(

@@ -198,6 +198,7 @@ async def test_malformed_data_ends_only_its_own_connection(noise: bytes) -> None
             await in_thread(lambda: get(address, "/livez"))
 
 
+@pytest.mark.medium
 async def test_a_request_whose_body_does_not_arrive_takes_no_slot_and_ends_with_an_error() -> None:
     def talk(address: Address) -> tuple[bytes, bytes]:
         with socket.create_connection((address.host, address.port), timeout=5) as slow:

@@ -263,6 +263,7 @@ async def test_responses_that_exceed_the_sockets_buffer_arrive_whole_and_in_orde
     assert len(node.direct) == 2
 
 
+@pytest.mark.medium
 async def test_empty_lines_do_not_keep_a_connection_open(nursery: trio.Nursery) -> None:
     address = await nursery.start(partial(serve_http, limits=Limits(idle_s=0.5)), FreeNode(), Address("127.0.0.1", 0), None)
 

@@ -335,6 +335,7 @@ async def test_a_burst_that_was_used_up_grows_back_to_its_size_and_no_further(au
 # ----------------------------------------------------------------------------- slow, silent and too many clients
 
 
+@pytest.mark.medium
 async def test_a_client_that_does_not_read_loses_its_connection() -> None:
     node = FakeNode()
     node.known = list(range(10_000))

@@ -25,6 +25,8 @@ from tritonclient.utils import InferenceServerException
 from node.io.server.server import Node
 from sim.local.folder.ports import HOST
 
+pytestmark = pytest.mark.medium
+
 Client = triton.InferenceServerClient
 
 

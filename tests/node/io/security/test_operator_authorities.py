@@ -111,6 +111,7 @@ async def test_another_spelling_of_the_issuer_does_not_pass_for_a_common_authori
     assert "issued by the operator of al," in str(await seen_by_bob(folder, files))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("subject", ["ridethrough operator of alice", f"ridethrough authority {CLUSTER}"])
 async def test_an_authority_below_an_operators_is_refused(folder: Path, subject: str) -> None:
     below = signed_authority(subject, ec.generate_private_key(ec.SECP256R1()), authority_of(folder, "al"))

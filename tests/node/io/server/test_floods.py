@@ -31,7 +31,7 @@ from node.protocol import (
     StatusRequest,
 )
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.medium]
 
 MIB = 1 << 20
 

@@ -40,6 +40,7 @@ def one(text: str) -> Any:
     return found[1]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=150, derandomize=True)
 @given(VALUES | st.dictionaries(NAMES.map(Keyword), VALUES, max_size=4))

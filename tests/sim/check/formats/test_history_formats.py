@@ -48,6 +48,7 @@ def written(ops: list[Op], form: str, kv: bool) -> bytes:
     return ("\n".join(lines) + "\n").encode()
 
 
+@pytest.mark.medium
 @settings(max_examples=40, derandomize=True, deadline=None)
 @given(st.integers(0, 10**6), st.sampled_from(FORMATS), st.booleans(), st.booleans())
 def test_a_history_in_each_format_is_recognised_and_read_correctly(seed: int, form: str, kv: bool, named: bool) -> None:

@@ -84,6 +84,7 @@ VALUES = st.none() | st.integers() | st.text('aä€😀 \t\n"\\;]', max_size=4)
 CALLS = st.tuples(st.sampled_from(["read", "write", "cas"]), st.sampled_from(["ok", "info", "fail"]), VALUES, VALUES)
 
 
+@pytest.mark.medium
 @settings(max_examples=80, derandomize=True, deadline=None)
 @given(
     st.lists(CALLS, max_size=5),

@@ -26,6 +26,7 @@ def passes(made: Made) -> bool:
     return all(finding.passed for finding in check_by_index(made))
 
 
+@pytest.mark.medium
 @settings(max_examples=25, derandomize=True, deadline=None)
 @given(st.integers(0, 10**6))
 def test_both_checkers_accept_a_correct_history(seed: int) -> None:
@@ -34,6 +35,7 @@ def test_both_checkers_accept_a_correct_history(seed: int) -> None:
     assert check_history(convert(made.operations)).outcome is Outcome.LINEARIZABLE
 
 
+@pytest.mark.medium
 @settings(max_examples=60, derandomize=True, deadline=None)
 @given(st.integers(0, 10**6))
 def test_a_history_that_the_general_checker_refuses_is_also_refused_by_index(seed: int) -> None:
@@ -55,6 +57,7 @@ def test_a_history_that_the_general_checker_refuses_is_also_refused_by_index(see
         assert not passes(made)
 
 
+@pytest.mark.medium
 def test_the_general_checker_refuses_most_histories_with_a_changed_answer() -> None:
     refused = 0
     for seed in range(40):

@@ -50,6 +50,7 @@ def test_the_lengths_that_appends_returned_must_match_the_order_that_reads_show(
     assert check_history([one, Op(APPEND, "x", 1, 0, 9, "b", length=1)]).outcome is Outcome.NOT
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_work_for_a_history_with_high_concurrency_is_proportional_to_its_length() -> None:
     ops = simulate(Shape(100, 50_000, values=0, mix=REGISTER), 5)

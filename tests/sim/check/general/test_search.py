@@ -43,6 +43,7 @@ def read(value: object, invoke: int, returned: int | None, process: int = 1) -> 
     return Op(READ, "x", process, invoke, returned, value)
 
 
+@pytest.mark.medium
 @SLOW
 @given(histories(texts=False, most=6) | histories(texts=True, most=6))
 def test_a_short_history_gets_the_same_verdict_as_from_trying_every_order(ops: list[Op]) -> None:
@@ -51,6 +52,7 @@ def test_a_short_history_gets_the_same_verdict_as_from_trying_every_order(ops: l
     assert judged(ops) is expected
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @SLOW
 @given(histories(texts=False, most=14) | histories(texts=True, most=14))
@@ -62,6 +64,7 @@ def test_a_history_gets_the_same_verdict_as_from_a_simple_search(ops: list[Op]) 
 MIXES = [None, {READ: 1, WRITE: 1}, {READ: 1, APPEND: 1}, {READ: 2, WRITE: 1, APPEND: 2, CAS: 1}]
 
 
+@pytest.mark.medium
 @settings(max_examples=150, derandomize=True, deadline=None)
 @given(st.integers(0, 10**6), st.sampled_from(MIXES), st.integers(2, 6), st.sampled_from([0, 2, 4]), st.booleans())
 def test_the_reported_operation_is_the_first_to_return_that_no_order_explains(
@@ -182,6 +185,7 @@ def test_impossible_histories_are_refused_with_the_reason() -> None:
         check_history([Op(APPEND, "x", 0, 0, 1, "a"), write(3, 2, 3)])
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("virtual_clock")
 def test_a_history_that_takes_too_long_is_undecided_soon_after_the_time_limit() -> None:
     verdict = check_history(hard(), 0.5)
@@ -205,6 +209,7 @@ def test_a_history_that_takes_too_much_memory_is_undecided() -> None:
     assert "memory" in verdict.reason
 
 
+@pytest.mark.medium
 @pytest.mark.usefixtures("virtual_clock")
 def test_a_hard_key_leaves_time_for_the_others() -> None:
     easy = [replace(op, key="easy") for op in (write(1, 0, 1), read(2, 2, 3))]
@@ -245,6 +250,7 @@ PUBLISHED = {
 }
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("virtual_clock")
 @pytest.mark.parametrize("shape", PUBLISHED.values(), ids=PUBLISHED.keys())

@@ -6,6 +6,7 @@ import itertools
 import random
 from collections.abc import Sequence
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -100,6 +101,7 @@ def linearizable_by_pairs(operations: Sequence[Operation]) -> bool:
     )
 
 
+@pytest.mark.medium
 @settings(max_examples=200)
 @given(st.randoms(use_true_random=False))
 def test_the_check_agrees_with_the_definition_on_short_histories(rng: random.Random) -> None:

@@ -42,6 +42,7 @@ def cli(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cli]:
         Control(folder).down()
 
 
+@pytest.mark.medium
 def test_a_cluster_is_made_started_cut_restored_and_stopped_from_the_command_line(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     made = cli.json("init", "--nodes", "3", "--domains", "3")
@@ -60,6 +61,7 @@ def test_a_cluster_is_made_started_cut_restored_and_stopped_from_the_command_lin
     cli.inside("status", code=3)
 
 
+@pytest.mark.medium
 def test_a_command_that_a_message_suggests_can_be_run_as_it_is_printed(cli: Cli) -> None:
     def hint(text: str) -> str:
         found = re.search("`(.*?)`", text)
@@ -95,6 +97,7 @@ def test_the_hints_of_recover_name_its_source_and_its_target_and_no_other_cluste
         assert f"/cluster.py up --folder {target}`" in done.stdout + done.stderr
 
 
+@pytest.mark.medium
 def test_all_domains_can_be_cut_and_restored_with_one_command(cli: Cli) -> None:
     assert cli.inside("cut", "all").stdout.startswith("every domain has no power: n1, n2, n3")
     words = cli.inside("restore", "all").stdout
@@ -103,6 +106,7 @@ def test_all_domains_can_be_cut_and_restored_with_one_command(cli: Cli) -> None:
     assert "every domain has power" in cli.inside("restore", "all", code=2).stderr
 
 
+@pytest.mark.medium
 def test_a_node_that_dies_at_once_is_not_reported_as_started(cli: Cli) -> None:
     mode = cli.folder / "nodes" / "n1" / "mode"
     cli.inside("kill", "n1")
@@ -195,10 +199,12 @@ def test_invalid_input_is_reported_in_one_line_with_its_exit_code(cli: Cli, args
     assert answer["code"] == answer["exit_code"] == code
 
 
+@pytest.mark.medium
 def test_a_rank_request_that_no_node_answers_has_its_own_exit_code_and_says_why(cli: Cli) -> None:
     assert "n1: " in cli.inside("rank", "--user", "1", code=3).stderr
 
 
+@pytest.mark.medium
 def test_up_reports_if_there_is_no_leader_in_time_and_stops_the_cluster(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     done = cli.inside("up", "--nodes", "1", "--domains", "1", "--wait", "1", "--node-command", STANDIN, code=3)
@@ -211,6 +217,7 @@ def test_with_fewer_nodes_than_domains_each_node_has_its_own_domain(tmp_path: Pa
     assert made["nodes"]["n1"]["domain"] == "A"
 
 
+@pytest.mark.medium
 def test_a_cluster_comes_up_without_the_node_whose_journal_is_damaged(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cluster = layout.create(cli.folder, 3, 3, "kv")
@@ -229,6 +236,7 @@ def test_a_cluster_comes_up_without_the_node_whose_journal_is_damaged(tmp_path: 
         cli.inside("down")
 
 
+@pytest.mark.medium
 def test_up_says_how_to_replace_a_node_whose_disk_was_wiped_and_which_options_had_no_effect(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cluster = layout.create(cli.folder, 3, 3, "kv")
@@ -242,6 +250,7 @@ def test_up_says_how_to_replace_a_node_whose_disk_was_wiped_and_which_options_ha
         cli.inside("down")
 
 
+@pytest.mark.medium
 def test_up_reports_the_last_output_of_a_node_that_ended(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     last = json.dumps([sys.executable, "-c", "import sys; sys.exit('no room on the disk')"])
@@ -273,6 +282,7 @@ def test_a_cluster_whose_supervisor_file_is_invalid_counts_as_not_running(tmp_pa
     assert "cluster.py up`" in cli.inside("down", code=3).stderr
 
 
+@pytest.mark.medium
 def test_down_stops_a_cluster_even_if_its_configuration_has_become_invalid(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cli.inside("init", "--nodes", "1", "--domains", "1")
@@ -334,6 +344,7 @@ def test_an_audit_of_equal_logs_succeeds_and_one_of_a_fork_or_of_corrupt_bytes_f
     assert "FORK at index 2 between n1 and n2" in Cli(other.folder).inside("verify", code=1).stdout
 
 
+@pytest.mark.medium
 def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -101,6 +101,7 @@ def test_http_and_a_feed_manage_the_same_model(cluster):
         assert [http(cluster, "configure", {"settings": one})["status"] for one in ({"model": 1}, {"rate": -1})] == [409, 400]
 
 
+@pytest.mark.medium
 def test_import_uses_the_limits_of_the_cluster_and_takes_dislikes(cluster):
     Path("f.csv").write_text("user,item,value\n" + "".join(f"{user},1,{user % 2 * 3 - 1}\n" for user in range(60)))
     assert "more than 50 different users" in run(cluster, "import", "f.csv", code=2)["error"]
@@ -143,6 +144,7 @@ def holders(folder, text):
     return sorted(path.name.split("-")[0] for path in folder.iterdir() if text in path.read_bytes())
 
 
+@pytest.mark.medium
 def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
     size, name = 1 << 16, "a-user-to-forget"
     settings = {"storage": {"archive": False, "snapshot_bytes": size, "reserve_bytes": size}}
@@ -165,6 +167,7 @@ def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
         assert not holders(data, name.encode())
 
 
+@pytest.mark.medium
 def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
     Path("t.csv").write_text("user,item,title\n1,10,Kettle\n1,11,Heater\n2,10,Kettle\n")
     with cluster.feed() as feed:
@@ -179,6 +182,7 @@ def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
         assert [run(cluster, "import", "t.csv")["imported"] for _ in range(2)] == [3, 0]
 
 
+@pytest.mark.medium
 def test_a_cluster_keeps_model_1_and_recovery_keeps_model_and_settings(tmp_path):
     with LocalCluster(tmp_path / "old", nodes=1, settings={"ranking": {"model": 1}}) as old, old.feed() as feed:
         run(old, "backup", str(tmp_path / "empty"))

@@ -49,6 +49,7 @@ def test_a_twins_campaign_reports_how_many_of_all_scenarios_it_played() -> None:
     assert "GREEN" in result.stderr
 
 
+@pytest.mark.medium
 def test_the_results_do_not_depend_on_the_number_of_processes() -> None:
     rows = [json_of(run(twins, "--scenarios", "120", "--rounds", "2", "--jobs", jobs, "--json")) for jobs in ("1", "2")]
     same = ("played", "dealt_doubly", "with_evidence", "committed_before_healing", "messages", "rounds_to_commit")
@@ -61,6 +62,7 @@ def test_all_scenarios_are_played_if_there_are_few_enough() -> None:
     assert report["total_told_apart"] == 64
 
 
+@pytest.mark.medium
 def test_the_replay_command_of_a_failure_gives_the_same_failure() -> None:
     asked = ("--twins", "2", "--over-budget", "--plain", "--rounds", "3", "--jobs", "1")
     result = run(twins, *asked, "--scenarios", "400", "--stop-after", "1", "--json")
@@ -96,6 +98,7 @@ def test_byzzfuzz_finds_a_planted_bug_and_replays_it(monkeypatch: pytest.MonkeyP
     assert "sends changed messages to" in again.stdout
 
 
+@pytest.mark.medium
 def test_a_campaign_of_byzzfuzz_ends_at_its_time_limit() -> None:
     report = json_of(run(byzzfuzz, "--minutes", "0.01", "--jobs", "1", "--json"))
     assert report["exit_code"] == 0
@@ -156,6 +159,7 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     assert idle.void(byzantine=False) == ["nothing was ever committed before the links were healed"]
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     words = ["--nodes", "5", "--rounds", "2", "--plain", "--scenario", "786", "--mutant", "quorum-of-three-f-plus-one-only"]
@@ -166,6 +170,7 @@ def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     assert report["replay"].endswith("--mutant quorum-of-three-f-plus-one-only --scenario 786")
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_an_unknown_mutant_is_bad_input() -> None:
     command = [sys.executable, "scripts/partition.py", "byzzfuzz", "--mutant", "quorum-one-shot"]

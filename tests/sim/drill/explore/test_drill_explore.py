@@ -126,6 +126,7 @@ def test_an_interrupted_campaign_makes_no_run_twice(tmp_path, monkeypatch, limit
         campaign(tmp_path / "out", ["cut"])
 
 
+@pytest.mark.medium
 def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possible(tmp_path, monkeypatch):
     drills = Drills(monkeypatch)
     assert campaign(tmp_path / "fine", ["partition"]).run().exit_code == 0

@@ -41,6 +41,7 @@ def do(session: Session, line: str) -> Answer:
     return [session.execute(command) for command in parse(line, session.names)][-1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("options", [Options(), Options(protocol="bft", nodes=4), FIXED_LEADER], ids=["raft", "bft", "plugin"])
 def test_a_run_with_stops_is_the_same_as_one_without(options: Options) -> None:
     request = Request(options)
@@ -98,6 +99,7 @@ def test_breakpoints_stop_every_command_that_goes_on(session: Session) -> None:
         do(session, "delete 1")
 
 
+@pytest.mark.medium
 def test_at_the_end_of_the_run_the_result_is_shown_and_one_can_only_go_back(session: Session) -> None:
     end = do(session, "run")
     assert end.data["outcome"] == "ok"
@@ -118,6 +120,7 @@ def test_the_story_of_an_entry_tells_who_stored_committed_and_applied_it(session
         do(session, "entry 4000")
 
 
+@pytest.mark.medium
 def test_the_story_of_an_entry_tells_who_dropped_it() -> None:
     """A leader without contact appends entries that are never committed. The next leader's entries replace them."""
     cut = Fault(0, "partition", 500_000, 1_500_000, {"shape": "leader"})
@@ -151,6 +154,7 @@ def press_ctrl_c(run: PausedRun) -> None:
         time.sleep(0.001)
 
 
+@pytest.mark.medium
 def test_after_ctrl_c_the_run_stops_and_can_go_on() -> None:
     run = PausedRun(Request(), Request().plan(SEED))
 
@@ -188,6 +192,7 @@ def test_a_second_ctrl_c_ends_an_event_that_never_ends() -> None:
 # ----------------------------------------------------------------------------------------------------------- command line
 
 
+@pytest.mark.medium
 @pytest.mark.process
 def test_other_commands_do_not_import_the_timeline_that_stops() -> None:
     """It inherits from a class that these commands may use compiled, which Python refuses."""

@@ -17,6 +17,7 @@ from sim.explore.lockstep.scenarios import ScenarioError
 pytestmark = pytest.mark.simulation
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("scope", SCOPES)
 def test_no_seed_makes_honest_nodes_disagree_or_blame_each_other_or_crash(scope: str) -> None:
     tally = campaign.play_batch(FuzzTask(Shape(scope=scope)), range(60))
@@ -67,6 +68,7 @@ def test_a_vote_for_a_parent_older_than_the_timeout_certificate_allows_is_found(
     assert "agreement" in {player.play(seed).oracle for seed in seeds}
 
 
+@pytest.mark.medium
 def test_a_core_that_does_not_verify_certificates_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     def believe(certificate: QuorumCertificate, *rest: Any) -> None:
         return

@@ -30,6 +30,7 @@ def sample(player: Player, count: int) -> list[int]:
     return [order[place] for place in range(count)]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("shape", [USUAL, PLAIN, Shape(nodes=6, stop=2, lie=1), Shape(nodes=7, stop=2, lie=2, twins=1)])
 def test_no_sampled_scenario_makes_honest_nodes_disagree_or_blame_each_other_or_stop_committing(shape: Shape) -> None:
     player = Player(shape)
@@ -38,6 +39,7 @@ def test_no_sampled_scenario_makes_honest_nodes_disagree_or_blame_each_other_or_
         assert not played.oracle, (number, played.oracle, played.text)
 
 
+@pytest.mark.medium
 def test_twins_contradict_each_other_in_the_sample_and_honest_nodes_hold_evidence_of_it() -> None:
     tally = campaign.play_batch(TwinsTask(USUAL, 1), range(40))
     assert tally.void(byzantine=True) == []
@@ -95,6 +97,7 @@ def test_more_twins_than_may_be_byzantine_make_honest_nodes_commit_different_ent
     assert "n4" in played.text
 
 
+@pytest.mark.medium
 def test_a_quorum_that_is_too_small_is_found() -> None:
     player = Player(PLAIN)
     object.__setattr__(player.committee, "quorum", 2)

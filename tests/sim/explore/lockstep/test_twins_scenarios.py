@@ -63,6 +63,7 @@ def test_the_total_without_symmetries_counts_every_combination_of_choices() -> N
     assert Space(4, 1, 6, 2, deaf=True).plain_total == 2048**6
 
 
+@pytest.mark.medium
 @settings(max_examples=60, derandomize=True, deadline=None)
 @given(st.sampled_from([(4, 1), (6, 1), (5, 0), (5, 2)]), st.integers(0), st.integers(0, 10_000))
 def test_a_scenario_keeps_its_number_if_equivalent_instances_are_exchanged(
@@ -91,6 +92,7 @@ def test_twins_lead_in_some_rounds_and_other_nodes_in_others() -> None:
     assert any(len(set(plan.sides)) == 1 for plans in scenarios for plan in plans)
 
 
+@pytest.mark.medium
 @settings(max_examples=40, derandomize=True, deadline=None)
 @given(st.integers(1, 2_000), st.integers())
 def test_an_order_contains_every_number_once(total: int, seed: int) -> None:
@@ -106,6 +108,7 @@ def test_orders_of_different_seeds_differ_and_those_of_the_same_do_not() -> None
     assert max(first) > big // 2 > min(first)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("bits", [62, 514, 2_600])
 def test_a_sample_is_spread_evenly_over_all_numbers(bits: int) -> None:
     order = Order(1 << bits, 5)
@@ -132,6 +135,7 @@ def test_the_error_for_a_number_that_does_not_exist_says_how_many_scenarios_ther
         space.number(space.scenario(0) * 2)
 
 
+@pytest.mark.medium
 def test_where_there_are_too_many_symmetries_only_some_honest_nodes_are_interchangeable() -> None:
     space = Space(8, 0, 2)
     assert 0 < space.alike < 8

@@ -50,6 +50,7 @@ def _this_module_can_be_named(monkeypatch: pytest.MonkeyPatch) -> None:
 # ----------------------------------------------------------------------------------------------------------- draws
 
 
+@pytest.mark.medium
 @given(st.sampled_from(list(KINDS)).flatmap(lambda kind: faults(kind, nodes=4, duration=2_000_000)))
 @settings(derandomize=True, deadline=None, max_examples=120)
 def test_a_drawn_fault_is_valid_and_can_be_saved(fault: Fault) -> None:
@@ -58,6 +59,7 @@ def test_a_drawn_fault_is_valid_and_can_be_saved(fault: Fault) -> None:
     assert loads(dumps(Plan(0, schedule=(fault,)))).schedule == (fault,)
 
 
+@pytest.mark.medium
 @given(schedules(nodes=5, most=6))
 @settings(derandomize=True, deadline=None, max_examples=80)
 def test_a_schedule_is_in_order_numbered_and_within_the_budget(schedule: tuple[Fault, ...]) -> None:
@@ -67,6 +69,7 @@ def test_a_schedule_is_in_order_numbered_and_within_the_budget(schedule: tuple[F
     assert len(damaged) <= budget(5)
 
 
+@pytest.mark.medium
 def test_a_schedule_shrinks_to_nothing_and_a_needed_fault_to_the_simplest() -> None:
     quick = settings(derandomize=True, deadline=None, database=None)
     assert find(schedules(), lambda schedule: True, settings=quick) == ()
@@ -154,6 +157,7 @@ class Wary(WorldMachine):
     plan: ClassVar[Plan] = replace(WorldMachine.plan, nodes=3, oracles=("strategies_brought:NobodyIsElectedTwice",))
 
 
+@pytest.mark.medium
 def test_a_state_machine_finds_a_violation_and_prints_the_steps() -> None:
     with pytest.raises(Violation, match="leads after") as caught:
         run_state_machine_as_test(Wary, settings=settings(few, max_examples=60, stateful_step_count=6, database=None))

@@ -87,6 +87,7 @@ def messages_of(strategy: Strategy) -> list[tuple[str, Any]]:
     return sent
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("name", STRATEGIES)
 def test_every_strategy_lies_raises_nothing_and_depends_only_on_its_random_stream(name: str) -> None:
     lies = 0

@@ -46,6 +46,7 @@ def test_a_part_that_a_generator_cannot_replace_is_a_single_point_of_failure(tmp
     assert ("transformer",) in [found.parts for found in study(*site.load(path)).stops_writes]
 
 
+@pytest.mark.medium
 def test_with_a_better_placement_fewer_nodes_lose_power_at_once() -> None:
     grid, nodes = site.load(EXAMPLE)
     instead = better(grid, nodes, ["rack A", "rack B", "rack C"])

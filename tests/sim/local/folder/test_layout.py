@@ -33,6 +33,7 @@ def test_five_nodes_over_three_domains_are_two_two_and_one(made: layout.Cluster)
     assert made.domains == ("A", "B", "C")
 
 
+@pytest.mark.medium
 @given(st.integers(1, MAX_NODES), st.data())
 def test_domains_consist_of_consecutive_nodes_have_nearly_equal_sizes_and_no_port_is_used_twice(
     nodes: int, data: st.DataObject
@@ -248,6 +249,7 @@ def test_in_namespaces_nodes_and_clients_connect_to_the_nodes_own_addresses(tmp_
 # ------------------------------------------------------------------------------------------------ bft
 
 
+@pytest.mark.medium
 def test_every_node_of_a_bft_cluster_has_a_key_of_its_own_that_the_others_know(tmp_path: Path) -> None:
     made = layout.create(tmp_path / "c", 4, 4, "kv", settings=SMALL, protocol="bft")
     assert layout.load(made.folder) == made
@@ -268,6 +270,7 @@ def test_every_node_of_a_bft_cluster_has_a_key_of_its_own_that_the_others_know(t
     assert made.signing.key.public not in known.values()
 
 
+@pytest.mark.medium
 def test_changing_the_ports_does_not_change_the_keys(tmp_path: Path) -> None:
     made = layout.create(tmp_path / "c", 4, 4, "kv", settings=SMALL, protocol="bft")
     moved = layout.move_ports(made.folder)
@@ -276,6 +279,7 @@ def test_changing_the_ports_does_not_change_the_keys(tmp_path: Path) -> None:
     assert moved.committee() == made.committee()
 
 
+@pytest.mark.medium
 def test_a_committee_that_is_too_small_to_be_safe_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match="It takes 6 members"):
         layout.create(tmp_path / "c", 5, 5, "kv", protocol="bft", stop=2, lie=1)

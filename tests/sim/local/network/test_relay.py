@@ -61,6 +61,7 @@ async def test_rule_6_a_refused_connection_is_reset(world: World) -> None:
     assert world.relay.counts["n1>n2"].dials_refused == 1
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("source", ["n1", OUTSIDE])
 async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: World, source: str) -> None:
     for abort in (False, True):
@@ -78,6 +79,7 @@ async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: Wo
     assert world.relay.counts[f"{source}>n2"].swallowed_ends == 2
 
 
+@pytest.mark.medium
 @pytest.mark.process
 async def test_rule_2_the_reset_of_a_killed_process_does_not_leave_a_silent_domain(world: World) -> None:
     """The child process ends with unread data in its socket, so its kernel sends a reset."""
@@ -112,6 +114,7 @@ async def test_without_silence_the_end_of_a_connection_arrives_at_once(world: Wo
         assert not await hears_nothing(dialled, 5)
 
 
+@pytest.mark.medium
 async def test_rule_1_no_byte_crosses_after_the_silence_begins_and_dropped_bytes_are_counted(world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -147,6 +150,7 @@ async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(virtual_cloc
         assert got == stuck_at - len(b"hi")
 
 
+@pytest.mark.medium
 async def test_rule_3_an_old_connection_stays_dead_after_restore_and_a_new_one_lives(world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -168,6 +172,7 @@ async def test_rule_3_the_silent_side_does_not_notice_when_the_other_side_closes
         assert await hears_nothing(accepted)
 
 
+@pytest.mark.medium
 async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reaches_the_other_side(world: World) -> None:
     async with listening(world.target) as listener:
         world.relay.silence("B")
@@ -182,6 +187,7 @@ async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reach
         assert world.relay.counts["n1>n2"].born_dead == 1
 
 
+@pytest.mark.medium
 async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_buffers_fill_up(
     virtual_clock: MockClock, world: World
 ) -> None:
@@ -223,6 +229,7 @@ async def test_a_silence_leaves_links_between_other_domains_alone(world: World) 
             assert await dialled.receive_some() == b"to n3"
 
 
+@pytest.mark.medium
 async def test_one_direction_can_be_silent_while_the_other_speaks(world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -261,6 +268,7 @@ def test_the_error_for_a_port_in_use_names_it_and_no_other_port_stays_open() -> 
         socket.create_server(("127.0.0.1", world.ports[0])).close()
 
 
+@pytest.mark.medium
 async def test_a_connection_that_arrives_while_its_link_is_removed_does_not_stop_the_relay(world: World) -> None:
     links = world.relay.links
     for _ in range(20):  # trio runs the tasks of one turn in random order

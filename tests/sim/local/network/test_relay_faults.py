@@ -52,6 +52,7 @@ async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(
         assert not world.relay.tolls("second")["n1", "n2"].as_json()
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("way", [("n1", "n2"), ("n2", "n1")])
 async def test_rule_4_a_dial_is_swallowed_whichever_direction_is_cut_and_counted_to_the_fault(
     world: World, way: tuple[str, str]
@@ -68,6 +69,7 @@ async def test_rule_4_a_dial_is_swallowed_whichever_direction_is_cut_and_counted
         await pair(world, listener)
 
 
+@pytest.mark.medium
 async def test_two_faults_on_one_direction_open_it_only_when_both_are_lifted(world: World) -> None:
     async with listening(world.target) as listener:
         world.relay.block("a", [("n1", "n2")])
@@ -124,6 +126,7 @@ async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(worl
             assert b"".join([part async for part in accepted]) == data
 
 
+@pytest.mark.medium
 async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         one, one_end = await pair(world, listener)

@@ -40,6 +40,7 @@ CLIENTS = "sim/virtual/stock/bft.py"
 """This file has two safeguards of the protocol: how many equal replies the simulated clients need, and how nonces are drawn."""
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("name", list(MUTANTS))
 def test_a_mutant_applies_to_the_current_source_and_compiles(name: str) -> None:
@@ -79,11 +80,13 @@ def test_no_two_mutants_of_a_table_are_the_same_change(protocol: str) -> None:
     assert len(set(changes)) == len(changes)
 
 
+@pytest.mark.medium
 def test_a_mutants_mark_exists() -> None:
     known = places()
     assert [mutant.mark for mutant in MUTANTS.values() if mutant.mark and mutant.mark not in known] == []
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(("protocol", "name"), FOCUSES)
 def test_a_focus_gives_a_plan_whose_faults_lie_within_it(protocol: str, name: str) -> None:
     focus = focuses(protocol)[name]

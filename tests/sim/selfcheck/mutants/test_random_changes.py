@@ -85,6 +85,7 @@ def test_a_condition_whose_evaluation_may_do_more_matters_whatever_its_value_is(
     assert removed.only_if is only_if
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_random_mutant_changes_one_place_and_compiles(protocol: str) -> None:
     for number in range(1, 31):
@@ -110,6 +111,7 @@ def test_a_draw_repeats_exactly_and_does_not_depend_on_line_numbers(tmp_path: Pa
     conditions.draw.cache_clear()
 
 
+@pytest.mark.medium
 def test_the_name_of_a_random_mutant_must_be_complete() -> None:
     for name in ("random:7:1", "random:raft:7", "random:raft:x:1", "random:raft:7:0", "random:raft:7:999999"):
         with pytest.raises(MutantError, match=r"random mutants are named random:PROTOCOL:DRAW:NUMBER|there are the numbers 1 to"):
@@ -146,6 +148,7 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     assert fate.cpu_s > 0
 
 
+@pytest.mark.medium
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
     (row,) = run_order(Order(protocol="raft", mutants=[name], runs={"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
@@ -171,6 +174,7 @@ def test_a_mutant_runs_only_the_seeds_in_which_its_change_can_have_an_effect() -
     assert control.relevant(CHANGE) == ({"": [2, 3]}, 3)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("values", "outcome", "trace", "test", "result"),
     [
@@ -266,6 +270,7 @@ def test_random_mutants_cannot_be_combined_with_named_ones() -> None:
 # ------------------------------------------------------------------------------------------------- equivalent changes
 
 
+@pytest.mark.medium
 def test_every_equivalent_change_is_still_possible() -> None:
     possible = defaultdict(list)
     for protocol in PROTOCOLS:

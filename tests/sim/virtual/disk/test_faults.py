@@ -77,6 +77,7 @@ MAKERS: dict[str, Callable[[Random], Condition]] = {
 """Name of a fault, as in `MemoryDisk.effects` -> a function that creates it."""
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(ops=st.lists(OPS, min_size=3, max_size=25), seed=st.integers(0, 1 << 20), fault=st.sampled_from(sorted(MAKERS)))
 def test_the_same_seed_gives_the_same_damage(ops: list[Op], seed: int, fault: str) -> None:
@@ -92,6 +93,7 @@ def test_the_same_seed_gives_the_same_damage(ops: list[Op], seed: int, fault: st
     assert run() == run()
 
 
+@pytest.mark.medium
 @settings(max_examples=80, deadline=None, derandomize=True)
 @given(ops=st.lists(OPS, max_size=25))
 def test_unsynced_bytes_are_counted_only_in_files_that_exist(ops: list[Op]) -> None:
@@ -122,6 +124,7 @@ def test_unsynced_bytes_are_still_counted_after_a_rename_but_not_after_a_removal
     assert disk.unsynced_bytes == 1
 
 
+@pytest.mark.medium
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(ops=st.lists(OPS, max_size=20), seed=st.integers(0, 1 << 20), fault=st.sampled_from(["write error", "failed fsync"]))
 def test_after_an_error_every_call_fails_and_what_was_synced_survives_restart_and_cut(

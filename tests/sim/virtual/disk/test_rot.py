@@ -66,6 +66,7 @@ def snapshots(disk: MemoryDisk, *indexes: int) -> None:
         disk.perform(write_ops(make_manifest(ME, index, 1, bytes(32), ["n1"], chunks), chunks))
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("sector", [False, True])
 def test_rot_in_a_journal_is_corruption_or_lies_in_the_documented_window(sector: bool) -> None:
     parts = ("segment header", "segment state", "batch header", "batch records")
@@ -149,6 +150,7 @@ def test_if_the_newest_snapshot_has_rot_an_older_one_is_used(part: str, sector: 
             newest(disk, ME)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("make", [MisdirectedWrite, LostWrite, LyingSync])
 def test_writes_that_never_arrived_are_noticed_unless_they_were_the_newest(make: type) -> None:
     """Recovery refuses, restores everything, or misses a tail if nothing on the disk proves that the tail had been synced."""
@@ -229,6 +231,7 @@ def test_a_misdirected_write_over_durable_records_is_noticed_on_recovery() -> No
     assert corrupt == 80
 
 
+@pytest.mark.medium
 def test_the_fault_that_misdirects_parts_of_snapshots_never_makes_a_node_forget_synced_entries_unnoticed() -> None:
     """The oracle of the Raft log raises a Violation if a node starts with fewer entries than it had synced."""
     damaged = 0

@@ -43,6 +43,7 @@ def judged(variant: str) -> Counter[str]:
     return checked
 
 
+@pytest.mark.medium
 def test_a_third_of_the_seeds_run_the_ranking_machine_and_the_others_keep_their_plans() -> None:
     mixed = [draw(seed, Options(machine=MIXED)) for seed in range(150)]
     assert {plan.machine for plan in mixed} == {"kv", *RANKING_WEIGHTS}
@@ -73,6 +74,7 @@ def test_the_model_is_compiled_before_the_time_limit_of_a_run_begins(monkeypatch
         worker.run_plan(Request(), draw(0, Options(machine="ranking")))
 
 
+@pytest.mark.medium
 def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_of_query() -> None:
     workload = subjects.machine("ranking/from-model-1").workload("c1", Random(1))
     commands = [workload.command(1, seq) for seq in range(1, 1500)]
@@ -81,6 +83,7 @@ def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_o
     assert {workload.query()[1] for _ in range(200)} == set(QueryKind)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("variant", RANKING_WEIGHTS)
 def test_the_machine_keeps_every_promise(monkeypatch: pytest.MonkeyPatch, variant: str) -> None:
     monkeypatch.setattr(trials, "LONG_SHARE", float(variant == "ranking/narrow"))
@@ -100,6 +103,7 @@ def _present_rows(column: FrozenColumn, rows: Any) -> Any:
 _TAKE = FrozenColumn.take
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("owner", "name", "replacement", "broken"),
     [
@@ -129,6 +133,7 @@ def test_a_run_fails_if_all_nodes_break_a_promise_alike(monkeypatch: pytest.Monk
     assert observed(draw(0, Options(machine="ranking", nodes=3))).run().oracle == "ranking: imports"
 
 
+@pytest.mark.medium
 def test_linearizable_queries_that_wait_for_a_slow_model_may_fill_its_line() -> None:
     """In this run two of them have their quorum, and a third query is refused as busy."""
     plan = draw(1664, Options(machine="ranking"))
