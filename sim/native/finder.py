@@ -74,7 +74,7 @@ def forgo() -> None:
 
 def node_program(root: Path = ROOT) -> list[str]:
     """Returns the beginning of the command that runs a node. The node uses compiled modules if a build of the current sources
-    exists. It then handles more updates a second; docs/reference/benchmarks.md says how many."""
+    exists. It then handles about half as many updates again (docs/reference/benchmarks.md)."""
     folder = home(root) / key(root)
     if not _forgone and folder.is_dir() and NativeFinder(folder).complete:
         return [*module_command("sim.native.node"), str(folder)]
