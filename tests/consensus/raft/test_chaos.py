@@ -46,14 +46,12 @@ def chaos(seed: int, size: int, duration: int = 5_000_000) -> CoreWorld:
     return world
 
 
-@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(20))
 def test_three_nodes_stay_safe_and_recover(seed: int) -> None:
     chaos(seed, 3)
 
 
-@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(100, 120))
 def test_five_nodes_stay_safe_and_recover(seed: int) -> None:

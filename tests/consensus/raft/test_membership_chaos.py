@@ -53,7 +53,6 @@ def chaos(seed: int, duration: int = 6_000_000) -> None:
     seen["removed and informed"] += len(memberships) == 1
 
 
-@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(20))
 def test_the_members_change_under_faults_without_harm(seed: int) -> None:

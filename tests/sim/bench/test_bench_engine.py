@@ -76,6 +76,7 @@ def test_two_threads_of_a_worker_measure_one_after_the_other_and_name_their_mach
     assert name in found["settings"]["machines"]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("arguments", [WAN, THROUGHPUT])
 def test_workers_with_other_sources_are_refused(
     arguments: tuple[str, ...], scheduler: str, monkeypatch: pytest.MonkeyPatch
