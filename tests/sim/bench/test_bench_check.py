@@ -20,6 +20,7 @@ def test_a_generated_history_depends_only_on_the_seed_and_passes_the_check() -> 
     assert counted["answers_match"] > 1_000
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_benchmark_reports_corruptions_that_were_not_found_and_checkers_that_disagree(
     monkeypatch: pytest.MonkeyPatch,

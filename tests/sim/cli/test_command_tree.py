@@ -108,7 +108,6 @@ def test_old_spellings_are_the_same_commands_but_are_not_offered() -> None:
         assert name not in [item.value for item in GROUPS[group].shell_complete(click.Context(GROUPS[group]), name)]
 
 
-@pytest.mark.medium
 def test_no_message_or_page_uses_an_old_spelling() -> None:
     old = re.compile(
         rf"(ridethrough |`)cluster ({'|'.join(entries(model_commands.SECTIONS))})\b|partition disk .*--(system|run)\b"

@@ -225,6 +225,7 @@ def test_plans_of_a_corpus_have_only_the_faults_that_the_options_allow(tmp_path:
     assert (left.seed, left.weather.loss, left.weather.ordered) == (2, 0.0, True)
 
 
+@pytest.mark.medium
 def test_both_kinds_of_exploration_are_compared_until_they_catch_a_mutant(tmp_path: Path) -> None:
     told: list[str] = []
     (found,) = compare(["votes-twice"], "raft", Terms(stop=1, budget=20), 1, None, told.append)

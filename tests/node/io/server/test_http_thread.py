@@ -256,7 +256,6 @@ class DiskFaults:
             raise self.fail
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     "error",
     [

@@ -130,7 +130,6 @@ async def test_connections_that_send_nothing_do_not_keep_clients_out(alone: tupl
             one.close()
 
 
-@pytest.mark.medium
 async def test_a_client_beyond_the_limit_is_refused_with_the_reason(alone: tuple[RealCluster, RealNode]) -> None:
     made, _ = alone
     hello = wire.encode(Hello(wire.VERSION, made.cluster, "client"))
@@ -145,7 +144,6 @@ async def test_a_client_beyond_the_limit_is_refused_with_the_reason(alone: tuple
         await frames.aclose()
 
 
-@pytest.mark.medium
 async def test_no_command_or_query_of_random_bytes_stops_a_node(alone: tuple[RealCluster, RealNode]) -> None:
     import random
 
@@ -172,7 +170,6 @@ async def test_no_command_or_query_of_random_bytes_stops_a_node(alone: tuple[Rea
     assert "Traceback" not in node.words
 
 
-@pytest.mark.medium
 async def test_sigterm_ends_a_node_with_exit_code_0_while_all_sorts_of_clients_are_connected(
     alone: tuple[RealCluster, RealNode],
 ) -> None:
@@ -230,7 +227,6 @@ def test_a_signal_before_the_node_serves_ends_it_with_exit_code_0(tmp_path: Path
             socket.create_connection((HOST, port), timeout=1)
 
 
-@pytest.mark.medium
 async def test_a_node_whose_disk_fails_stops_and_loses_no_acknowledged_write(tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path / "c", 1)) as made:
         node = made.start("n1", most_file_bytes=96 << 10)

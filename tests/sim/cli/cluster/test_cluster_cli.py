@@ -42,7 +42,6 @@ def cli(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cli]:
         Control(folder).down()
 
 
-@pytest.mark.medium
 def test_a_cluster_is_made_started_cut_restored_and_stopped_from_the_command_line(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     made = cli.json("init", "--nodes", "3", "--domains", "3")
@@ -61,7 +60,6 @@ def test_a_cluster_is_made_started_cut_restored_and_stopped_from_the_command_lin
     cli.inside("status", code=3)
 
 
-@pytest.mark.medium
 def test_a_command_that_a_message_suggests_can_be_run_as_it_is_printed(cli: Cli) -> None:
     def hint(text: str) -> str:
         found = re.search("`(.*?)`", text)
@@ -97,7 +95,6 @@ def test_the_hints_of_recover_name_its_source_and_its_target_and_no_other_cluste
         assert f"/cluster.py up --folder {target}`" in done.stdout + done.stderr
 
 
-@pytest.mark.medium
 def test_all_domains_can_be_cut_and_restored_with_one_command(cli: Cli) -> None:
     assert cli.inside("cut", "all").stdout.startswith("every domain has no power: n1, n2, n3")
     words = cli.inside("restore", "all").stdout
@@ -106,7 +103,6 @@ def test_all_domains_can_be_cut_and_restored_with_one_command(cli: Cli) -> None:
     assert "every domain has power" in cli.inside("restore", "all", code=2).stderr
 
 
-@pytest.mark.medium
 def test_a_node_that_dies_at_once_is_not_reported_as_started(cli: Cli) -> None:
     mode = cli.folder / "nodes" / "n1" / "mode"
     cli.inside("kill", "n1")
@@ -344,7 +340,6 @@ def test_an_audit_of_equal_logs_succeeds_and_one_of_a_fork_or_of_corrupt_bytes_f
     assert "FORK at index 2 between n1 and n2" in Cli(other.folder).inside("verify", code=1).stdout
 
 
-@pytest.mark.medium
 def test_real_nodes_learn_rank_and_lose_nothing_acknowledged_to_a_power_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

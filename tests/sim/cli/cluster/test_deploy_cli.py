@@ -129,6 +129,7 @@ def replace(hosts: Hosts, lost: str) -> None:
         return done.stdout
 
     assert "scp -r nodes/n4 root@127.0.0.4:" in run("replace", lost, "--host", "127.0.0.4=A")
+    assert config_file.load(hosts.deployed / "nodes" / "n4" / "config.toml")[0].founders == ("n1", "n2", "n3")
     hosts.start("n4")
     wait_until(lambda: lost not in run("members"), f"n4 has replaced {lost}")
     assert f"{lost} is removed, and its certificate is revoked" in run("remove", lost)

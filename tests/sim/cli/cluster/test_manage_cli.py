@@ -101,7 +101,6 @@ def test_http_and_a_feed_manage_the_same_model(cluster):
         assert [http(cluster, "configure", {"settings": one})["status"] for one in ({"model": 1}, {"rate": -1})] == [409, 400]
 
 
-@pytest.mark.medium
 def test_import_uses_the_limits_of_the_cluster_and_takes_dislikes(cluster):
     Path("f.csv").write_text("user,item,value\n" + "".join(f"{user},1,{user % 2 * 3 - 1}\n" for user in range(60)))
     assert "more than 50 different users" in run(cluster, "import", "f.csv", code=2)["error"]
@@ -167,7 +166,6 @@ def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
         assert not holders(data, name.encode())
 
 
-@pytest.mark.medium
 def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
     Path("t.csv").write_text("user,item,title\n1,10,Kettle\n1,11,Heater\n2,10,Kettle\n")
     with cluster.feed() as feed:

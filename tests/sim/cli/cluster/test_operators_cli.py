@@ -203,7 +203,6 @@ def test_an_operator_in_kubernetes_runs_one_pod_that_the_others_can_reach(folder
     assert {"127.0.0.3", "ridethrough-0.ridethrough.ranking.svc"} <= set(certificates.inspect(config.tls.certificate).hosts)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_pod_whose_volume_is_lost_declares_it(folder: Path) -> None:
     """Runs the script of the init container, with folders in place of the volumes."""
@@ -232,7 +231,6 @@ def test_a_pod_whose_volume_is_lost_declares_it(folder: Path) -> None:
     assert start() == ["lost-1"]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(("nodes", "quorum", "zones"), [(4, 3, 4), (9, 6, 3)])
 def test_one_operator_gets_bft_pods_of_which_any_zone_may_fail(tmp_path: Path, nodes: int, quorum: int, zones: int) -> None:
     run("deploy", tmp_path / "pods", *KUBERNETES, "--protocol", "bft", "--nodes", nodes)
@@ -243,7 +241,6 @@ def test_one_operator_gets_bft_pods_of_which_any_zone_may_fail(tmp_path: Path, n
     assert config.bft_committee().quorum == quorum
 
 
-@pytest.mark.medium
 def test_one_operator_gets_a_bft_cluster_for_hosts(tmp_path: Path) -> None:
     hosts = [word for number in (1, 2, 3) for word in ("--host", f"127.0.0.{number}=D{number}")]
     options = ("deploy", tmp_path / "hosts", "--to", "systemd", "--protocol", "bft", *hosts, "--host")

@@ -255,7 +255,6 @@ def test_a_drill_with_a_partition_counts_the_dropped_bytes_and_is_checked_with_a
     assert left_behind(out) == []
 
 
-@pytest.mark.medium
 def test_the_same_scenario_runs_on_virtual_time_and_its_folder_can_be_exported_and_compared(tmp_path: Path) -> None:
     plan = tmp_path / "cut.toml"
     plan.write_text(PARTITION, encoding="utf-8")

@@ -123,6 +123,7 @@ def test_the_name_of_a_random_mutant_must_be_complete() -> None:
 # ------------------------------------------------------------------------------------------------- runs
 
 
+@pytest.mark.medium
 def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
     names = [f"random:raft:0:{number}" for number in range(1, 21)]
     plain, watched = (list(run_order(Order(protocol="raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))

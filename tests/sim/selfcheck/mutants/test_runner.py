@@ -60,6 +60,7 @@ def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracl
     assert f"{name}" in line(finding)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "oracle", "seed"),
     [

@@ -70,6 +70,7 @@ def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tm
     assert found["error"].endswith("::test_wrong fails although nothing is changed")
 
 
+@pytest.mark.medium
 def test_a_test_that_passes_only_after_another_one_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     tests = "ran = []\ndef test_a():\n    ran.append(1)\ndef test_b():\n    assert has_majority('a', {'a'}) and ran"
     code, found = swept(tmp_path, tests, "--jobs", "1")
