@@ -60,6 +60,12 @@ def test_a_cluster_is_made_started_cut_restored_and_stopped_from_the_command_lin
     cli.inside("status", code=3)
 
 
+def test_a_domain_runs_on_battery_until_that_is_switched_off(cli: Cli) -> None:
+    for words, nodes in ((["B"], ["n2"]), (["B", "--off"], [])):
+        cli.inside("battery", *words)
+        assert [flag.parent.name for flag in cli.folder.glob("nodes/*/on-battery")] == nodes
+
+
 def test_a_command_that_a_message_suggests_can_be_run_as_it_is_printed(cli: Cli) -> None:
     def hint(text: str) -> str:
         found = re.search("`(.*?)`", text)

@@ -16,7 +16,7 @@ from sim.local import LocalCluster, operate
 from sim.local.folder import layout
 from sim.local.supervisor.control import Control
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 
 class Cluster:
