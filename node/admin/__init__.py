@@ -1,1 +1,1 @@
-"""Operating a cluster: files for deployments (systemd, Kubernetes), import of interactions, and export of the model."""
+"""What an operator does with a cluster: deploy it, back it up, and move tables into and out of its model."""

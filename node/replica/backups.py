@@ -1,10 +1,10 @@
-"""Sends a snapshot to the operator, for a backup (`node.admin.download`).
+"""Sends a snapshot to the operator, for a backup (`node.admin.backup.download`).
 
 The operator fetches it with the messages that peers use: `StateWanted`, and then a `ChunkRequest` for each piece. A backup does
 not need the leader, and adds nothing to the log. It costs this node one snapshot, and at most one piece in each turn.
 
 In a BFT cluster, the snapshot is one that a quorum has signed already. The operator fetches the blocks after it with
-`HistoryRequest` (`node.admin.bft_download`)."""
+`HistoryRequest` (`node.admin.backup.bft_download`)."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from node.admin.importing import Importer, model_stats
+from node.admin.model.importing import Importer, model_stats
 from node.io.client.feed import Feed
 from node.io.client.types import ClientError
 from node.ranking.settings import ModelSettings

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.admin.table_files import TableError, TableWriter
+from node.admin.tables.table_files import TableError, TableWriter
 from sim.explore.coverage import without_direction
 from sim.virtual.result import RunResult
 

@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass, field, make_dataclass
 from pathlib import Path
 from typing import Any, Final, get_type_hints
 
-from node.admin import table_files
-from node.admin.table_files import TableWriter
+from node.admin.tables import table_files
+from node.admin.tables.table_files import TableWriter
 from sim.bench.statistics import mean_interval
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell

@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee
-from node.admin import bft_history
-from node.admin.bft_history import History, PublicKeys
-from node.admin.bft_salvage import Snapshot
-from node.admin.deployment import Deployment
+from node.admin.backup import bft_history
+from node.admin.backup.bft_history import History, PublicKeys
+from node.admin.backup.bft_salvage import Snapshot
+from node.admin.deployment.files import Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, SETTINGS, node_names
 from node.io.config import config

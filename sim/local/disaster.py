@@ -2,8 +2,8 @@
 recover`.
 
 The state of a local cluster is rebuilt from the nodes' disks (`node.replica.salvage`). That of a deployed one comes over the
-network (`node.admin.download`), or from copies of the disks. A recovery creates a new cluster with this state, a local or a
-deployed one.
+network (`node.admin.backup.download`), or from copies of the disks. A recovery creates a new cluster with this state, a local or
+a deployed one.
 
 With BFT, no single node is trusted. A backup has a snapshot that a quorum has signed and the final blocks after it, and whoever
 reads it computes the state (`sim.local.bft_backup`). The new cluster begins a new log with it (`node.storage.first_state`).
@@ -26,13 +26,15 @@ from consensus.bft.committee import Committee
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
-from node.admin import bft_download, bft_salvage, deployment, download, operators, systemd
-from node.admin.bft_history import History
-from node.admin.bft_salvage import Snapshot
-from node.admin.deployment import OPERATOR, Deployment
+from node.admin.backup import bft_download, bft_salvage, download
+from node.admin.backup.bft_history import History
+from node.admin.backup.bft_salvage import Snapshot
+from node.admin.deployment import files as deployment
+from node.admin.deployment import operators, systemd
+from node.admin.deployment.files import OPERATOR, Deployment
+from node.admin.deployment.kubernetes import PROBE
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names
-from node.admin.kubernetes import PROBE
 from node.admin.progress import Watch
 from node.disk import DiskError
 from node.formats import NewerFormat
@@ -515,7 +517,7 @@ def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
 
 
 def recover_deployment(found: Survey, target: Path, members: Sequence[Member], http_port: int) -> tuple[Deployment, list[str]]:
-    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.create`."""
+    """Like `recover`, for hosts with systemd. Also returns the warnings of `node.admin.deployment.files.create`."""
     if found.committee is not None:
         operators.check_tolerance(members, *tolerance_for(found.committee, len(members)))
     return deployment.create(

@@ -1,5 +1,5 @@
 """Changes the members of a running cluster: adds, removes and replaces nodes. The cluster is a local one, or one on several
-machines (`node.admin.deployment`)."""
+machines (`node.admin.deployment.files`)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ import trio
 
 from consensus.quorum import is_quorum, spare
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
-from node.admin import deployment, kubernetes, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import node_names
 from node.io import fork

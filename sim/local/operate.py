@@ -16,7 +16,7 @@ import trio
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
 from node import ranking
-from node.admin import deployment
+from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat

@@ -11,7 +11,8 @@ from typing import Any, Final, TypedDict
 
 import trio
 
-from node.admin import deployment, kubernetes, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.folder import CONFIG
 from node.io.client import file as client_file

@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
 
-from node.admin.table_files import TableWriter, check_formats
+from node.admin.tables.table_files import TableWriter, check_formats
 from node.io.durable_file import new_files
 from sim.check.history import Operation, iterate_history
 from sim.check.records import nodes_of

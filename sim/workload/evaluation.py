@@ -11,7 +11,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from node.admin.interactions import Interaction, Step, Watch, unwatched
+from node.admin.interactions.reader import Interaction, Step, Watch, unwatched
 from node.ranking import ModelSettings, commands
 from node.ranking.ids import Id
 from node.ranking.settings import MODEL

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from node.admin.interactions import InteractionFile, ReadOptions
+from node.admin.interactions.reader import InteractionFile, ReadOptions
 from node.admin.tables.cells import BadCell
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import Id

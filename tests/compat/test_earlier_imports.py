@@ -13,7 +13,7 @@ import pytest
 import trio
 from cluster_cli import ROOT, Cli
 
-from node.admin.importing import model_stats
+from node.admin.model.importing import model_stats
 from sim.local import LocalCluster, operate
 
 pytestmark = pytest.mark.process

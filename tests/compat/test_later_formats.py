@@ -15,7 +15,7 @@ from script_inside import ROOT, run_inside
 
 from consensus import wire
 from consensus.bft.block import ROTATION_VERSION
-from node.admin import operators
+from node.admin.deployment import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
 from node.io.config import file as config_file

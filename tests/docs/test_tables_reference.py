@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.admin.table_files import columns
+from node.admin.tables.table_files import columns
 from sim.bench.results import Run
 from sim.bench.wan.results import WanRun
 from sim.explore.seed_table import SeedRow

@@ -19,9 +19,9 @@ from rich.text import Text
 
 from node import escape
 from node.admin.console import Console
+from node.admin.deployment.kubernetes import Kubernetes
 from node.admin.errors import ClusterError
-from node.admin.kubernetes import Kubernetes
-from node.admin.table_files import TableWriter
+from node.admin.tables.table_files import TableWriter
 from node.io.terminal import echo
 
 MARKUP = st.lists(st.sampled_from([*"\\`*_[]()<>|~$#!&;-+=.:1a é\n", "&amp;", "<b>", "1. ", "http://a"]), min_size=1).map("".join)

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import click
 
-from node.admin.table_files import FORMATS, TableError, check_formats, write_table
+from node.admin.tables.table_files import FORMATS, TableError, check_formats, write_table
 from node.io.terminal import echo
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY

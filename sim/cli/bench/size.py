@@ -31,7 +31,7 @@ def size(users: int, items: int, seconds: float, folder: Path | None, as_json: b
     For each, three nodes import the same number of rows, publish the model and replace a follower, while a client sends 100
     writes a second. Takes about six minutes, 4 GB of memory and 10 GB of disk space. Exits with 1 if a write failed."""
     from node.admin.errors import ClusterError
-    from node.admin.importing import ImportStopped
+    from node.admin.model.importing import ImportStopped
     from node.io.client.types import ClientError
     from sim.bench.size import SMALL, measure
 

@@ -10,8 +10,10 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from node.admin import deployment, kubernetes, operators, progress, systemd
-from node.admin.deployment import HTTP_PORT, PORT, README, Deployment, Platform
+from node.admin import progress
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, operators, systemd
+from node.admin.deployment.files import HTTP_PORT, PORT, README, Deployment, Platform
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from consensus.raft.membership import MAX_VOTES
-from node.admin import deployment
+from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
 from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import Finite

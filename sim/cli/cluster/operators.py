@@ -8,10 +8,11 @@ from typing import Any
 import click
 
 from consensus.bft.committee import CommitteeError
-from node.admin import deployment, operators
-from node.admin.deployment import PORT
+from node.admin.deployment import files as deployment
+from node.admin.deployment import operators
+from node.admin.deployment.files import PORT
+from node.admin.deployment.operators import MEMBER_FILE, CommitteeFile, PublicMember
 from node.admin.errors import ClusterError
-from node.admin.operators import MEMBER_FILE, CommitteeFile, PublicMember
 from node.io.config.config import MACHINES
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import given_options, say, show, without_cluster

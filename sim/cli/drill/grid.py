@@ -13,7 +13,7 @@ from typing import Final
 import click
 
 from node.admin.errors import ClusterError
-from node.admin.table_files import CSV, TableError
+from node.admin.tables.table_files import CSV, TableError
 from node.io.terminal import echo
 from sim.cli import command_line, tables
 from sim.cli.drill.output import console, fail

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from node.admin.console import Console
-from node.admin.table_files import CSV, EXACT_HELP, FORMATS
+from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS
 from node.io.terminal import echo
 from sim.cli import command_line
 from sim.cli.drill.output import console, fail

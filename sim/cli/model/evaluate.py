@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from node.admin.errors import ClusterError
-from node.admin.interactions import Survey
+from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.terminal import echo
 from node.ranking import ModelSettings

@@ -13,15 +13,15 @@ import click
 import trio
 
 from node.admin import progress
-from node.admin.columns import ROLES
-from node.admin.earlier_imports import earlier_readings, plainer_options
 from node.admin.errors import FAILED, ClusterError
-from node.admin.import_notes import ImportNote, add_note, hash_of, related_notes
-from node.admin.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
-from node.admin.interactions import ReadOptions, Rows, Survey
-from node.admin.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
+from node.admin.interactions.columns import ROLES
+from node.admin.interactions.earlier_imports import earlier_readings, plainer_options
+from node.admin.interactions.reader import ReadOptions, Rows, Survey
+from node.admin.model.import_notes import ImportNote, add_note, hash_of, related_notes
+from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
 from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
+from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
 from node.io.client.types import ClientError
 from node.io.terminal import echo
@@ -316,7 +316,7 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
 @common
 def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
     """Write the users and items of a version of the model to files in DIR, with the factors of the model."""
-    from node.admin.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
+    from node.admin.model.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
 
     cluster = operate.load_ranking(folder)
 

@@ -148,8 +148,8 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
 
     Unknown users and items are created. If it is interrupted, run the same command again."""
     # These take long to import, and the other commands do not need them.
-    from node.admin import factors
-    from node.admin.importing import NoRoom, check_room
+    from node.admin.model import factors
+    from node.admin.model.importing import NoRoom, check_room
     from node.admin.tables.source import UnreadableTable
     from sim.cli.model.reading import step
 

@@ -16,10 +16,10 @@ from typing import Any, Final
 import click
 
 from node.admin import progress
-from node.admin.columns import ROLES
 from node.admin.errors import ClusterError
-from node.admin.events import OTHERS, key_of
-from node.admin.interactions import InteractionFile, ReadOptions, Survey, Watch
+from node.admin.interactions.columns import ROLES
+from node.admin.interactions.events import OTHERS, key_of
+from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey, Watch
 from node.admin.tables.dates import ORDERS
 from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format

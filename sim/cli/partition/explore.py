@@ -11,7 +11,7 @@ from typing import Any, Final, NoReturn
 import click
 
 from node.admin.console import Console
-from node.admin.table_files import CSV, FORMATS, TableError, check_formats
+from node.admin.tables.table_files import CSV, FORMATS, TableError, check_formats
 from node.io.terminal import echo
 from sim import native
 from sim.cli.command_line import Finite, Names

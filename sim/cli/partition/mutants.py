@@ -17,7 +17,7 @@ from typing import Any, Final, NoReturn
 import click
 from click.core import ParameterSource
 
-from node.admin.table_files import CSV, FORMATS, TableError, check_formats, write_table
+from node.admin.tables.table_files import CSV, FORMATS, TableError, check_formats, write_table
 from node.io.terminal import echo
 from sim import installation, invocation
 from sim.cli.command_line import Finite, Names

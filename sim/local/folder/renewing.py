@@ -1,6 +1,6 @@
 """Renews and revokes the TLS certificates of a cluster, for `ridethrough cluster certificates`. The cluster is a local one, or
-one on several machines (`node.admin.deployment`). In the second case, the operator must then copy the changed files to these
-machines.
+one on several machines (`node.admin.deployment.files`). In the second case, the operator must then copy the changed files to
+these machines.
 
 The functions raise ClusterError, except `first_end`. The cluster may be running or stopped, and certificates may have expired:
 only files are read and written. Running nodes notice the changes.
@@ -18,7 +18,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TypedDict
 
-from node.admin import deployment, kubernetes
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import ClusterFolder, node_names
 from node.io.durable_file import exclusive

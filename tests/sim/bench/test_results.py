@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 from pyarrow import parquet
 
-from node.admin.table_files import write_table
+from node.admin.tables.table_files import write_table
 from sim.bench import page
 from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot

@@ -8,7 +8,8 @@ from pathlib import Path
 
 from consensus.core import EntryKind, encode_entry
 from node import kv
-from node.admin import deployment, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import systemd
 from node.io.config import file as config_file
 from node.state.blocks import PLACES, commands_group, encode_block, open_group
 from node.state.state import ReplicatedState

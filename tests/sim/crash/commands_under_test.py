@@ -6,7 +6,8 @@ them is lost, or if the files of another are there but do not work."""
 import sys
 from pathlib import Path
 
-from node.admin import deployment, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import systemd
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.durable_file import is_half_replaced, new_files

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from node.admin.table_files import CSV, TableError, TableWriter
+from node.admin.tables.table_files import CSV, TableError, TableWriter
 from sim.explore.seed_table import seed_table
 from sim.faults.fault import Fault
 from sim.virtual.plan import Plan

@@ -15,8 +15,9 @@ import pytest
 from click.testing import CliRunner
 
 from node import Consistency, kv
-from node.admin import bft_download, deployment
-from node.admin.bft_history import decode
+from node.admin.backup import bft_download
+from node.admin.backup.bft_history import decode
+from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
 from node.io import documents
 from node.io.client import file as client_file

@@ -15,9 +15,10 @@ from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
 from node import Consistency, kv
-from node.admin import deployment, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import systemd
+from node.admin.deployment.systemd import Systemd
 from node.admin.errors import ClusterError
-from node.admin.systemd import Systemd
 from node.io import documents
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk

@@ -11,9 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from node.admin import deployment
+from node.admin.deployment import files as deployment
+from node.admin.deployment.systemd import Systemd
 from node.admin.errors import ClusterError
-from node.admin.systemd import Systemd
 from sim.local import blocking, members
 from sim.local.folder import layout
 

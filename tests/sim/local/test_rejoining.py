@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from node.admin import deployment, kubernetes, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
 from node.io.server.command import main
 from node.kv import get, put

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from pyarrow import parquet
 
-from node.admin import table_files
-from node.admin.table_files import CSV, FORMATS, PARQUET, TableError, TableWriter, check_formats
+from node.admin.tables import table_files
+from node.admin.tables.table_files import CSV, FORMATS, PARQUET, TableError, TableWriter, check_formats
 from sim.check.history import HistoryError, read_history
 from sim.report.run_folder import RunFolderError
 from sim.report.run_tables import TABLES, export

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from node.admin.interactions import Interaction
+from node.admin.interactions.reader import Interaction
 from node.io.client import SyncClient
 from node.protocol import Consistency
 from sim.local import LocalCluster

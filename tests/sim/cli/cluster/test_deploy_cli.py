@@ -21,7 +21,8 @@ from real_node import RealNode, wait_until
 from script_inside import run_inside
 
 from node import kv
-from node.admin import deployment, pod_probe
+from node.admin.deployment import files as deployment
+from node.admin.deployment import pod_probe
 from node.io.client import file as client_file
 from node.io.client.file import ClusterAddress
 from node.io.client.sync import SyncClient

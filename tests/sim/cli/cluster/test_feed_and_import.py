@@ -20,9 +20,9 @@ from typing import Any
 import pytest
 import trio
 
-from node.admin import importing
-from node.admin.earlier_imports import earlier_rows
-from node.admin.interactions import CHUNK, Interaction, ReadOptions, Rows
+from node.admin.interactions.earlier_imports import earlier_rows
+from node.admin.interactions.reader import CHUNK, Interaction, ReadOptions, Rows
+from node.admin.model import importing
 from node.io.client.feed import Declined, Feed, SyncFeed, open_feed
 from node.ranking import RankingMachine, commands
 from node.ranking.commands import Kind, Status

@@ -16,7 +16,7 @@ import pytest
 import yaml
 from four_operators import NAMES, deploy, make_committee, public_files, run
 
-from node.admin import deployment
+from node.admin.deployment import files as deployment
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file

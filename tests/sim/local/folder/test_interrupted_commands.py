@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 from kills import killed_at_each_step
 
-from node.admin import deployment, kubernetes, systemd
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
 from node.io.client import file as client_file
 from node.io.config import file as config_file

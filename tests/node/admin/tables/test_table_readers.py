@@ -10,7 +10,7 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from node.admin.interactions import InteractionFile, ReadOptions, Survey
+from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables import parts
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable

@@ -14,8 +14,8 @@ from trio.testing import MockClock
 from consensus import wire
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.timing import Timing
-from node.admin import bft_download
-from node.admin.bft_history import History, PublicKeys, decode
+from node.admin.backup import bft_download
+from node.admin.backup.bft_history import History, PublicKeys, decode
 from node.admin.errors import ClusterError
 from node.io.config.config import Address, Member
 from node.io.net.frames import HandshakeError

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from node.admin.deployment import README, Deployment, copy_program, fill, introduction
+from node.admin.deployment.files import README, Deployment, copy_program, fill, introduction
 from node.admin.folder import BATTERY
 from node.io.config.config import BFT, Member
 from node.io.durable_file import replace

@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
-from node.admin import deployment
-from node.admin.deployment import COMMITTEE_FILE, Deployment, Platform
+from node.admin.deployment import files as deployment
+from node.admin.deployment.files import COMMITTEE_FILE, Deployment, Platform
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import PRIVATE, SETTINGS, SIGNING_KEY, require_empty
 from node.formats import take_version

@@ -12,7 +12,7 @@ from typing import Any, Final
 import numpy as np
 
 from node.admin.progress import Watch
-from node.admin.table_files import TableWriter
+from node.admin.tables.table_files import TableWriter
 from node.io.client.client import Client
 from node.io.client.types import QueryResult
 from node.io.durable_file import new_files

@@ -19,11 +19,11 @@ from typing import IO, Any, Final
 
 import msgpack
 
-from node.admin import columns
-from node.admin.columns import Chosen, find_columns, joined_columns, knows_header, missing
-from node.admin.events import EventType, Weigher, Weights, is_empty
-from node.admin.joined_cells import joined_id, joined_time
-from node.admin.rivals import Judge
+from node.admin.interactions import columns
+from node.admin.interactions.columns import Chosen, find_columns, joined_columns, knows_header, missing
+from node.admin.interactions.events import EventType, Weigher, Weights, is_empty
+from node.admin.interactions.joined_cells import joined_id, joined_time
+from node.admin.interactions.rivals import Judge
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
 from node.admin.tables.dates import ORDERS
 from node.admin.tables.readers import SAMPLE, Format, Row, open_table

@@ -8,9 +8,9 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from node.admin import rivals
-from node.admin.columns import ROLES
-from node.admin.interactions import InteractionFile, ReadOptions, Survey
+from node.admin.interactions import rivals
+from node.admin.interactions.columns import ROLES
+from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables.source import UnreadableTable
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node import cache
-from node.admin.deployment import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
+from node.admin.deployment.files import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
 from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, SIGNING_KEY
 from node.io.config.config import BFT, Address, Member
@@ -100,7 +100,7 @@ class Kubernetes:
         deployment.certify_client(PROBE)
         folder, image = deployment.folder, deployment.folder / "image"
         copy_program(image)
-        probe = import_module("node.admin.pod_probe").__file__
+        probe = import_module("node.admin.deployment.pod_probe").__file__
         assert probe is not None
         shutil.copy(probe, image / "probe.py")
         (image / "Dockerfile").write_text(_dockerfile(), encoding="utf-8")

@@ -4,7 +4,7 @@
    the highest one, or below it (the proof is in `consensus.bft.reads`).
 2. From one member, fetch its newest checkpoint certificate and the blocks after it, until a block of that round or a later one is
    final. A member that is behind must catch up first.
-3. From the same member, fetch the snapshot that the checkpoint names, as for Raft (`node.admin.download`).
+3. From the same member, fetch the snapshot that the checkpoint names, as for Raft (`node.admin.backup.download`).
 
 Everything is verified as it arrives. If a member fails or is too slow, the next one is asked."""
 
@@ -17,9 +17,9 @@ import trio
 
 from consensus.bft.block import decode_block
 from consensus.bft.certificates import decode_qc
-from node.admin.bft_history import History, PublicKeys
-from node.admin.bft_salvage import Snapshot
-from node.admin.download import FAILURES, POLL_S, Dial, NodeUnusable, Source, dialer
+from node.admin.backup.bft_history import History, PublicKeys
+from node.admin.backup.bft_salvage import Snapshot
+from node.admin.backup.download import FAILURES, POLL_S, Dial, NodeUnusable, Source, dialer
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress

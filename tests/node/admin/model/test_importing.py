@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from node.admin.importing import QUEUE_S, STALL_TIMEOUT_S, Importer, ImportStopped
+from node.admin.model.importing import QUEUE_S, STALL_TIMEOUT_S, Importer, ImportStopped
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
 
-from node.admin import columns, events
-from node.admin.columns import Chosen
+from node.admin.interactions import columns, events
+from node.admin.interactions.columns import Chosen
 from node.admin.tables.cells import BadCell
 from node.admin.tables.readers import SAMPLE, Table
 from node.admin.tables.source import UnreadableTable, listed

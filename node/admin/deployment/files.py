@@ -7,11 +7,11 @@ The folder has these parts:
   with an empty journal; with BFT also `signing.pem`
 - `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `cert.pem`, `key.pem`
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
-- `README.txt`, and the files of the platform (`node.admin.systemd`, `node.admin.kubernetes`)
+- `README.txt`, and the files of the platform (`node.admin.deployment.systemd`, `node.admin.deployment.kubernetes`)
 
-If a BFT cluster has several operators (`node.admin.operators`), each has such a folder with only their own authority, node and
-clients, and with `committee.toml`. `ca.pem` is then the operator's own authority, which is all that HTTP trusts. The binary
-protocol trusts `authorities.pem`, which has those of all operators.
+If a BFT cluster has several operators (`node.admin.deployment.operators`), each has such a folder with only their own authority,
+node and clients, and with `committee.toml`. `ca.pem` is then the operator's own authority, which is all that HTTP trusts. The
+binary protocol trusts `authorities.pem`, which has those of all operators.
 """
 
 from __future__ import annotations
@@ -379,7 +379,7 @@ def every_address(host: str) -> str:
 
 def copy_program(target: Path) -> None:
     """Copy the code that a node runs, and write `requirements.txt` with the packages that it needs, in the versions used here."""
-    project = Path(__file__).parents[2]
+    project = Path(__file__).parents[3]
     for name in ("consensus", "node"):
         shutil.copytree(project / name, target / name, ignore=_not_for_a_node)
     # A user's protocol or machine imports its names from there.
@@ -391,12 +391,12 @@ def copy_program(target: Path) -> None:
 
 
 def _not_for_a_node(folder: str, names: list[str]) -> list[str]:
-    """Return the names that are no sources, and this package, which imports libraries that a node does not have."""
+    """Return the names that are no sources, and `node.admin`, which imports libraries that a node does not have."""
     paths = [Path(folder) / name for name in names]
     return [
         path.name
         for path in paths
-        if path.name == "__pycache__" or path == Path(__file__).parent or not (path.suffix == ".py" or path.is_dir())
+        if path.name == "__pycache__" or path == Path(__file__).parents[1] or not (path.suffix == ".py" or path.is_dir())
     ]
 
 

@@ -18,8 +18,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
 
-from node.admin.columns import NAMES, NONE
-from node.admin.interactions import MAX_IDS, Interaction, InteractionFile, ReadOptions, Rows, Step, Survey, unwatched
+from node.admin.interactions.columns import NAMES, NONE
+from node.admin.interactions.reader import MAX_IDS, Interaction, InteractionFile, ReadOptions, Rows, Step, Survey, unwatched
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import stored

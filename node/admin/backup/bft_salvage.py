@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from consensus.bft import records
 from consensus.bft.block import Block, batch_digest, genesis
 from consensus.bft.certificates import decode_qc
-from node.admin.bft_history import History, PublicKeys
+from node.admin.backup.bft_history import History, PublicKeys
 from node.disk import Disk
 from node.storage import forgetting, snapshot
 from node.storage.journal import choose_segment

@@ -21,9 +21,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from node.admin import interactions
-from node.admin.earlier_imports import earlier_rows
-from node.admin.interactions import InteractionFile, ReadOptions, Survey
+from node.admin.interactions import reader as interactions
+from node.admin.interactions.earlier_imports import earlier_rows
+from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables.cells import MISSING
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable, zstd

@@ -13,12 +13,12 @@ from typing import Any, Final
 import msgpack
 
 from node import escape
-from node.admin.interactions import Step, title_of
+from node.admin.interactions.reader import Step, title_of
 from node.admin.progress import Watch
-from node.admin.table_files import CSV, PARQUET
 from node.admin.tables.cells import BadCell, Ids
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
+from node.admin.tables.table_files import CSV, PARQUET
 from node.io.client.feed import Feed
 from node.io.durable_file import is_half_replaced
 from node.ranking.batches import LARGEST_FACTOR

@@ -15,13 +15,13 @@ import trio
 from kills import killed_at_each_step
 from pyarrow import parquet
 
-from node.admin import factors
-from node.admin.exporting import Exporter, NoVersion
+from node.admin.model import factors
+from node.admin.model.exporting import Exporter, NoVersion
 from node.admin.tables.source import UnreadableTable
 from node.io.client.client import Client
 from node.ranking import RankingMachine, RankingSettings, commands, queries
 
-PAGE = Path(__file__).parents[3] / "docs/reference/model-files.md"
+PAGE = Path(__file__).parents[4] / "docs/reference/model-files.md"
 SETTINGS = RankingSettings(factors=128, window=16)
 
 

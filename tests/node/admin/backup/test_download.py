@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from consensus import wire
-from node.admin import download
+from node.admin.backup import download
 from node.admin.errors import ClusterError
 from node.io.config.config import Address, Member
 from node.io.net.frames import HandshakeError
