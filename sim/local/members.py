@@ -28,7 +28,7 @@ from node.io.config.addresses import contact
 from node.io.config.config import RAFT
 from node.replica.status import StatusFields
 from sim.local import blocking, operate, rejoining
-from sim.local.folder import layout, renewing
+from sim.local.folder import access, layout, renewing
 from sim.local.folder.layout import RELAY, Cluster
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
@@ -67,7 +67,7 @@ def show(folder: Path) -> dict[str, Any]:
     """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
     leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are None.
     Raises ClusterError."""
-    return blocking.run(_show, _connected(folder))
+    return blocking.run(_show, operate.connected(access.load(folder)))
 
 
 def add(

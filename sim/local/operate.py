@@ -1,10 +1,10 @@
 """Operations on a cluster's folder that need a client or the nodes' files. They take and return plain data; `LocalCluster` gives
-them types. Errors are raised as ClusterError."""
+them types. Those that need only a client also work on a deployed cluster (`sim.local.folder.access`). Errors are raised as
+ClusterError."""
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
 import shutil
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import trio
 
+from consensus.bft.committee import Committee
 from consensus.quorum import has_majority, is_quorum
 from consensus.raft.membership import read_texts
 from node import ranking
@@ -21,12 +22,11 @@ from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat
 from node.io import fork
-from node.io.client import file as client_file
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import plugins
-from node.io.config.config import BFT, RAFT
+from node.io.config.config import BFT, EPOCH, RAFT
 from node.io.documents import UnreadableFile, read_text
 from node.io.net import host_names
 from node.io.security import keys
@@ -41,7 +41,8 @@ from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import blocking, process
-from sim.local.folder import layout
+from sim.local.folder import access, layout
+from sim.local.folder.access import Access
 from sim.local.folder.layout import Cluster
 from sim.local.results import NodeReport, StatusReport
 from sim.local.supervisor import control
@@ -58,35 +59,55 @@ STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
 LOOKUP_SECONDS: Final = 30.0
 """How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
+CONNECT_SECONDS: Final = 5.0
+"""How long a command tries to reach any node of a deployed cluster."""
 COPY_ATTEMPTS: Final = 5
+_ONLY_IN_PODS: Final = (
+    ". The names of pods are known only in their namespace, so run the command in a pod there, with a copy of clients/default"
+)
+_NEEDS_RANKING: Final = "this command needs the state machine 'ranking'"
 _FIRST_COMMAND_SECONDS: Final = 2.0
 
 
 @contextlib.asynccontextmanager
-async def connected(cluster: Cluster) -> AsyncIterator[Client]:
-    """Open a client of a running cluster. Errors of the client inside the `async with` block become ClusterError."""
-    supervisor = Control(cluster.folder)
-    if not supervisor.running:
-        raise supervisor.not_running()
+async def connected(cluster: Cluster | Access) -> AsyncIterator[Client]:
+    """Open a client of a running cluster, local or deployed. Raises ClusterError if it does not run, or if no node can be
+    reached. Errors of the client inside the `async with` block become ClusterError, too."""
+    where = cluster if isinstance(cluster, Access) else access.of_local(cluster)
+    _require_supervisor(where)
     try:
-        async with connected_to(address_of(cluster)) as client:
+        async with connected_to(where.address) as client:
+            if not where.local:
+                await _await_any_node(client, where)
             yield client
     except ClusterError:
-        if not supervisor.running:
-            raise supervisor.not_running() from None
+        _require_supervisor(where)
         raise
+
+
+def _require_supervisor(where: Access) -> None:
+    if where.local and not (supervisor := Control(where.folder)).running:
+        raise supervisor.not_running() from None
+
+
+async def _await_any_node(client: Client, where: Access) -> None:
+    """Raises ClusterError unless a node accepts a connection. Without this, an import would wait for minutes, and a write would
+    not say why the nodes cannot be reached."""
+    try:
+        await client.wait_connected(1, timeout_s=CONNECT_SECONDS)
+    except NodeUnavailable as error:
+        advice = _ONLY_IN_PODS if where.in_kubernetes else ""
+        raise ClusterError(f"no node answers: {error}{advice}", NOT_RUNNING) from None
 
 
 def address_of(cluster: Cluster) -> ClusterAddress:
     """Return what a client needs to know about a cluster."""
-    signing = cluster.signing
-    plain = ClusterAddress(cluster.cluster, cluster.members(), cluster.client_tls())
-    return plain if signing is None else dataclasses.replace(plain, lie=cluster.lie, hash=signing.hash)
+    return access.of_local(cluster).address
 
 
 @contextlib.asynccontextmanager
 async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
-    """Like `connected`, for a cluster that may run on other machines."""
+    """Like `connected`, but does not check that the cluster runs."""
     await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
     try:
         async with open_client(
@@ -226,22 +247,14 @@ def status(folder: Path, links: bool = False) -> StatusReport:
     # The supervisor may still be stopping a node that was removed from the cluster, and from its folder.
     members = {place.id for place in cluster.nodes}
     processes = {name: node for name, node in state["nodes"].items() if name in members}
-    answers: dict[str, StatusFields | str] = {}
+    running = [name for name, node in processes.items() if node["pid"] is not None]
 
-    async def ask(client: Client, name: str) -> None:
-        try:
-            answers[name] = await client.status(name, timeout_s=STATUS_SECONDS)
-        except NodeUnavailable as error:
-            answers[name] = str(error)
+    async def ask() -> dict[str, StatusFields | str]:
+        async with connected(cluster) as client:
+            return await ask_statuses(client, lambda: running, STATUS_SECONDS)
 
-    async def ask_all() -> None:
-        async with connected(cluster) as client, trio.open_nursery() as nursery:
-            for name, node in processes.items():
-                if node["pid"] is not None:
-                    nursery.start_soon(ask, client, name)
-
-    blocking.run(ask_all)
-    commit_indexes = [answer["commit_index"] for answer in answers.values() if isinstance(answer, dict)]
+    answers = blocking.run(ask)
+    lag = lags({name: answer for name, answer in answers.items() if isinstance(answer, dict)})
     nodes: dict[str, NodeReport] = {}
     for name, node in processes.items():
         answer, strategy = answers.get(name), cluster.node(name).lies
@@ -252,7 +265,7 @@ def status(folder: Path, links: bool = False) -> StatusReport:
             "error": answer if isinstance(answer, str) else None,
             "lies": strategy or None,
             "lies_told": read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None,
-            "lag": max(commit_indexes) - answer["applied_index"] if isinstance(answer, dict) else None,
+            "lag": lag.get(name),
         }
     common: ClusterState = state
     result: StatusReport = {**common, "nodes": nodes, "folder": str(cluster.folder), "leader": None}
@@ -260,23 +273,68 @@ def status(folder: Path, links: bool = False) -> StatusReport:
     return result
 
 
+async def ask_statuses(client: Client, names: Callable[[], Collection[str]], timeout_s: float) -> dict[str, StatusFields | str]:
+    """Ask nodes for their status, all at once. Returns node -> its status, or why it has not answered. `names` returns the nodes
+    to ask. It is called again after each answer, because the client may have learned of other members meanwhile."""
+    answers: dict[str, StatusFields | str] = {}
+    asked: set[str] = set()
+
+    def ask_the_rest() -> None:
+        for name in names():
+            if name not in asked:
+                asked.add(name)
+                nursery.start_soon(ask, name)
+        if answers.keys() >= set(names()):
+            nursery.cancel_scope.cancel()  # do not wait for a node that has turned out to be no member
+
+    async def ask(name: str) -> None:
+        try:
+            answers[name] = await client.status(name, timeout_s=timeout_s)
+        except NodeUnavailable as error:
+            answers[name] = str(error)
+        ask_the_rest()
+
+    async with trio.open_nursery() as nursery:
+        ask_the_rest()
+    return answers
+
+
+def lags(statuses: Mapping[str, StatusFields]) -> dict[str, int]:
+    """Return node -> the number of entries between the highest known commit index and its applied index."""
+    committed = max((status["commit_index"] for status in statuses.values()), default=0)
+    return {name: committed - status["applied_index"] for name, status in statuses.items()}
+
+
 def leader_in(status: StatusReport, protocol: str, stop: int = 0) -> str | None:
-    """Return the leader according to a result of `status`, or None. It is a node that has answered.
+    """Return the leader according to a result of `status`, or None. With BFT, it must reach all but `stop` nodes."""
+    nodes = status["nodes"]
+    partitions = [fault for fault in status["faults"].values() if fault["kind"] == "partition"]
+    return leader_among(
+        {name: node["status"] for name, node in nodes.items() if node["status"] is not None},
+        protocol,
+        needed=len(nodes) - stop,
+        blocked={frozenset(pair) for fault in partitions for pair in fault["pairs"]},
+        byzantine=[name for name, node in nodes.items() if node["lies"]],
+    )
+
+
+def leader_among(
+    answers: Mapping[str, StatusFields], protocol: str, *, needed: int = 0, blocked: Collection[frozenset[str]] = (),
+    byzantine: Collection[str] = (),
+) -> str | None:  # fmt: skip
+    """Return the leader, if it is among the nodes that have answered. `blocked`: pairs of nodes that are known to be partitioned.
 
     A Raft leader that is cut off goes on calling itself the leader for a while. So it counts only if a quorum follows it and is
-    not partitioned from it. With BFT, this is the leader of the highest round that an honest node is in, if it reaches all
-    but `stop` nodes."""
-    nodes = status["nodes"]
-    answers = {name: node["status"] for name, node in nodes.items() if node["status"] is not None}
-    blocked = {frozenset(pair) for fault in status["faults"].values() if fault["kind"] == "partition" for pair in fault["pairs"]}
+    not partitioned from it. With BFT, this is the leader of the highest round that a node is in that is not known to be
+    `byzantine`, if it reaches `needed` nodes."""
 
     def reached_by(name: str) -> list[str]:
         return [other for other in answers if frozenset((name, other)) not in blocked]
 
     if protocol == BFT:
-        honest = [answer for name, answer in answers.items() if not nodes[name]["lies"]]
-        named: str = max(honest, key=lambda answer: answer["term"])["facts"]["leader"] if honest else ""
-        return named if named in answers and len(reached_by(named)) >= len(nodes) - stop else None
+        honest = [answer for name, answer in answers.items() if name not in byzantine]
+        named: str = max(honest, key=lambda answer: answer["term"]).get("facts", {}).get("leader", "") if honest else ""
+        return named if named in answers and len(reached_by(named)) >= needed else None
     for name, own in sorted(answers.items(), key=lambda item: -item[1]["term"]):
         if own["role"] != "leader":
             continue
@@ -323,25 +381,31 @@ def parse_interaction(text: str) -> tuple[int, int, int]:
     return user, item, -value if dislike else value
 
 
-def load_ranking(folder: Path) -> Cluster:
-    """Read the folder of a cluster. Raises ClusterError if its state machine is not the ranking model."""
-    cluster = layout.load(folder)
-    _require_ranking(folder, cluster.machine)
-    return cluster
+def load_ranking(folder: Path) -> Access:
+    """Read the folder of a cluster or of a client. Raises ClusterError if it says that the state machine is not the ranking
+    model."""
+    found = access.load(folder)
+    if found.machine not in (None, "ranking"):
+        raise ClusterError(f"{folder}: {_NEEDS_RANKING}, and this cluster has {found.machine!r}")
+    return found
 
 
-def _require_ranking(folder: Path, machine: str) -> None:
-    if machine != "ranking":
-        raise ClusterError(f"{folder}: this command needs the state machine 'ranking', and this cluster has {machine!r}")
+@contextlib.asynccontextmanager
+async def connected_to_model(where: Access) -> AsyncIterator[Client]:
+    """Like `connected`, for a result of `load_ranking`. If the folder does not name the state machine, the cluster is asked:
+    another machine could take a command for the model as one of its own."""
+    async with connected(where) as client:
+        if where.machine is None and not await _has_model(client):
+            raise ClusterError(f"{where.folder}: {_NEEDS_RANKING}, and this cluster has another one")
+        yield client
 
 
-def connected_to_model(folder: Path) -> contextlib.AbstractAsyncContextManager[Client]:
-    """Like `connected`, for the folder of a ranking cluster, also one that `deploy` has made. Raises ClusterError."""
-    deployed = deployment.load(folder)
-    if deployed is None:
-        return connected(load_ranking(folder))
-    _require_ranking(folder, deployed.machine)
-    return connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR)))
+async def _has_model(client: Client) -> bool:
+    try:
+        answer = await client.query(queries.stats(), patience_ms=round(CONNECT_SECONDS * 1000))
+        return "users" in queries.decode_stats(answer.result)
+    except (BadQuery, ValueError, TypeError):
+        return False
 
 
 def rank(
@@ -351,7 +415,7 @@ def rank(
     """Ask the model for the best `k` items for a user. `consistency`: see `parse_consistency`. `patience_ms`: how long to wait
     for an answer. `similar_to`: ask for the items that are most like this one instead. For the others, see `Feed.rank`."""
     wanted, max_age = parse_consistency(consistency)
-    connection = connected_to_model(folder)
+    connection = connected_to_model(load_ranking(folder))
     if similar_to is None:
         query = queries.rank(user, k, session=session, exclude=exclude, exclude_seen=exclude_seen, version=version)
     else:
@@ -383,7 +447,7 @@ def observe(folder: Path, interactions: Sequence[tuple[Id, Id, int]], deadline_s
     quorum. Returns how many were recorded (`observed`), how many the model learned from, and the log index of the last."""
     if not interactions:
         raise ClusterError("no interaction was given; write USER:ITEM, or --user and --item")
-    connection = connected_to_model(folder)
+    connection = connected_to_model(load_ranking(folder))
     rows = observe_batches(interactions)
 
     async def submit() -> dict[str, Any]:
@@ -480,15 +544,28 @@ MAX_PROOF_BYTES: Final = 64 << 20
 def verify_proof(folder: Path, proof: Path) -> ProofResult:
     """Check a proof that an entry of a BFT cluster's log is final. The committee (the members and how many may fail) and the
     public keys are read from the cluster's folder. Contacts no node."""
-    cluster = layout.load(folder)
-    committee = cluster.committee()
-    keyring = keys.MemberKeyring(keys.SigningKey(), cluster.public_keys())
+    committee, public_keys = _committee_in(folder)
+    keyring = keys.MemberKeyring(keys.SigningKey(), public_keys)
     try:
         return finality.verify(finality.from_json(read_text(proof, MAX_PROOF_BYTES, pipe=True)), committee, keyring)
     except UnreadableFile as error:
         raise ClusterError(f"{proof}: {error}") from None
     except finality.NoProof as error:
         raise ClusterError(f"{proof}: {error}", FAILED) from None
+
+
+def _committee_in(folder: Path) -> tuple[Committee, dict[str, bytes]]:
+    """Return the committee of a local or a deployed BFT cluster, and the public keys of its members."""
+    if (deployed := deployment.load(folder)) is not None:
+        if deployed.protocol != BFT:
+            raise ClusterError(f"{folder}: the protocol of this cluster is {deployed.protocol}, not {BFT}")
+        public_keys = {member.id: member.key for member in deployed.members}
+        return Committee(deployed.cluster, EPOCH, tuple(sorted(public_keys)), deployed.stop, deployed.lie), public_keys
+    try:
+        cluster = layout.load(folder)
+    except layout.NotLocal:
+        raise ClusterError(f"{folder}: a client's folder lacks the members' public keys; give the operator's folder") from None
+    return cluster.committee(), cluster.public_keys()
 
 
 def copy_folder(source: Path, target: Path) -> None:

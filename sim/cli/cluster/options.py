@@ -17,7 +17,9 @@ from node.io.terminal import echo
 from sim import invocation
 from sim.cli import model_commands, tables
 from sim.cli.cluster import command as cluster
+from sim.cli.cluster import local_only
 from sim.cli.groups import entries
+from sim.local.folder.layout import NotLocal
 from sim.local.results import JsonResult
 
 DEFAULT_FOLDER: Final = "clusters/default"
@@ -46,6 +48,9 @@ def without_cluster(command: Callable[..., Any]) -> Callable[..., Any]:
     def run(as_json: bool, **options: Any) -> None:
         try:
             result = command(**options)
+        except NotLocal as error:
+            refusal = local_only.refusal(click.get_current_context().command.name or "", error)
+            raise ClusterError(runnable(refusal)) from None
         except ClusterError as error:
             raise ClusterError(runnable(str(error)), error.code) from None
         if as_json and result is not None:

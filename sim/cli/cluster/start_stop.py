@@ -90,6 +90,7 @@ def init(
 ) -> dict[str, Any]:
     """Create a cluster's folder with certificates, configurations and empty journals."""
     target = place or folder
+    layout.refuse_deployed(target)
     if move:
         if LocalCluster(target).running:
             raise ClusterError(f"{target}: the cluster is running; stop it with `down` first")
@@ -173,6 +174,7 @@ def up(
     parent = _caller() if die_with_parent else None
     command = control.parse_command(node_command) if node_command is not None else None
     target = place or folder
+    layout.refuse_deployed(target)
     existed = LocalCluster(target).exists
     if existed:
         cluster = LocalCluster(

@@ -2,34 +2,60 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from pathlib import Path
 from typing import Any
 
 import click
 
+from node.admin.errors import FAILED, ClusterError
 from node.io.monitoring.alarms import ALARMS
+from node.io.terminal import echo
 from node.replica.status import is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
-from sim.local.folder import renewing
+from sim.local import deployed_status
+from sim.local.folder import access, renewing
+from sim.local.folder.access import Access
 from sim.local.local_cluster import LocalCluster
 
 
 @click.command()
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
-def status(links: bool, folder: Path) -> dict[str, Any]:
-    """Show power, role and progress of each node, partitions, alarms, and whether the states agree."""
-    result = LocalCluster(folder).status(links=links).as_json()
-    if not wants_json():
+def status(links: bool, folder: Path) -> None:
+    """Show power, role and progress of each node, partitions, alarms, and whether the states agree.
+
+    A deployed cluster is asked over the network, from the operator's folder or a client's. The exit code is then 1 if the nodes
+    that answer are not enough for writes, and 3 if none answers."""
+    where = access.load(folder)
+    if where.local:
+        result = LocalCluster(folder).status(links=links).as_json()
+    elif links:
+        raise ClusterError("--links is for local clusters, whose links pass through the supervisor; leave it out")
+    else:
+        result = deployed_status.status(where).as_json()
+    if wants_json():
+        echo(json.dumps(result))
+    else:
         show(status_table(result))
-        notes = (*partitions(result), *unanswered(result), *tolerance(result), *evidence(result), *alarms(result))
-        for message in (*notes, renewing.first_end(folder)):
+        notes = (partitions, unanswered, other_members, tolerance, evidence, alarms, versions)
+        for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
         if links:
             show(link_table(result["links"]))
-    return result
+    if not result.get("has_quorum", True):
+        hint("The nodes that answer are no working quorum. Unless others run that cannot be reached from here, writes fail.")
+        sys.exit(FAILED)
+
+
+def _first_end(where: Access) -> str:
+    """Return a sentence about the certificate in the folder that expires first."""
+    if where.machine is not None:
+        return renewing.first_end(where.folder)
+    return renewing.end_of_client(where.address.tls.certificate)
 
 
 def link_table(links: list[dict[str, Any]]) -> Grid:
@@ -69,24 +95,23 @@ def tolerance(result: dict[str, Any]) -> list[str]:
 
 
 def status_table(result: dict[str, Any]) -> Grid:
-    """Return a table with the power, role and progress of each node."""
-    lying = any(node["lies"] for node in result["nodes"].values())
+    """Return a table with the role and progress of each node. That of a local cluster also has power and process, and that of a
+    deployed one the address."""
+    local = "domains" in result
+    lying = any(node.get("lies") for node in result["nodes"].values())
     names = (
-        "node", *(("lies",) if lying else ()), "domain", "power", "pid", "role", "term", "commit", "applied", "lag", "digest",
-        "tier", "age",
+        "node", *(("lies",) if lying else ()), "domain", *(("power", "pid") if local else ("address",)), "role", "term", "commit",
+        "applied", "lag", "digest", "tier", "age",
     )  # fmt: skip
     rows: list[list[str]] = []
     dim: set[int] = set()
     for name, node in result["nodes"].items():
-        power = "dark" if node["power"] == "dark" else "lit"
-        if result["domains"][node["domain"]]["silenced"]:
-            power += ", silenced"
         status = node["status"]
-        row = [name, node["domain"], power, str(node["pid"] or "-")]
+        row = [name, node["domain"], *((_power(result, node), str(node["pid"] or "-")) if local else (node["address"],))]
         if lying:
             row.insert(1, _lies(node))
         if status is None:
-            row += [node["phase"] if node["pid"] is None else "no answer", *["-"] * 7]
+            row += [node["phase"] if local and node["pid"] is None else "no answer", *["-"] * 7]
             dim.add(len(rows))
         else:
             row += [
@@ -102,8 +127,14 @@ def status_table(result: dict[str, Any]) -> Grid:
         rows.append(row)
     return Grid(
         f"cluster {result['cluster']}", names, rows, right=frozenset(("pid", "term", "commit", "applied", "lag", "age")),
-        spare=("pid", "commit", "digest", "tier", "term"), dim=frozenset(dim),
+        spare=("pid", "commit", "digest", "tier", "term") if local else ("commit", "digest", "address", "tier", "term"),
+        dim=frozenset(dim),
     )  # fmt: skip
+
+
+def _power(result: dict[str, Any], node: dict[str, Any]) -> str:
+    power = "dark" if node["power"] == "dark" else "lit"
+    return f"{power}, silenced" if result["domains"][node["domain"]]["silenced"] else power
 
 
 def _role(status: dict[str, Any]) -> str:
@@ -114,7 +145,7 @@ def _role(status: dict[str, Any]) -> str:
 
 def partitions(result: dict[str, Any]) -> list[str]:
     """Return one line for each partition that is in force."""
-    active = [fault for fault in result["faults"].values() if fault["kind"] == "partition"]
+    active = [fault for fault in result.get("faults", {}).values() if fault["kind"] == "partition"]
     return [f"partition: {describe_partition(fault['pairs'])}. `heal` ends it" for fault in active]
 
 
@@ -125,6 +156,26 @@ def unanswered(result: dict[str, Any]) -> list[str]:
         if node["error"]:
             found.setdefault(node["error"].removeprefix(f"{name} "), []).append(name)
     return [f"{', '.join(names)}: {reason}" for reason, names in found.items()]
+
+
+def other_members(result: dict[str, Any]) -> list[str]:
+    """Return a line for each way in which the members of a deployed cluster differ from those in the folder."""
+    lines = []
+    if unlisted := [name for name, node in result["nodes"].items() if not node.get("listed", True)]:
+        lines.append(f"members that client.toml does not list: {', '.join(unlisted)}")
+    if result.get("former"):
+        lines.append(f"listed in client.toml, but not among the members: {', '.join(result['former'])}")
+    return lines
+
+
+def versions(result: dict[str, Any]) -> list[str]:
+    """Return one line for each release and build that runs, with the names of its nodes."""
+    found: dict[str, list[str]] = {}
+    for name, node in result["nodes"].items():
+        if (status := node["status"]) is not None:
+            build = "" if "compiled" not in status else ", compiled" if status["compiled"] else ", interpreted"
+            found.setdefault(f"version {status.get('version', 'before 0.4.0')}{build}", []).append(name)
+    return [f"{text}: {', '.join(names)}" for text, names in found.items()]
 
 
 def _digest(status: dict[str, Any]) -> str:

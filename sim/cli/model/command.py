@@ -12,7 +12,9 @@ from sim.cli.model_commands import SECTIONS
 
 @click.group("model", cls=TaskGroup, sections=SECTIONS)
 def main() -> None:
-    """Train, query and manage the ranking model of a cluster that `ridethrough cluster up` has started.
+    """Train, query and manage the ranking model of a running cluster.
+
+    --folder names the folder of a local or a deployed cluster, or a copy of a deployed cluster's clients/default.
 
     Exit codes: 0 done, 1 an operation failed, 2 bad input, 3 the cluster is not running or does not answer.
     """

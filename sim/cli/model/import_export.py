@@ -32,7 +32,7 @@ from sim.cli import command_line
 from sim.cli.cluster.options import common, say
 from sim.cli.model.reading import given_options, no_room, read, reading_of, reading_options, rereadable, step
 from sim.local import operate
-from sim.local.folder.layout import Cluster
+from sim.local.folder.access import Access
 
 SHOWN_ROWS: Final = 10
 _AGAIN: Final = "give --again to record these rows in addition"
@@ -69,13 +69,13 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
         raise
 
 
-def _for_model(reading: ReadOptions, cluster: Cluster | None) -> ReadOptions:
+def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
     """Add what the cluster's model takes, so that a file with more is refused early. If the cluster does not answer now, the file
     is compared with it later."""
 
-    async def ask(cluster: Cluster) -> ReadOptions | None:
+    async def ask(cluster: Access) -> ReadOptions | None:
         with suppress(ClusterError), trio.move_on_after(3):
-            async with operate.connected(cluster) as client:
+            async with operate.connected_to_model(cluster) as client:
                 stats = await model_stats(client)
                 limits = {name: stats["settings"][name] for name in ("max_users", "max_items")}
                 return replace(reading, negative=stats["model"] > 1, **limits)
@@ -126,12 +126,12 @@ class _Import:
                 say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}")
         return {**facts, "first_rows": first}
 
-    async def run(self, cluster: Cluster, again: bool) -> dict[str, Any]:
+    async def run(self, cluster: Access, again: bool) -> dict[str, Any]:
         """`again`: see --again."""
         survey, began = self._survey, time.monotonic()
         if survey is None or self._refusal is not None:
             if not again and await _has_interactions(cluster):
-                async with operate.connected(cluster) as client:
+                async with operate.connected_to_model(cluster) as client:
                     if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
                         return await self._finish_earlier(client, rows, began)
             raise self._refusal or AssertionError
@@ -144,7 +144,7 @@ class _Import:
             file=str(self._file),
             options=self._options,
         )
-        async with operate.connected(cluster) as client:
+        async with operate.connected_to_model(cluster) as client:
             importer = Importer(client, survey.rows.source)
             before = await importer.begin()
             if not before and not again and (await model_stats(client))["recorded"]:
@@ -265,10 +265,10 @@ class _Import:
         }
 
 
-async def _has_interactions(cluster: Cluster) -> bool:
+async def _has_interactions(cluster: Access) -> bool:
     """False also if the cluster does not answer soon."""
     with suppress(ClusterError, ClientError), trio.move_on_after(10):
-        async with operate.connected(cluster) as client:
+        async with operate.connected_to_model(cluster) as client:
             return bool((await model_stats(client))["recorded"])
     return False
 
@@ -321,7 +321,7 @@ def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder
     cluster = operate.load_ranking(folder)
 
     async def write() -> dict[str, Any]:
-        async with operate.connected(cluster) as client:
+        async with operate.connected_to_model(cluster) as client:
             exporter = await Exporter.find(client, version)
             with progress.shown("exporting", exporter.rows) as watch:
                 facts = await exporter.write(to, formats, watch, exact=exact)

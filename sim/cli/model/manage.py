@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
-    connection = operate.connected_to_model(folder)
+    connection = operate.connected_to_model(operate.load_ranking(folder))
 
     async def run() -> T:
         async with connection as client:

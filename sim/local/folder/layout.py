@@ -32,6 +32,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.hashing import SHA256
 from consensus.quorum import max_witnesses
 from consensus.raft.membership import MAX_VOTES
+from node.admin.deployment.files import OPERATOR
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     BATTERY,
@@ -224,6 +225,26 @@ class Cluster(ClusterFolder):
         return f"http://{HOST}:{self.node(name).http_port}"
 
 
+class NotLocal(ClusterError):
+    """The folder is the operator's or a client's folder of a deployed cluster. `client`: the folder with its client.toml."""
+
+    def __init__(self, folder: Path, client: Path) -> None:
+        super().__init__(f"{folder}: this cluster runs on other machines, and the command is for local ones")
+        self.folder, self.client = folder, client
+
+
+def refuse_deployed(folder: Path) -> None:
+    """Raises NotLocal if the folder belongs to a deployed cluster."""
+    if (folder / CLUSTER_FILE).exists():
+        return
+    clients = [folder / "clients" / name for name in (OPERATOR, DEFAULT_CLIENT)]
+    if not (folder / "nodes").exists():  # a local cluster that is unfinished or has lost its cluster.toml also has a client.toml
+        clients.append(folder)
+    for client in clients:
+        if (client / CLIENT_FILE).exists():
+            raise NotLocal(folder, client) from None
+
+
 def load(folder: Path) -> Cluster:
     """Read the folder of a cluster.
 
@@ -236,8 +257,7 @@ def load(folder: Path) -> Cluster:
     try:
         values = read_toml(path)
     except MissingFile:
-        if (folder / "clients" / DEFAULT_CLIENT / CLIENT_FILE).exists():
-            raise ClusterError(f"{folder}: this cluster runs on other machines, and the command is for local ones") from None
+        refuse_deployed(folder)
         raise ClusterError(f"{folder}: not a cluster's folder (it has no {CLUSTER_FILE}); make one with `init`") from None
     except ValueError as error:
         raise ClusterError(f"{path}: {error}") from None

@@ -2,8 +2,8 @@
 one on several machines (`node.admin.deployment.files`). In the second case, the operator must then copy the changed files to
 these machines.
 
-The functions raise ClusterError, except `first_end`. The cluster may be running or stopped, and certificates may have expired:
-only files are read and written. Running nodes notice the changes.
+The functions raise ClusterError, except `first_end` and `end_of_client`. The cluster may be running or stopped, and
+certificates may have expired: only files are read and written. Running nodes notice the changes.
 
 Commands take turns, by a lock on the authority's folder. Otherwise one revocation could overwrite another, and a renewal could
 sign a key again that has just been revoked.
@@ -116,6 +116,16 @@ def first_end(folder: Path) -> str:
     when = f"in {days} days" if days >= 0 else f"{-days} days ago"
     advice = "; run `certificates renew`" if days <= WARN_DAYS else ""
     return f"first certificate to expire: {first['name']}, {when}{advice}"
+
+
+def end_of_client(certificate: Path) -> str:
+    """Like `first_end`, for a client's folder, which has only this certificate and cannot renew it."""
+    try:
+        days = _entry("", certificate, {})["days_left"]
+    except CertificateError as error:
+        return str(error)
+    advice = "; ask the operator for a new one" if days <= WARN_DAYS else ""
+    return f"this client's certificate expires in {days} days{advice}"
 
 
 def renew(folder: Path, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> Renewal:

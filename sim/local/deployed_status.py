@@ -1,0 +1,157 @@
+"""The status of a deployed cluster. No supervisor knows its power and its processes, so there is only what the nodes answer."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from consensus.bft.committee import Committee, CommitteeError
+from node.admin.errors import NOT_RUNNING, ClusterError
+from node.io.client.client import Client
+from node.io.config.config import BFT, EPOCH
+from node.io.monitoring.alarms import raised_by
+from node.replica.status import StatusFields, is_rejoining
+from sim.local import blocking, operate
+from sim.local.folder.access import Access
+from sim.local.results import JsonResult
+
+ANSWER_SECONDS: Final = 3.0
+"""How long a node on another machine may take to accept a connection and report its status."""
+ELECTION_SECONDS: Final = 2.0
+"""Without a quorum, the nodes are asked again for this long, so that an election is not reported as a failure."""
+_POLL_SECONDS: Final = 0.2
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeployedNode(JsonResult):
+    """A member. The fields that `sim.local.results.NodeStatus` also has mean the same there."""
+
+    domain: str
+    address: str
+    listed: bool
+    """Whether the folder's client.toml has this member."""
+    status: StatusFields | None
+    error: str | None
+    lag: int | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class DeployedStatus(JsonResult):
+    """The result of `status`. The fields that `sim.local.results.ClusterStatus` also has mean the same there."""
+
+    cluster: str
+    machine: str | None
+    """None if the folder is a client's."""
+    folder: Path
+    nodes: dict[str, DeployedNode]
+    former: list[str]
+    """The nodes that the folder's client.toml has, but that are no members."""
+    leader: str | None
+    has_quorum: bool
+    """Whether the nodes that answer are enough for writes: with Raft a leader and a quorum that follows it, with BFT a quorum
+    that signs."""
+    alarms: dict[str, list[str]]
+
+
+def status(access: Access) -> DeployedStatus:
+    """Ask all members for their status, also those that only the cluster knows. Raises ClusterError if none answers."""
+    return blocking.run(_ask, access)
+
+
+async def _ask(access: Access) -> DeployedStatus:
+    async with operate.connected(access) as client:
+        answers = await operate.ask_statuses(client, lambda: client.members, ANSWER_SECONDS)
+        found = _judge(access, client, answers)
+        with trio.move_on_after(ELECTION_SECONDS):
+            while not found.has_quorum:
+                await trio.sleep(_POLL_SECONDS)
+                answers |= await operate.ask_statuses(client, lambda: client.connected, ANSWER_SECONDS)
+                found = _judge(access, client, answers)
+        return found
+
+
+def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | str]) -> DeployedStatus:
+    """`answers`: node -> its status, or why there is none. It may have nodes that are no members."""
+    members = {link.member.id: link.member for link in client.links}
+    statuses: dict[str, StatusFields] = {}
+    errors: dict[str, str] = {}
+    for name in members:
+        answer = answers.get(name, f"{name} is not connected yet")
+        if isinstance(answer, str):
+            errors[name] = answer
+        elif is_readable(answer):
+            statuses[name] = answer
+        else:
+            errors[name] = f"{name} has sent a status that cannot be read"
+    if not statuses:
+        raise ClusterError(f"no node answers: {'; '.join(errors.values())}", NOT_RUNNING)
+    if access.protocol == BFT:
+        # The leader changes with every round, and is a member that is down in some of them. So it says nothing about writes.
+        quorum = _bft_quorum(access)
+        leader = operate.leader_among(statuses, BFT, needed=quorum)
+        has_quorum = sum(_signs(one) for one in statuses.values()) >= quorum
+    else:
+        leader = operate.leader_among(statuses, access.protocol)
+        has_quorum = leader is not None
+    listed = [member.id for member in access.address.members]
+    lags = operate.lags(statuses)
+    nodes = {
+        name: DeployedNode(
+            domain=member.domain,
+            address=str(member.address),
+            listed=name in listed,
+            status=statuses.get(name),
+            error=errors.get(name),
+            lag=lags.get(name),
+        )
+        for name, member in members.items()
+    }
+    return DeployedStatus(
+        cluster=access.address.cluster,
+        machine=access.machine,
+        folder=access.folder.resolve(),
+        nodes=nodes,
+        former=[name for name in listed if name not in members],
+        leader=leader,
+        has_quorum=has_quorum,
+        alarms=raised_by({name: node.status for name, node in nodes.items()}),
+    )
+
+
+def is_readable(status: StatusFields) -> bool:
+    """Return whether a status can be shown. A member of another operator may send anything, and that must not hide what the
+    other members say."""
+    try:
+        json.dumps(status)
+        raised_by({"": status})
+        facts = status.get("facts", {})
+        numbers = [status["term"], status["commit_index"], status["applied_index"], status["age_us"] or 0]
+        numbers.append(status.get("spare") or 0)
+        texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
+        texts += [*(status.get("failed") or ()), *(status.get("critical_domains") or ())]
+        for piece in facts.get("evidence", ()):
+            numbers.append(piece["round"])
+            texts += [piece["node"], piece["kind"]]
+    except (AttributeError, KeyError, TypeError, ValueError, OverflowError, RecursionError):
+        return False
+    complete = status.keys() >= {"quarantined", "digest", "digest_index"}
+    return complete and all(type(one) is int for one in numbers) and all(type(one) is str for one in texts)
+
+
+def _signs(status: StatusFields) -> bool:
+    """Return whether a BFT member takes part, and does not say that too many of the others have failed."""
+    return not is_rejoining(status) and not status.get("storage_stalled") and (status.get("spare") or 0) >= 0
+
+
+def _bft_quorum(access: Access) -> int:
+    where, lie = access.address, access.address.lie or 0
+    try:
+        # A client's file does not say how many members may fail in total, but the quorum does not depend on that.
+        return Committee(where.cluster, EPOCH, tuple(member.id for member in where.members), lie, lie).quorum
+    except CommitteeError as error:
+        raise ClusterError(f"{access.folder}: client.toml does not describe a whole cluster: {error}") from None

@@ -1,0 +1,237 @@
+"""Tests the commands of `cluster` and `model` on deployed clusters, whose nodes run on loopback addresses."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster_cli import ROOT, Cli
+
+from node import cache, ranking
+from sim.cli.cluster import command, local_only
+from sim.cli.cluster.status import versions
+from sim.cli.groups import entries
+from sim.local import deployed_status, operate
+from sim.local.folder import access
+
+HOSTS = [f"127.0.0.{number}={domain}" for number, domain in enumerate("ABCD", 1)]
+WORK_WHEN_DEPLOYED = {
+    "status", "members", "add", "remove", "replace", "promote", "deploy", "keys", "committee", "certificates", "backup", "recover"
+}  # fmt: skip
+
+
+def run(folder: Path, *words: object, code: int = 0) -> str:
+    done = Cli(folder).inside(*map(str, words), code=code)
+    return done.stdout + done.stderr
+
+
+def ask(folder: Path, *words: object, code: int = 0) -> Any:
+    return json.loads(Cli(folder).inside(*map(str, words), "--json", code=code).stdout)
+
+
+def free_ports() -> tuple[int, int]:
+    with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+        return one.getsockname()[1], other.getsockname()[1]
+
+
+def deploy(folder: Path, *words: str) -> Path:
+    port, http = free_ports()
+    hosts = [word for host in HOSTS[:3] for word in ("--host", host)]
+    run(folder, "deploy", folder, "--to", "systemd", *hosts, "--port", port, "--http-port", http, *words)
+    return folder
+
+
+def client_copy(folder: Path, name: str = "default") -> Path:
+    return Path(shutil.copytree(folder / "clients" / name, folder.with_name(f"copy-of-{name}")))
+
+
+def wait_for(folder: Path, condition: Callable[[deployed_status.DeployedStatus], object]) -> None:
+    deadline = time.monotonic() + 120
+    while not condition(status := deployed_status.status(access.load(folder))):
+        assert time.monotonic() < deadline, status
+        time.sleep(0.1)
+
+
+def all_serve(status: deployed_status.DeployedStatus) -> bool:
+    return status.has_quorum and not any(node.error for node in status.nodes.values())
+
+
+class Nodes:
+    """Runs nodes from the folders that `deploy` has written."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._stack = stack
+
+    def start(self, folder: Path) -> None:
+        """Start the nodes of the folder that were not started before."""
+        for home in sorted((folder / "nodes").iterdir()):
+            if home.name not in self.processes:
+                words = [sys.executable, "-m", "node.io", "--config", str(home / "config.toml")]
+                log = self._stack.enter_context((folder.parent / f"{home.name}.log").open("wb"))
+                process = self._stack.enter_context(subprocess.Popen(words, cwd=ROOT, stdout=log, stderr=log))
+                self._stack.callback(process.kill)
+                self.processes[home.name] = process
+
+
+@pytest.fixture
+def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
+    monkeypatch.setattr(operate, "CONNECT_SECONDS", 60.0)  # the nodes may still be starting
+    with ExitStack() as stack:
+        yield Nodes(stack)
+
+
+@pytest.fixture(scope="module")
+def stopped(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
+    """The folders of clusters that do not run."""
+    home = tmp_path_factory.mktemp("stopped")
+    run(home, "deploy", home / "pods", "--to", "kubernetes", "--image", "image:1")
+    return {"systemd": deploy(home / "hosts"), "kubernetes": home / "pods", "client": client_copy(home / "hosts", "operator")}
+
+
+# Without running nodes
+
+
+def test_every_command_either_works_on_a_deployed_cluster_or_has_advice() -> None:
+    assert sorted([*WORK_WHEN_DEPLOYED, *local_only.INSTEAD]) == sorted(entries(command.SECTIONS))
+
+
+@pytest.mark.parametrize("kind", ["systemd", "kubernetes", "client"])
+def test_commands_that_need_local_processes_refuse_and_say_what_to_do_instead(stopped: dict[str, Path], kind: str) -> None:
+    folder = stopped[kind]
+    before = sorted(folder.rglob("*"))
+    for name, advice in local_only.INSTEAD.items():
+        takes_a_name = name in ("cut", "restore", "battery", "partition", "silence", "unsilence", "kill", "stop", "start")
+        error = run(folder, name, *["A"] * takes_a_name, code=2)
+        assert "this cluster runs on other machines" in error
+        for platform, text in advice._asdict().items():
+            if advice.systemd != advice.kubernetes:
+                assert (text in error) == (kind in (platform, "client")), error
+    assert sorted(folder.rglob("*")) == before
+
+
+@pytest.mark.parametrize("words", ["certificates", "certificates renew", "backup new", "remove n1", "promote n1", "replace n1"])
+def test_commands_that_need_the_operators_files_say_so_in_a_clients_folder(stopped: dict[str, Path], words: str) -> None:
+    assert "Give --folder the operator's folder" in run(stopped["client"], *words.split(), code=2)
+
+
+@pytest.mark.parametrize("words", ["status", "members", "export out", "observe 1:2", "import rows.csv"])
+def test_a_cluster_that_does_not_run_is_reported_with_the_reason_for_each_node(
+    stopped: dict[str, Path], words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(operate, "CONNECT_SECONDS", 0.02)
+    monkeypatch.chdir(tmp_path)
+    Path("rows.csv").write_text("user,item\nBen,Alien\n", encoding="utf-8")
+    error = run(stopped["client"], *words.split(), code=3)
+    assert all(part in error for part in ("no node answers", "n1: ", "n2: ", "n3: "))
+
+
+def test_pods_are_recognised_by_their_names_also_in_a_clients_folder(stopped: dict[str, Path]) -> None:
+    assert access.load(stopped["kubernetes"] / "clients" / "default").in_kubernetes
+    assert not access.load(stopped["client"]).in_kubernetes
+
+
+def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
+    new = {"version": "0.5.0", "compiled": False}
+    said = {"n1": new, "n2": {"version": "0.4.0"}, "n3": new, "n4": new | {"compiled": True}, "n5": {}, "n6": None}
+    assert versions({"nodes": {name: {"status": status} for name, status in said.items()}}) == [
+        "version 0.5.0, interpreted: n1, n3",
+        "version 0.4.0: n2",
+        "version 0.5.0, compiled: n4",
+        "version before 0.4.0: n5",
+    ]
+
+
+def test_a_status_with_missing_or_wrong_fields_is_not_readable() -> None:
+    good: Any = {
+        "role": "replica", "term": 1, "commit_index": 1, "applied_index": 1, "age_us": None, "tier": "fresh", "quarantined": None,
+        "digest": None, "digest_index": None,
+    }  # fmt: skip
+    assert deployed_status.is_readable(good)
+    for key in good:
+        assert not deployed_status.is_readable({name: value for name, value in good.items() if name != key})  # type: ignore[arg-type]
+    for wrong in ({"term": "1"}, {"facts": 1}, {"facts": {"evidence": [{}]}}, {"failed": [1]}, {"spare": "1"}, {"chain": b""}):
+        assert not deployed_status.is_readable(good | wrong)
+
+
+# With running nodes
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_status_follows_changes_of_the_members_and_failures(tmp_path: Path, nodes: Nodes) -> None:
+    folder = deploy(tmp_path / "c", "--machine", "kv")
+    client = client_copy(folder)
+    nodes.start(folder)
+    wait_for(folder, all_serve)
+    assert "first certificate to expire" in run(folder, "status")
+    assert "needs the state machine 'ranking'" in run(client, "observe", "1:2", code=2)
+
+    run(folder, "replace", "n3", "--host", HOSTS[3])
+    nodes.start(folder)
+    wait_for(client, lambda status: status.former and all_serve(status))
+    text = run(client, "status")
+    assert "members that client.toml does not list: n4" in text
+    assert "not among the members: n3" in text
+    assert "127.0.0.4:" in text
+    assert ": n1, n2, n4" in next(line for line in text.splitlines() if line.startswith("version "))
+    assert [text.split()[0] for text in ask(client, "members")["members"]] == ["n1", "n2", "n4"]
+
+    nodes.processes["n1"].send_signal(signal.SIGSTOP)  # silent, like a host without power
+    wait_for(client, lambda status: status.has_quorum)
+    status = ask(client, "status")
+    assert status["leader"] in ("n2", "n4")
+    assert status["nodes"]["n1"]["status"] is None
+    assert status["alarms"]["NodeUnreachable"] == ["n1"]
+
+    nodes.processes["n2"].kill()
+    nodes.processes["n2"].wait()
+    status = ask(folder, "status", code=1)
+    assert (status["leader"], status["has_quorum"]) == (None, False)
+    assert [name for name, node in status["nodes"].items() if node["error"]][:2] == ["n1", "n2"]
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_operators(
+    tmp_path: Path, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    port, http = free_ports()
+    names = ("ann", "bob", "cid", "dan")
+    for name, host in zip(names, HOSTS, strict=True):
+        run(tmp_path, "keys", f"{name}-keys", "--name", name, "--host", host, "--port", port)
+    run(tmp_path, "committee", "all.toml", *(f"{name}-keys/member.toml" for name in names))
+    ranking.warm()
+    for name in names:
+        run(tmp_path, "deploy", name, "--to", "systemd", "--committee", "all.toml", "--keys", f"{name}-keys", "--http-port", http)
+    for name in names[:3]:
+        nodes.start(tmp_path / name)
+    ann, client = tmp_path / "ann", client_copy(tmp_path / "bob")
+    wait_for(ann, lambda status: status.has_quorum)
+    assert [name for name, node in ask(client, "status")["nodes"].items() if node["status"]] == list(names[:3])
+    assert ask(client, "members")["members"] == list(names)
+
+    monkeypatch.setenv(cache.VARIABLE, str(tmp_path / "cache"))
+    Path("rows.csv").write_text("user,item,shop\nBen,Alien,north\nCleo,Alien,south\n", encoding="utf-8")
+    assert ask(client, "import", "rows.csv")["imported"] == 2
+    assert ask(ann, "import", "rows.csv")["imported"] == 0
+    assert ask(client, "export", "out")["users"] == 2
+    assert ask(ann, "load", "out")["items"] == 1
+    assert ask(client, "observe", "1:2")["observed"] == 1
+    assert ask(client, "publish", "monday")["serving"] == "monday"
+    assert "Alien" in ask(client, "rank", "--user", "Ben", "--consistency", "linearizable")["items"]
+
+    nodes.processes["cid"].kill()
+    nodes.processes["cid"].wait()
+    assert "no working quorum" in run(client, "status", code=1)
