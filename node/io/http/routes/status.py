@@ -34,7 +34,14 @@ async def _ready_to_write(call: Call) -> Response:
 
 def reason_not_to_serve(status: dict[str, Any]) -> str | None:
     """Returns why this node does not answer queries, or None if it does. A node without a quorum still answers from its own
-    state, which may be stale. It counts as ready, because otherwise a load balancer would remove all nodes during an outage."""
+    state, which may be stale. It counts as ready, because otherwise a load balancer would remove all nodes during an outage.
+    A node that will never take part again is not ready: its answers would grow older for ever, and whoever counts the ready
+    nodes before stopping one, as Kubernetes does, would count a vote that is gone."""
+    if status.get("conflict_index"):
+        return (
+            f"the others have lost entry {status['conflict_index']}, which this node has committed (CommittedEntriesLost), so "
+            "it takes no further part; keep its disk, and see docs/how-to/replace-a-node.md"
+        )
     if status.get("quarantined"):
         return str(status["quarantined"])
     if status.get("not_a_member"):

@@ -41,9 +41,16 @@ async def test_a_leader_that_no_quorum_has_confirmed_lately_is_not_ready_to_writ
 
 
 @pytest.mark.parametrize(
-    "wrong", [{"quarantined": "quarantined: n1 differs at 7"}, {"stopping": True}, {"facts": {"rejoining": True}}]
+    "wrong",
+    [
+        {"quarantined": "quarantined: n1 differs at 7"},
+        {"conflict_index": 7},
+        {"not_a_member": "n2 says that this node was removed"},
+        {"stopping": True},
+        {"facts": {"rejoining": True}},
+    ],
 )
-async def test_a_quarantined_rejoining_or_stopping_node_is_alive_but_not_ready(wrong: dict[str, Any]) -> None:
+async def test_a_node_that_takes_no_part_is_alive_but_not_ready(wrong: dict[str, Any]) -> None:
     node = FakeNode()
     node.state |= wrong
     app = App(node)
