@@ -18,8 +18,9 @@ from node import cache
 from node.admin.deployment.files import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
 from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, SIGNING_KEY
-from node.io.config.config import BFT, Address, Member
-from node.io.durable_file import replace
+from node.io.config.config import BFT, Address, Limits, Member
+from node.io.durable_file import remove_folder, replace
+from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, CERTIFICATE, KEY
 from node.io.security.tls_files import key_of
 from node.storage.journal import segment_name
@@ -29,6 +30,8 @@ NAME: Final = "ridethrough"
 PROBE: Final = "probe"
 """Name of the client that asks whether a node is ready."""
 SECRETS, FIRST_START, MANIFESTS = "secrets.json", "first-start.json", "ridethrough.yaml"
+RESTART: Final = "restart-pods.sh"
+IMAGE_FOLDER: Final = "image"
 DATA: Final = "/var/lib/ridethrough"
 NAMESPACE, CLUSTER_DOMAIN = "default", "cluster.local"
 """What Kubernetes uses unless it is told otherwise."""
@@ -37,6 +40,8 @@ _IMAGE: Final = re.compile(r"(\[[0-9A-Fa-f:]+\]|[A-Za-z0-9])[A-Za-z0-9._:/@+-]*"
 """The characters of the name of an image."""
 _USER: Final = 10001
 """User and group of the process in a pod."""
+_ON_DELETE: Final = "updateStrategy: {type: OnDelete, rollingUpdate: null}"
+"""The line of the StatefulSet that keeps Kubernetes from restarting pods by itself."""
 _ONLY_POD: Final = f"{NAME}-0"
 """The pod of an operator who runs one member of a cluster."""
 
@@ -59,8 +64,7 @@ def dns_names(pod: str, namespace: str | None, domain: str | None, had: Sequence
     """Return all forms of the pod's name and of the name of the service for HTTP. A certificate must list each, because a
     wildcard cannot stand for the namespace. `namespace`, `domain`: if None, the latest among the names that the pod `had`, or
     else the default. Raises ClusterError."""
-    known = [found.groups() for name in had if (found := re.fullmatch(rf"{NAME}-http\.([^.]+)\.svc\.(.+)", name))]
-    usual_namespace, usual_domain = known[-1] if known else (NAMESPACE, CLUSTER_DOMAIN)
+    usual_namespace, usual_domain = _latest_place(had)
     namespace = usual_namespace if namespace is None else namespace
     domain = usual_domain if domain is None else domain.removesuffix(".")
     if not re.fullmatch(_LABEL, namespace):
@@ -69,6 +73,12 @@ def dns_names(pod: str, namespace: str | None, domain: str | None, had: Sequence
         raise ClusterError(f"--cluster-domain {domain!r}: give a DNS name in lower case, such as {CLUSTER_DOMAIN}")
     endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{domain}")
     return [name + ending for name in (f"{pod}.{NAME}", f"{NAME}-http") for ending in endings]
+
+
+def _latest_place(names: Sequence[str]) -> tuple[str, str]:
+    """Return the namespace and the DNS domain that were last added to the names of a certificate, or else the defaults."""
+    known = [found for name in names if (found := re.fullmatch(rf"{NAME}-http\.([^.]+)\.svc\.(.+)", name))]
+    return (known[-1][1], known[-1][2]) if known else (NAMESPACE, CLUSTER_DOMAIN)
 
 
 class Kubernetes:
@@ -96,18 +106,49 @@ class Kubernetes:
         """Write nothing: a pod gets its files from the manifests."""
 
     def add_files(self, deployment: Deployment) -> None:
-        """Write the manifests, the folder of the image, and a README.txt."""
+        """Write the manifests, the folder of the image, the script that restarts the pods, and a README.txt."""
         deployment.certify_client(PROBE)
-        folder, image = deployment.folder, deployment.folder / "image"
-        copy_program(image)
-        probe = import_module("node.admin.deployment.pod_probe").__file__
-        assert probe is not None
-        shutil.copy(probe, image / "probe.py")
-        (image / "Dockerfile").write_text(_dockerfile(), encoding="utf-8")
+        folder = deployment.folder
         write_secrets(folder, [member.id for member in deployment.own_members])
         (folder / FIRST_START).write_text(json.dumps(first_start(deployment), indent=1), encoding="utf-8")
         (folder / MANIFESTS).write_text(manifests(deployment, self.image), encoding="utf-8")
-        (folder / README).write_text(_readme(deployment, self.image, self.namespace), encoding="utf-8")
+        _write_release(deployment, self.image, self.namespace)
+
+
+def update(deployment: Deployment) -> list[str]:
+    """Replace the folder of the image, the script and README.txt by those of this release. Returns warnings about what the
+    operator must change in the manifests. If it is interrupted, call it again. Raises OSError or CertificateError.
+
+    The manifests stay as they are, because the operator may have edited them. The empty journals of the first start are not
+    written again: a node that got one a second time would have forgotten its votes."""
+    path = deployment.folder / MANIFESTS
+    text = path.read_text(encoding="utf-8") if path.exists() else ""  # the operator may keep it in a repository instead
+    named = re.search(rf"^[ -]*image: *[\"']?({_IMAGE.pattern})", text, re.M)
+    certificate = deployment.node_folder(deployment.own_members[0].id) / CERTIFICATE
+    namespace, _ = _latest_place(certificates.inspect(certificate).hosts)
+    _write_release(deployment, named[1] if named else "IMAGE", None if namespace == NAMESPACE else namespace)
+    if not text or re.search(r"^[^#\n]*\bOnDelete\b", text, re.M):
+        return []
+    return [
+        f"{path} is from an earlier release: Kubernetes may stop a pod for an update although another one is down. Before you "
+        f"apply it, add `{_ON_DELETE}` to the StatefulSet's spec, and set its memory limit to {memory_limit_gib(deployment)}Gi"
+    ]
+
+
+def _write_release(deployment: Deployment, image: str, namespace: str | None) -> None:
+    """Write or overwrite the files that change with each release, and that the operator does not edit."""
+    folder, sources = deployment.folder, deployment.folder / IMAGE_FOLDER
+    if sources.exists():
+        remove_folder(sources)
+    copy_program(sources)
+    probe = import_module("node.admin.deployment.pod_probe").__file__
+    assert probe is not None
+    shutil.copy(probe, sources / "probe.py")
+    # This comes last, so that nobody can build an image from half of the files.
+    replace(sources / "Dockerfile", _dockerfile().encode())
+    script = fill(RESTART, pods=list(_pods(deployment).values()), quorum=deployment.quorum, own=deployment.own)
+    replace(folder / RESTART, script.encode(), 0o777)
+    replace(folder / README, _readme(deployment, image, namespace).encode())
 
 
 def write_secrets(folder: Path, nodes: Sequence[str]) -> None:
@@ -161,7 +202,27 @@ def manifests(deployment: Deployment, image: str) -> str:
         bft=deployment.protocol == BFT,
         own_address=first.address if deployment.own else None,
         segment=segment_name(1),
+        on_delete=_ON_DELETE,
+        memory_gib=memory_limit_gib(deployment),
     )
+
+
+def memory_limit_gib(deployment: Deployment) -> int:
+    """Return the memory that a node may need with the largest state that its limits allow, rounded up. With less, a cluster could
+    run for months, and then be killed at every start: all nodes have the same state, and a start needs it twice.
+
+    The parts are those of the table in docs/reference/configuration.md."""
+    limits, is_bft = Limits(**deployment.settings.get("limits", {})), deployment.protocol == BFT
+    seen_items = limits.max_state_bytes // 4 if deployment.machine == "ranking" else 0
+    parts = {
+        "process": 75 << 20,
+        "connections": 2 * limits.connection_bytes + (70 << 20),
+        "uncommitted commands": limits.max_inflight_bytes * (len(deployment.members) if is_bft else 1),
+        "log entries": (256 + 16) << 20,
+        "waiting queries": 2 * limits.queries_in_queue * (128 << 10),
+        "state": (limits.max_state_bytes + seen_items + limits.max_result_bytes) * (4 if is_bft else 2),
+    }
+    return math.ceil(sum(parts.values()) / (1 << 30))
 
 
 def _zones(deployment: Deployment) -> int:
@@ -188,7 +249,17 @@ USER {_USER}
 
 
 def _readme(deployment: Deployment, image: str, namespace: str | None) -> str:
-    kubectl = f"kubectl -n {namespace}" if namespace else "kubectl"
+    option = f" -n {namespace}" if namespace else ""
+    kubectl, pods = f"kubectl{option}", len(deployment.own_members)
+    restart, restart_all = f"sh {RESTART}{option}", f"{kubectl} delete pod -l app={NAME}"
+    about_restart = f"""\
+{RESTART} restarts one pod after the other, and waits as long as the cluster cannot spare the next one. You may interrupt
+it, and run it again. `kubectl rollout restart` restarts nothing here. If the cluster has no quorum anyway, as after its
+certificates have expired, or if you accept that it stops for a while, restart without waiting:
+
+    {restart_all}"""
+    if deployment.quorum == len(deployment.members):
+        restart, about_restart = restart_all, "This cluster needs every node for a quorum, so it stops during a restart."
     binary_clients = "Clients of the binary protocol must run in the pods' namespace."
     whose_keys = "all nodes"
     operator = "for changes of the members, which are not possible in Kubernetes yet"
@@ -210,10 +281,10 @@ Build the image, and make it available to Kubernetes:
 Then start the cluster:
 
     {kubectl} apply -f {SECRETS} -f {FIRST_START} -f {MANIFESTS}
-    {kubectl} rollout status statefulset/{NAME}
-    {kubectl} delete configmap {NAME}-first-start
+    {kubectl} wait statefulset/{NAME} --for=jsonpath='{{.status.readyReplicas}}'={pods} --timeout=24h &&
+      {kubectl} delete configmap {NAME}-first-start && rm {FIRST_START}
 
-The last command is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
+The last line is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
 votes, so the cluster could lose acknowledged writes.{after_loss}
 
 HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
@@ -222,7 +293,14 @@ If the pods run in another namespace, add its names to the certificates: renew t
 
 Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then run:
 
-    {kubectl} apply -f {SECRETS} && {kubectl} rollout restart statefulset/{NAME}
+    {kubectl} apply -f {SECRETS} && {restart}
+
+To upgrade, run `ridethrough cluster deploy --update` of the new release with this folder. Build and push the image as above,
+but with a new tag. Write its name into both lines `image:` of {MANIFESTS}. Then run:
+
+    {kubectl} apply -f {MANIFESTS} && {restart}
+
+{about_restart}
 
 {MANIFESTS}   has no secrets, and may be changed and kept in a repository.
 {SECRETS}       has the keys of {whose_keys}.

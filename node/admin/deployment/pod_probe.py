@@ -1,9 +1,16 @@
-"""Asks the node in this pod whether it lives (`probe.py live`) or is ready for requests (`probe.py ready`). Exit code 0: yes.
+"""Asks the node in this pod a question. Exit code 0: yes.
 
-Kubernetes runs this in the container, because its own probes cannot show a client certificate. An expired certificate must not
-make a pod unhealthy: the node then answers with 403, which counts as a yes to both questions."""
+    probe.py live    Does the process answer?
+    probe.py ready   Is it ready for requests? It need not have a quorum.
+    probe.py write   Is it in touch with a quorum, and has it caught up?
+    probe.py spare   BFT: would the other members be a quorum without it?
+
+Kubernetes runs the first two in the container, because its own probes cannot show a client certificate. restart-pods.sh asks the
+others. An expired certificate must neither make a pod unhealthy nor prevent the restart that renews it: the node then answers
+with 403, which counts as a yes to every question."""
 
 import http.client
+import json
 import os
 import ssl
 import sys
@@ -12,9 +19,9 @@ import time
 SECONDS = 4.0
 
 
-def ask(path: str) -> int:
-    """Return the HTTP status of the node's answer. Tries again for some seconds: a node with too many requests stops accepting
-    connections for some milliseconds, and must not be killed for that. Raises OSError if there was no answer."""
+def ask(path: str) -> tuple[int, bytes]:
+    """Return the status and the body of the node's answer. Tries again for some seconds: a node with too many requests stops
+    accepting connections for some milliseconds, and must not be killed for that. Raises OSError if there was no answer."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # The node is in this container, and the request has no secrets.
     home, port, end = os.environ["NODE_HOME"], int(os.environ["HTTP_PORT"]), time.monotonic() + SECONDS
@@ -24,15 +31,30 @@ def ask(path: str) -> int:
         try:
             node = http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=max(left, 0.1))
             node.request("GET", path)
-            return node.getresponse().status
-        except OSError:
+            answer = node.getresponse()
+            return answer.status, answer.read()
+        except (OSError, http.client.IncompleteRead):
             if left < 0.2:
                 raise
             time.sleep(0.1)
 
 
+def can_be_spared() -> bool:
+    """Return whether this member sees more working members than a quorum needs, or is not one of them."""
+    code, body = ask("/status")
+    if code != 200:
+        return code == 403
+    status = json.loads(body)
+    return (status.get("spare") or 0) > 0 or status["node"] in (status.get("failed") or ())
+
+
 if __name__ == "__main__":
-    if sys.argv[1] == "live":
+    question = sys.argv[1]
+    if question == "live":
         ask("/livez")
-    elif ask("/readyz/serve") == 503:
+    elif question == "ready" and ask("/readyz/serve")[0] == 503:
         sys.exit("the node is not ready")
+    elif question == "write" and ask("/readyz/write")[0] not in (200, 403):
+        sys.exit("the node is not in touch with a quorum")
+    elif question == "spare" and not can_be_spared():
+        sys.exit("the other members are no quorum")

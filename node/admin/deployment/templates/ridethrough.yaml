@@ -54,8 +54,9 @@ spec:
   replicas: {{ names | length }}
   # All pods start at once. One after the other, a pod that cannot start would keep the others down after a power failure.
   podManagementPolicy: Parallel
-  # During an update, a node has this long to catch up before the next one stops.
-  minReadySeconds: 10
+  # A change of this file takes effect when you restart the pods, as README.txt says. Kubernetes' own rolling update ignores the
+  # disruption budget: with parallel pods, it stops one although another is down.
+  {{ on_delete }}
   selector:
     matchLabels: {app: ridethrough}
   template:
@@ -137,10 +138,11 @@ spec:
             - {name: nodes, containerPort: {{ port }}}
             - {name: https, containerPort: {{ http }}}
           resources:
-            # No limit for the processor: a node that is slowed down loses the leadership. For the memory that a node may need,
-            # see docs/reference/configuration.md.
+            # No limit for the processor: a node that is slowed down loses the leadership. The limit for memory fits a start
+            # with the largest state that the nodes allow (docs/reference/configuration.md). As the state grows, raise the
+            # request to twice its size, so that the pod's machine has room for that start.
             requests: {cpu: "1", memory: 1Gi}
-            limits: {memory: 4Gi}
+            limits: {memory: {{ memory_gib }}Gi}
           # Reading a long journal takes a while.
           startupProbe:
             exec: {command: [python, probe.py, live]}
