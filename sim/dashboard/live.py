@@ -1,7 +1,8 @@
 """Follows the cluster in a folder through cuts, restarts and drills, and turns what it learns into frames.
 
 Normally the cluster is polled: its supervisor for power, processes and links, and each node for its own status. While a drill
-uses the cluster, its recording is read instead, so that the drill is not disturbed.
+uses the cluster, its recording is read instead, so that the drill is not disturbed. Of a deployed cluster, only the nodes can be
+asked.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import contextlib
 import random
 import re
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,13 +20,16 @@ import trio
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
+from node.io.config.config import Member
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
 from sim.dashboard.recording import Follower, nodes_of
 from sim.json_lines import NewLines
-from sim.local.folder import layout
+from sim.local.deployed_status import UNREADABLE, is_readable
+from sim.local.folder import access, layout
+from sim.local.folder.access import Access
 from sim.local.folder.layout import RELAY, Cluster, Place, running_drill
 from sim.local.folder.ports import HOST
 from sim.local.operate import connected
@@ -42,6 +46,7 @@ SUPERVISOR_S: Final = 2.0
 """How long the supervisor may take to answer."""
 PAST_EVENTS_BYTES: Final = 64 << 10
 """How many bytes of older events are read at the start."""
+CONNECTING: Final = "connecting"
 SPOILS_DRILL: Final = "A drill uses this cluster. Switching power or links now would spoil its result."
 
 
@@ -59,15 +64,18 @@ class LiveCluster:
         self._load = trio.CancelScope()
         self._load_until = 0.0
         self._events = NewLines(folder / EVENTS_FILE)
-        self._tell("connecting")
+        self._tell(CONNECTING)
 
     async def run(self) -> None:
         """Follow the cluster until cancelled."""
         over = ""
         while True:
             try:
+                where = access.load(self.folder)
+                if not where.local:
+                    return await self._observe_deployed(where)
                 cluster = layout.load(self.folder)
-                self._describe(cluster)
+                self._describe(where, where.address.members)
                 drill = running_drill(self.folder)
                 if drill is not None:
                     over = f"the drill has ended; `dashboard {shlex.quote(str(drill))}` plays it back"
@@ -89,18 +97,19 @@ class LiveCluster:
             "load_s": max(0, round(self._load_until - trio.current_time())) if self._session else 0,
         }  # fmt: skip
 
-    def _describe(self, cluster: Cluster) -> None:
+    def _describe(self, where: Access, members: Sequence[Member]) -> None:
         """If the folder has another cluster or other nodes than before, forget the old ones and put the new ones in the feed."""
-        if self.feed.info.get("cluster") != cluster.cluster:
+        if self.feed.info.get("cluster") != where.address.cluster:
             self._board = Board(domains={})
             path = self.folder / EVENTS_FILE
             self._events = NewLines(path, max(0, path.stat().st_size - PAST_EVENTS_BYTES) if path.exists() else 0)
-        domains = {place.id: place.domain for place in cluster.nodes}
+        domains = {member.id: member.domain for member in members}
         if self._board.domains != domains:
             self._board.domains = domains
             self.feed.forget_frames()
             self.feed.info |= {
-                "title": _title(self.folder), "cluster": cluster.cluster, "machine": cluster.machine, "nodes": nodes_of(domains),
+                "title": _title(self.folder), "cluster": where.address.cluster, "machine": where.machine,
+                "nodes": nodes_of(domains), "deployed": not where.local,
             }  # fmt: skip
 
     def _add_frame(self) -> None:
@@ -117,6 +126,25 @@ class LiveCluster:
             for frame, events in follower.read():
                 self.feed.add(frame, events)
             await trio.sleep(STEP_S)
+
+    # A deployed cluster
+
+    async def _observe_deployed(self, where: Access) -> None:
+        """Poll the nodes until cancelled, also those that become members. Raises ClusterError if none answers at first."""
+        counts = RequestCounts()
+        async with connected(where) as client:
+            while True:
+                members = [link.member for link in client.links]
+                self._describe(where, members)
+                self._board.phases = {}
+                self._tell()
+                async with trio.open_nursery() as nursery:
+                    for member in members:
+                        nursery.start_soon(self._poll, client, member, counts)
+                    while members == [link.member for link in client.links]:
+                        self._add_frame()
+                        await trio.sleep(STEP_S)
+                    nursery.cancel_scope.cancel()
 
     # Any other cluster
 
@@ -172,13 +200,16 @@ class LiveCluster:
         self._tell()
         return True
 
-    async def _poll(self, client: Client, place: Place, counts: RequestCounts) -> None:
+    async def _poll(self, client: Client, place: Place | Member, counts: RequestCounts) -> None:
         """Poll the status of one node until cancelled."""
         while True:
             began = trio.current_time()
             status, reason = None, ""
             try:
-                status = await client.status(place.id, timeout_s=POLL_S)
+                answer = await client.status(place.id, timeout_s=POLL_S)
+                if not is_readable(answer):
+                    raise NodeUnavailable(f"{place.id} {UNREADABLE}")
+                status = answer
                 for kind, count in zip(KINDS, counts.new(place.id, status), strict=True):
                     self._board.add_requests(kind, count)
             except NodeUnavailable as error:

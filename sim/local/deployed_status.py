@@ -24,6 +24,7 @@ ANSWER_SECONDS: Final = 3.0
 """How long a node on another machine may take to accept a connection and report its status."""
 ELECTION_SECONDS: Final = 2.0
 """Without a quorum, the nodes are asked again for this long, so that an election is not reported as a failure."""
+UNREADABLE: Final = "has sent a status that cannot be read"
 _POLL_SECONDS: Final = 0.2
 
 
@@ -87,7 +88,7 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
         elif is_readable(answer):
             statuses[name] = answer
         else:
-            errors[name] = f"{name} has sent a status that cannot be read"
+            errors[name] = f"{name} {UNREADABLE}"
     if not statuses:
         raise ClusterError(f"no node answers: {'; '.join(errors.values())}", NOT_RUNNING)
     if access.protocol == BFT:
@@ -131,7 +132,8 @@ def is_readable(status: StatusFields) -> bool:
         raised_by({"": status})
         facts = status.get("facts", {})
         numbers = [status["term"], status["commit_index"], status["applied_index"], status["age_us"] or 0]
-        numbers.append(status.get("spare") or 0)
+        numbers += [status["commands_applied"], status["queries_answered"], status["uptime_us"]]
+        numbers += [status.get("spare") or 0, status["disk_free_bytes"]]
         texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
         texts += [*(status.get("failed") or ()), *(status.get("critical_domains") or ())]
         for piece in facts.get("evidence", ()):

@@ -1,7 +1,10 @@
-"""Notes in a cluster's folder which tables were imported, and how.
+"""Notes which tables were imported into a cluster, and how.
 
 The cluster knows an import by the rows that it records. Other options make other rows of the same table, so only these notes
 show that they are the same interactions. A note says that an import may have begun; whether it has, only the cluster knows.
+
+The notes are in the folder that the command was given. A deployed cluster has many such folders, and a client's may be read-only.
+So its notes are also in the user's cache folder, which all imports of this user on this machine share.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from node import cache
 from node.admin.tables.table import Format
 
 FILE_NAME: Final = "imports.jsonl"
@@ -43,10 +47,43 @@ def hash_of(file: Path, form: Format) -> str:
     return digest.hexdigest()[:32]
 
 
-def related_notes(folder: Path, note: ImportNote) -> list[ImportNote]:
-    """Return the notes with the same first rows, or with one of the same files, the oldest first. Raises OSError."""
+class Notebook:
+    """The notes about one cluster. `shared_as`: the id of a deployed cluster; None for a local one."""
+
+    def __init__(self, folder: Path, shared_as: str | None = None) -> None:
+        self._own = folder / FILE_NAME
+        self._shared_name = None if shared_as is None else f"imports-{shared_as}.jsonl"
+
+    def related(self, note: ImportNote) -> list[ImportNote]:
+        """Return the notes with the same first rows, or with one of the same files. Raises OSError for a local cluster."""
+        if self._shared_name is None:
+            return _related(self._own, note)
+        found: list[ImportNote] = []
+        for path in (self._own, *(folder / self._shared_name for folder in cache.folders())):
+            with suppress(OSError):  # the notes in a folder that was handed out may belong to somebody else
+                found += [other for other in _related(path, note) if other not in found]
+        return found
+
+    def add(self, note: ImportNote) -> None:
+        """Write a note durably wherever it is missing. Raises OSError if it can be kept nowhere."""
+        paths = [self._own]
+        if self._shared_name is not None and (folder := cache.writable_folder()) is not None:
+            paths.append(folder / self._shared_name)
+        errors = []
+        for path in paths:
+            try:
+                if note not in _related(path, note):
+                    _append(path, note)
+            except OSError as error:
+                errors.append(error)
+        if len(errors) == len(paths):
+            raise errors[0]
+
+
+def _related(path: Path, note: ImportNote) -> list[ImportNote]:
+    """Return the related notes in one file, the oldest first. Raises OSError."""
     found, parts = [], set(note.parts)
-    with suppress(FileNotFoundError), (folder / FILE_NAME).open(encoding="ascii", errors="replace") as file:
+    with suppress(FileNotFoundError), path.open(encoding="ascii", errors="replace") as file:
         for line in file:
             with suppress(ValueError, TypeError):  # a power cut has torn the line, so its import never began
                 other = ImportNote(**json.loads(line))
@@ -55,13 +92,12 @@ def related_notes(folder: Path, note: ImportNote) -> list[ImportNote]:
     return found
 
 
-def add_note(folder: Path, note: ImportNote) -> None:
-    """Write a note durably. Raises OSError."""
-    with (folder / FILE_NAME).open("a", encoding="ascii") as file:
+def _append(path: Path, note: ImportNote) -> None:
+    with path.open("a", encoding="ascii") as file:
         file.write("\n" + json.dumps(asdict(note)))  # the line end comes first, because the last line may be torn
         file.flush()
         os.fsync(file.fileno())
-    directory = os.open(folder, os.O_RDONLY)
+    directory = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(directory)
     finally:

@@ -24,9 +24,10 @@ from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.cli.tables import Grid
 from sim.dashboard.board import KINDS, STEP_US, rates
 from sim.dashboard.feed import Feed
-from sim.dashboard.live import LiveCluster
+from sim.dashboard.live import CONNECTING, LiveCluster
 from sim.dashboard.recording import play_back
-from sim.local.folder import layout
+from sim.local import operate
+from sim.local.folder import access, layout
 from sim.local.folder.layout import CLUSTER_FILE, running_drill
 from sim.local.folder.ports import HOST
 from sim.local.process import now_us
@@ -103,7 +104,7 @@ def top(folder: Path) -> dict[str, Any] | None:
     """Show the cluster live in the terminal: nodes, rates, latencies and events.
 
     If the output is not a terminal, or with --json, print the current state once."""
-    layout.load(folder)
+    access.load(folder)
     feed = Feed()
     console = Console()
     if console.is_terminal and not wants_json():
@@ -121,6 +122,9 @@ async def _watch(folder: Path, feed: Feed) -> None:
     """Watch the cluster until there is enough for a snapshot."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(LiveCluster(folder, feed, runnable).run)
+        with trio.move_on_after(operate.LOOKUP_SECONDS + operate.CONNECT_SECONDS):
+            while feed.info.get("problem", CONNECTING) == CONNECTING:
+                await trio.sleep(STEP_US / 1e6 / 5)
         with trio.move_on_after(ANSWERS_S):
             await trio.sleep(SNAPSHOT_S)
             while not _is_complete(feed):
@@ -190,7 +194,7 @@ def node_table(feed: Feed) -> Grid:
     for place in feed.info["nodes"]:
         node, domain = frame["nodes"][place["id"]], place["domain"]
         power = "off" if domain in frame["dark"] else "on, no network" if domain in frame["silenced"] else "on"
-        cells = [place["id"], domain, power, node["state"]]
+        cells = [place["id"], domain, "-" if feed.info.get("deployed") else power, node["state"]]
         if "term" in node:
             age = "-" if node["age_ms"] is None else f"{node['age_ms']:.0f} ms"
             cells += [str(node["term"]), f"{node['lag']:,}", node["tier"], age, _gigabytes(node["disk_free"])]
@@ -210,7 +214,7 @@ def _gigabytes(count: int | None) -> str:
 
 def _request_line(feed: Feed) -> Text:
     """Return the rates and latencies of the last three seconds."""
-    names = ("writes", "rank requests" if feed.info.get("machine") != "kv" else "reads")
+    names = ("writes", "reads" if feed.info.get("machine", "ranking") in ("kv", None) else "rank requests")
     found = rates(feed.latest(AVERAGED))
     parts = []
     for kind, name in zip(KINDS, names, strict=True):

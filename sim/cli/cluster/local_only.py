@@ -22,7 +22,6 @@ def _everywhere(text: str) -> Advice:
 
 _START: Final = _everywhere(f"Start the nodes as {deployment.README} in the operator's folder says")
 _FAULTS: Final = _everywhere("To try faults, start a local cluster in another folder")
-_WATCH: Final = _everywhere("Use `status`, or Prometheus and Grafana as docs/how-to/monitor-a-cluster.md describes")
 
 INSTEAD: Final = {
     "init": _everywhere("Give another folder for a new cluster"),
@@ -39,8 +38,7 @@ INSTEAD: Final = {
     ),
     "verify": _everywhere("The nodes compare their states all the time, and `status` shows an alarm if one differs"),
     "switch-leaders": _everywhere("Change the configuration of each member, as docs/how-to/upgrade-a-cluster.md describes"),
-    "top": _WATCH,
-    "dashboard": _WATCH,
+    "dashboard": _everywhere("Use `top`, or Prometheus and Grafana as docs/how-to/monitor-a-cluster.md describes"),
     **dict.fromkeys(("cut", "restore", "kill", "partition", "heal", "silence", "unsilence"), _FAULTS),
 }
 """Command -> advice. The other commands work on a deployed cluster, though some need more than a client's folder has."""

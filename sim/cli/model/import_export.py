@@ -17,7 +17,7 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
 from node.admin.interactions.earlier_imports import earlier_readings, plainer_options
 from node.admin.interactions.reader import ReadOptions, Rows, Survey
-from node.admin.model.import_notes import ImportNote, add_note, hash_of, related_notes
+from node.admin.model.import_notes import ImportNote, Notebook, hash_of
 from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
 from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
@@ -144,19 +144,20 @@ class _Import:
             file=str(self._file),
             options=self._options,
         )
+        notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
         async with operate.connected_to_model(cluster) as client:
             importer = Importer(client, survey.rows.source)
             before = await importer.begin()
             if not before and not again and (await model_stats(client))["recorded"]:
                 if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
                     return await self._finish_earlier(client, rows, began)
-                await self._check_notes(client, cluster.folder, note, files, survey)
+                await self._check_notes(client, notes, note, files, survey)
                 await self._check_plainer_options(client, survey)
             if before < survey.rows.count:
                 await check_room(client, survey.users, survey.items)
             if survey.dislikes and (await model_stats(client))["model"] == 1:
                 raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
-            _keep_note(cluster.folder, note, survey)
+            _keep_note(notes, note, survey)
             # Titles are set before the first row. Setting them again would bring back items that were deleted since.
             if survey.titles and before:
                 say("titles are left as they are, because these rows were imported before")
@@ -185,10 +186,12 @@ class _Import:
             raise no_room(self._file, error) from None
         return None
 
-    async def _check_notes(self, client: Client, folder: Path, note: ImportNote, files: dict[str, str], survey: Survey) -> None:
+    async def _check_notes(
+        self, client: Client, notes: Notebook, note: ImportNote, files: dict[str, str], survey: Survey
+    ) -> None:
         """Refuse a file that was imported with other options or other files, and warn of one that has changed since."""
         try:
-            others = related_notes(folder, note)
+            others = notes.related(note)
         except OSError as error:
             raise ClusterError(f"cannot tell whether {self._file} was imported before ({error}); {_AGAIN}") from None
         changed = None
@@ -273,10 +276,9 @@ async def _has_interactions(cluster: Access) -> bool:
     return False
 
 
-def _keep_note(folder: Path, note: ImportNote, survey: Survey) -> None:
+def _keep_note(notes: Notebook, note: ImportNote, survey: Survey) -> None:
     try:
-        if note not in related_notes(folder, note):
-            add_note(folder, note)
+        notes.add(note)
     except OSError as error:
         _warn(survey, f"this import cannot be noted ({error}), so one of the same file with other options will not be refused")
 

@@ -16,7 +16,7 @@ from node.io.monitoring.metrics import Metrics
 from sim.dashboard import live
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import PATHS, LiveCluster, RequestCounts, totals, watch_http
-from sim.local.folder import layout
+from sim.local.folder import access, layout
 from sim.local.folder.layout import marked
 from sim.local.folder.ports import HOST
 from sim.local.supervisor.control import Control
@@ -88,7 +88,7 @@ async def test_events_are_shown_once_although_the_nodes_change(cluster: Path, mo
     monkeypatch.setattr(shown._control, "acall", AsyncMock(return_value=status))
     (cluster / EVENTS_FILE).write_text('{"event": "ready", "at_us": 5, "node": "n1"}\n')
     for _ in range(2):
-        shown._describe(layout.load(cluster))
+        shown._describe(where := access.load(cluster), where.address.members)
         assert await shown._look()
         shown._add_frame()
         layout.add_node(layout.load(cluster), "B")

@@ -6,11 +6,13 @@ import json
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ import pytest
 from cluster_cli import ROOT, Cli
 
 from node import cache, ranking
+from node.admin.model import import_notes
 from sim.cli.cluster import command, local_only
 from sim.cli.cluster.status import versions
 from sim.cli.groups import entries
@@ -26,7 +29,8 @@ from sim.local.folder import access
 
 HOSTS = [f"127.0.0.{number}={domain}" for number, domain in enumerate("ABCD", 1)]
 WORK_WHEN_DEPLOYED = {
-    "status", "members", "add", "remove", "replace", "promote", "deploy", "keys", "committee", "certificates", "backup", "recover"
+    "status", "top", "members", "add", "remove", "replace", "promote", "deploy", "keys", "committee", "certificates", "backup",
+    "recover",
 }  # fmt: skip
 
 
@@ -64,6 +68,17 @@ def wait_for(folder: Path, condition: Callable[[deployed_status.DeployedStatus],
 
 def all_serve(status: deployed_status.DeployedStatus) -> bool:
     return status.has_quorum and not any(node.error for node in status.nodes.values())
+
+
+def proof_from(folder: Path, port: int, index: int) -> bytes:
+    """Ask the node at 127.0.0.1, which belongs to this operator's folder, for the proof that an entry is final."""
+    client = folder / "clients" / "default"
+    context = ssl.create_default_context(cafile=client / "ca.pem")
+    context.load_cert_chain(client / "cert.pem", client / "key.pem")
+    wait_for(folder, lambda status: (status.nodes[folder.name].status or {"applied_index": 0})["applied_index"] >= index)
+    with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=60)) as connection:
+        connection.request("GET", f"/v1/proof?index={index}")
+        return connection.getresponse().read()
 
 
 class Nodes:
@@ -125,7 +140,9 @@ def test_commands_that_need_the_operators_files_say_so_in_a_clients_folder(stopp
     assert "Give --folder the operator's folder" in run(stopped["client"], *words.split(), code=2)
 
 
-@pytest.mark.parametrize("words", ["status", "members", "export out", "observe 1:2", "import rows.csv"])
+@pytest.mark.parametrize(
+    "words", ["status", pytest.param("top", marks=pytest.mark.medium), "members", "export out", "observe 1:2", "import rows.csv"]
+)
 def test_a_cluster_that_does_not_run_is_reported_with_the_reason_for_each_node(
     stopped: dict[str, Path], words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,9 +153,29 @@ def test_a_cluster_that_does_not_run_is_reported_with_the_reason_for_each_node(
     assert all(part in error for part in ("no node answers", "n1: ", "n2: ", "n3: "))
 
 
-def test_pods_are_recognised_by_their_names_also_in_a_clients_folder(stopped: dict[str, Path]) -> None:
-    assert access.load(stopped["kubernetes"] / "clients" / "default").in_kubernetes
-    assert not access.load(stopped["client"]).in_kubernetes
+def test_outside_of_kubernetes_the_error_says_where_the_names_of_pods_are_known(
+    stopped: dict[str, Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def unknown(*arguments: object, **options: object) -> None:
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unknown)
+    monkeypatch.setattr(operate, "CONNECT_SECONDS", 0.02)
+    for folder in (stopped["kubernetes"], stopped["kubernetes"] / "clients" / "default"):
+        assert "run the command in a pod there" in run(folder, "status", code=3)
+
+
+def test_notes_about_imports_are_shared_by_all_folders_of_a_deployed_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(cache.VARIABLE, str(tmp_path / "cache"))
+    note = import_notes.ImportNote(table="table", parts=["part"], source="source", file="rows.csv", options="")
+    unwritable = tmp_path / "missing"
+    import_notes.Notebook(unwritable, "one").add(note)
+    assert import_notes.Notebook(tmp_path, "one").related(note) == [note]
+    assert import_notes.Notebook(tmp_path, "other").related(note) == []
+    with pytest.raises(FileNotFoundError):
+        import_notes.Notebook(unwritable).add(note)
 
 
 def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
@@ -155,7 +192,7 @@ def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
 def test_a_status_with_missing_or_wrong_fields_is_not_readable() -> None:
     good: Any = {
         "role": "replica", "term": 1, "commit_index": 1, "applied_index": 1, "age_us": None, "tier": "fresh", "quarantined": None,
-        "digest": None, "digest_index": None,
+        "digest": None, "digest_index": None, "commands_applied": 0, "queries_answered": 0, "uptime_us": 1, "disk_free_bytes": 1,
     }  # fmt: skip
     assert deployed_status.is_readable(good)
     for key in good:
@@ -167,7 +204,7 @@ def test_a_status_with_missing_or_wrong_fields_is_not_readable() -> None:
 # With running nodes
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_status_follows_changes_of_the_members_and_failures(tmp_path: Path, nodes: Nodes) -> None:
     folder = deploy(tmp_path / "c", "--machine", "kv")
@@ -187,6 +224,8 @@ def test_status_follows_changes_of_the_members_and_failures(tmp_path: Path, node
     assert ": n1, n2, n4" in next(line for line in text.splitlines() if line.startswith("version "))
     assert [text.split()[0] for text in ask(client, "members")["members"]] == ["n1", "n2", "n4"]
 
+    assert {name for name, node in ask(client, "top")["nodes"].items() if "term" in node} == {"n1", "n2", "n4"}
+
     nodes.processes["n1"].send_signal(signal.SIGSTOP)  # silent, like a host without power
     wait_for(client, lambda status: status.has_quorum)
     status = ask(client, "status")
@@ -201,7 +240,7 @@ def test_status_follows_changes_of_the_members_and_failures(tmp_path: Path, node
     assert [name for name, node in status["nodes"].items() if node["error"]][:2] == ["n1", "n2"]
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_operators(
     tmp_path: Path, nodes: Nodes, monkeypatch: pytest.MonkeyPatch
@@ -224,13 +263,20 @@ def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_oper
 
     monkeypatch.setenv(cache.VARIABLE, str(tmp_path / "cache"))
     Path("rows.csv").write_text("user,item,shop\nBen,Alien,north\nCleo,Alien,south\n", encoding="utf-8")
-    assert ask(client, "import", "rows.csv")["imported"] == 2
-    assert ask(ann, "import", "rows.csv")["imported"] == 0
+    (client / import_notes.FILE_NAME).mkdir()  # not even root can write notes there now
+    first = ask(client, "import", "rows.csv", "--item", "shop")
+    assert (first["imported"], first["warnings"]) == (2, [])
+    assert ask(ann, "import", "rows.csv", "--item", "shop")["imported"] == 0
+    assert "imported before" in run(tmp_path / "cid", "import", "rows.csv", code=2)
     assert ask(client, "export", "out")["users"] == 2
-    assert ask(ann, "load", "out")["items"] == 1
+    assert ask(ann, "load", "out")["items"] == 2
     assert ask(client, "observe", "1:2")["observed"] == 1
     assert ask(client, "publish", "monday")["serving"] == "monday"
-    assert "Alien" in ask(client, "rank", "--user", "Ben", "--consistency", "linearizable")["items"]
+    assert "north" in ask(client, "rank", "--user", "Ben", "--consistency", "linearizable")["items"]
+
+    Path("proof.json").write_bytes(proof_from(ann, http, ask(client, "observe", "1:3")["index"]))
+    assert ask(tmp_path / "dan", "verify", "proof.json")["final"]
+    assert "lacks the members' public keys" in run(client, "verify", "proof.json", code=2)
 
     nodes.processes["cid"].kill()
     nodes.processes["cid"].wait()
