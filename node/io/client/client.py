@@ -27,7 +27,7 @@ from node.io import fork
 from node.io.client import forked_loop
 from node.io.client.bft_writes import BftWrites
 from node.io.client.commands import PendingCommand
-from node.io.client.link import Channel, Dial, Link, Links, Sender
+from node.io.client.link import Channel, Dial, Link, Links, Sender, outdated_members
 from node.io.client.queries import Queries
 from node.io.client.query_state import QueryOptions
 from node.io.client.raft_writes import RaftWrites
@@ -143,8 +143,8 @@ class Client:
         def link(member: Member) -> Link:
             return Link(
                 member, dial, cluster, settings, rng(f"link/{member.id}"), handlers,
-                up=self._on_up, down=self._on_down, events=self._emit, sender=self._sender,
-                role=role,
+                up=self._on_up, down=self._on_down, other=self._on_other,
+                events=self._emit, sender=self._sender, role=role,
             )  # fmt: skip
 
         self._links = Links(link, members)
@@ -316,7 +316,10 @@ class Client:
         missing = "; ".join(f"{link.member.id}: {link.last_error}" for link in self.links if link.channel is None)
         if missing_count() > 0:
             wanted = len(self.connected) + missing_count()
-            raise NodeUnavailable(f"connected to {len(self.connected)} of {wanted} nodes within {timeout_s:g} s ({missing})")
+            cause = "" if self._signs else outdated_members(self.links)
+            raise NodeUnavailable(
+                f"connected to {len(self.connected)} of {wanted} nodes within {timeout_s:g} s ({missing}){cause}"
+            )
         if self.leader is None:
             raise NodeUnavailable(f"no leader is known after {timeout_s:g} s")
         raise NodeUnavailable(f"not connected to the leader {self.leader} after {timeout_s:g} s ({missing})")
@@ -358,12 +361,17 @@ class Client:
                 event.set()
         self._notify()
 
+    def _on_other(self, found: Member) -> None:
+        # In a BFT cluster, one node at several addresses must not count as several.
+        if not self._signs:
+            self._links.follow(found)
+
     def _on_leader(self, channel: Channel, message: Leader) -> None:
         self.writes.on_leader(channel, message)
         # The members of a BFT cluster never change, and a Byzantine node might leave out all others.
         if message.members and not self._signs:
             try:
-                self._links.update(message.members, message.term, from_leader=message.leader == channel.node)
+                self._links.on_leader(channel, message)
             except ValueError as error:
                 raise ProtocolViolation(f"members that cannot be read: {error}") from None
         self._notify()

@@ -14,7 +14,7 @@ from consensus import wire
 from node.io.client.types import Event, EventHook, ProtocolViolation, Settings, backoff
 from node.io.config.addresses import listed
 from node.io.config.config import Member
-from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError
+from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError, OtherNode
 from node.io.net.listen import listen
 from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import HOST, run_timer
@@ -92,7 +92,7 @@ class Sender:
 class Channel:
     """One connection to a node. After a reconnection there is a new `Channel`."""
 
-    __slots__ = ("end_reason", "link", "node", "outbox")
+    __slots__ = ("announced", "end_reason", "link", "node", "outbox")
 
     def __init__(self, link: Link, outbox: Outbox) -> None:
         self.link = link
@@ -100,6 +100,8 @@ class Channel:
         self.outbox = outbox
         self.end_reason = ""
         """Why the connection has ended or is about to end; empty if this is not known."""
+        self.announced: Leader | None = None
+        """What the node has last said about the leader and the members, if the client follows the members."""
 
     def put(self, message: Any) -> bool:
         """Queue a message. Returns False if it was dropped, because too much is waiting to be sent or the connection is
@@ -110,7 +112,8 @@ class Channel:
 class Link:
     """Keeps a connection to one node. `channel` is None while the node is not connected.
 
-    `up` is called after a connection was opened, `down` after it was lost, with the reason."""
+    `up` is called after a connection was opened, `down` after it was lost, with the reason. `other` is called when another
+    node of the cluster answers at the member's address, with that node."""
 
     def __init__(
         self,
@@ -123,6 +126,7 @@ class Link:
         *,
         up: Callable[[Channel], None],
         down: Callable[[Channel, str], None],
+        other: Callable[[Member], None],
         events: EventHook,
         sender: Sender,
         role: str = "client",
@@ -137,6 +141,8 @@ class Link:
         self.latency = 0.0
         """Recent round-trip time in seconds, smoothed."""
         self.last_error = "not connected yet"
+        self.highest_term = -1
+        """The highest term that this node has announced, over any connection."""
         self._dial = dial
         self._cluster = cluster
         self._settings = settings
@@ -144,6 +150,7 @@ class Link:
         self._handlers = handlers
         self._up = up
         self._down = down
+        self._other = other
         self._events = events
         self._sender = sender
         self._role = role
@@ -176,6 +183,8 @@ class Link:
                 self._note("dial_failed", f"no connection within {self._settings.dial_ms} ms")
             except (HandshakeError, OSError) as error:
                 self._note("dial_failed", str(error))
+                if isinstance(error, OtherNode):
+                    self._other(Member(error.name, self.member.domain, self.member.address))
             else:
                 if await self._serve(frames):
                     attempt = 0
@@ -286,6 +295,18 @@ class Link:
                 return
 
 
+def outdated_members(links: Sequence[Link]) -> str:
+    """Returns the continuation of an error message for a client of a Raft cluster that reaches no member. It cannot tell an
+    outage from a list whose members have all been replaced. Empty if a node is connected, or a certificate is the cause."""
+    if any(link.channel is not None or link.lacks_trust for link in links):
+        return ""
+    names = ", ".join([link.member.id for link in links])
+    return (
+        f"; none of the members that this client knows ({names}) answers. If they have been replaced, the client needs the"
+        " cluster's current client.toml"
+    )
+
+
 class Links:
     """One link for each member. `all`: the current links, in a list that is changed and never replaced. `by_name`: the same links
     by the name of the node."""
@@ -311,12 +332,61 @@ class Links:
         return [link.channel for link in self.all if link.channel is not None]
 
     def run(self, nursery: trio.Nursery) -> None:
-        """Connect to all members, including those that `update` adds later."""
+        """Connect to all members, including those that are added later."""
         self._nursery = nursery
         for link in self.all:
             self._start(link)
 
-    def update(self, texts: Sequence[str], term: int, *, from_leader: bool) -> None:
+    def follow(self, found: Member) -> None:
+        """Connect to a node that answers at the address of a member. It has probably replaced that member on the same host, and
+        can name the others. Does nothing if the node is known, perhaps as a removed one, or a leader is there to ask."""
+        if found.id not in self._addresses and not self._is_led():
+            self._add(found)
+
+    def on_leader(self, channel: Channel, message: Leader) -> None:
+        """A node announces the leader and the members. Raises ValueError if the members cannot be read."""
+        listed(message.members)  # also those of a lower term, which `_forget_term` may need later
+        self._update(message.members, message.term, from_leader=message.leader == channel.node)
+        channel.announced = message
+        channel.link.highest_term = max(channel.link.highest_term, message.term)
+        if message.term < self._term and self._is_forgotten():
+            self._forget_term()
+
+    def on_commit(self, channel: Channel) -> None:
+        """A node has committed a command. So it really leads, even if its term is lower than one that was announced before."""
+        said = channel.announced
+        if said is not None and said.term < self._term and said.leader == channel.node and not self._is_led():
+            self._forget_term()
+
+    def _announcements(self) -> list[tuple[Channel, Leader]]:
+        return [(channel, channel.announced) for channel in self.channels() if channel.announced is not None]
+
+    def _is_led(self) -> bool:
+        """Whether a connected node knows a leader whose list of members would count."""
+        return any(said.leader is not None and said.term >= self._term for _, said in self._announcements())
+
+    def _is_forgotten(self) -> bool:
+        """Whether the cluster goes on in a lower term than `_term`, because its disks were set back. A node that is merely behind
+        has never reached that term. So only those count that have announced it before, and now know a leader in a lower one. They
+        must outnumber the nodes that still remember it."""
+        forgetful = remembering = 0
+        for channel, said in self._announcements():
+            if said.term >= self._term:
+                remembering += 1
+            elif said.leader is not None and channel.link.highest_term >= self._term:
+                forgetful += 1
+        return forgetful > remembering and not self._is_led()
+
+    def _forget_term(self) -> None:
+        """Take the members from what the connected nodes say now, as a new client would."""
+        self._term = -1
+        for link in self.all:
+            link.highest_term = -1
+        for channel, said in self._announcements():
+            channel.link.highest_term = said.term
+            self._update(said.members, said.term, from_leader=said.leader == channel.node)
+
+    def _update(self, texts: Sequence[str], term: int, *, from_leader: bool) -> None:
         """Connect to new members, and disconnect from removed ones. `texts` and `term`: as in `node.protocol.Leader`. Members
         whose address is not known are ignored. If no address is known, nothing changes.
 
@@ -334,13 +404,16 @@ class Links:
             return
         for name, member in members.items():
             if name not in self.by_name and member is not None:
-                self._addresses[name] = member
-                link = self.by_name[name] = self._make(member)
-                self.all.append(link)
-                self._start(link)
+                self._add(member)
         for name in [name for name in self.by_name if name not in members]:
             self.all.remove(self.by_name.pop(name))
             self._scopes.pop(name).cancel()
+
+    def _add(self, member: Member) -> None:
+        self._addresses[member.id] = member
+        link = self.by_name[member.id] = self._make(member)
+        self.all.append(link)
+        self._start(link)
 
     def _start(self, link: Link) -> None:
         assert self._nursery is not None

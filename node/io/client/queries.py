@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from node.io.client.link import Channel, Link
+from node.io.client.link import Channel, Link, outdated_members
 from node.io.client.query_state import Ask, BftQuery, Fail, QueryOptions, QueryState, QueryStep, RaftQuery
 from node.io.client.types import Budget, EventHook, QueryFailed, QueryResult, Settings
 from node.protocol import Answer, Code, Consistency, QueryRefused
@@ -198,7 +198,8 @@ class Queries:
                 reasons[link.member.id] = f"not connected: {link.last_error}"
             elif link.channel is None:
                 reasons.setdefault(link.member.id, f"not connected: {link.last_error}")
-        return QueryFailed(f"no answer within {timeout_ms} ms", reasons)
+        cause = outdated_members(self._links) if self._need is None else ""
+        return QueryFailed(f"no answer within {timeout_ms} ms{cause}", reasons)
 
     # ------------------------------------------------------------------------------------------ choosing nodes
 

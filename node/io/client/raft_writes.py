@@ -17,7 +17,7 @@ from itertools import islice
 from typing import Final
 
 from node.io.client.commands import NEVER, Commands, PendingCommand
-from node.io.client.link import Channel, Links, Sender
+from node.io.client.link import Channel, Links, Sender, outdated_members
 from node.io.client.types import (
     BadCommand,
     Event,
@@ -240,6 +240,8 @@ class RaftWrites(Commands):
                 pending.result = result
                 pending.settle()
         self._hints = 0
+        if self._hinted:
+            self._links.on_commit(channel)
         if self._session_lost_at is not None and not self._open:
             self._end_session("all commands are settled")
         if self._fresh:
@@ -371,20 +373,21 @@ class RaftWrites(Commands):
     def _give_up(self, pending: PendingCommand, why: str) -> None:
         problem = f"; latest problem: {pending.last_problem}" if pending.last_problem else ""
         refused = self._refused_certificate()
+        outdated = outdated_members(self._links.all)
         if pending.maybe_applied or pending.awaiting is not None:
-            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{refused}{problem}"))
+            pending.fail(OutcomeUnknown(f"{why}, {pending.attempts} copies sent{refused}{problem}{outdated}"))
         elif refused and not self._links.channels():
             pending.fail(NotDone(f"{why}{refused}{problem}"))  # without a guess about leaders, which would mislead
         else:
             where = ""
             if self.leader is None:
-                where = "; no leader is known; perhaps a majority of the members is unreachable"
+                where = "; no leader is known" + ("" if outdated else "; perhaps a majority of the members is unreachable")
             elif self._leader_channel() is None:
                 where = f"; {self.leader}, the last known leader, is not connected"
             elif self.session is None:
                 where = self._opening_problem
             no_space = self._no_space and self._leader_channel() is not None
-            pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{refused}{problem}"))
+            pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{refused}{problem}{outdated}"))
 
     def _due(self, now: float) -> Iterable[PendingCommand]:
         """Take all due retries off the heap. Yields their commands, except those that are settled or have been sent again in the

@@ -112,12 +112,12 @@ class SyncClient:
         events: EventHook | None = None,
         signing: Signing | None = None,
     ) -> None:
-        self._open = partial(open_client, tuple(members), tls, cluster=cluster, name=name, settings=settings, events=events)
+        self._open = partial(open_client, tls=tls, cluster=cluster, name=name, settings=settings, events=events)
         self._name = name
         self._signing = signing
         self._closed = False
         self._locks = fork.ProcessLocks()
-        self._threads = {fork.this_process(): _ClientThread(name, self._open(seed=seed, signing=signing))}
+        self._threads = {fork.this_process(): _ClientThread(name, self._open(tuple(members), seed=seed, signing=signing))}
         """Process -> its thread. Those of ancestors do not run here, and are never touched."""
 
     def __enter__(self) -> Self:
@@ -205,5 +205,7 @@ class SyncClient:
         if signing is not None:
             # Sessions belong to a key. With the parent's, the two would end each other's sessions, or share one.
             signing = replace(signing, key=SigningKey())
+        # The members with which the parent began may all have been replaced since.
+        members = [link.member for link in [*self._threads.values()][-1].client.links]
         # Without the seed, or all children would retry at the same moments.
-        return _ClientThread(self._name, self._open(seed=None, signing=signing))
+        return _ClientThread(self._name, self._open(members, seed=None, signing=signing))

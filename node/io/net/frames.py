@@ -43,6 +43,7 @@ __all__ = [
     "Frames",
     "HandshakeError",
     "Identity",
+    "OtherNode",
     "TlsStream",
     "accept",
     "client_context",
@@ -272,6 +273,14 @@ def _length_at(data: bytes, at: int) -> int:
     return data[at] << 24 | data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3]
 
 
+class OtherNode(HandshakeError):
+    """A node of the right cluster answers with a valid certificate, but under another name than expected: `name`."""
+
+    def __init__(self, text: str, name: str) -> None:
+        super().__init__(text)
+        self.name = name
+
+
 async def connect(
     host: str,
     port: int,
@@ -287,7 +296,8 @@ async def connect(
 
     With TLS 1.3, the other side may refuse this process's certificate after this function has returned. The first `receive` then
     returns an empty list, and `FrameStream.ended` is the reason. Raises HandshakeError if the node is unreachable, if its
-    certificate is invalid or revoked, or if the certificate is that of a client, of another cluster or of another node."""
+    certificate is invalid or revoked, or if the certificate is that of a client, of another cluster or of another node
+    (`OtherNode`)."""
     where = f"{expect_node} at {host}:{port}"
     try:
         with trio.fail_after(timeout_s):
@@ -306,13 +316,14 @@ async def connect(
             raise HandshakeError(f"belongs to cluster {identity.cluster}, not to {cluster}")
         if identity.role != "node":
             raise HandshakeError(f"{identity.role} {identity.name!r} answers; a node was expected")
-        if identity.name != expect_node:
-            raise HandshakeError(f"node {identity.name!r} answers at this address; check [[members]]")
         if isinstance(tls, Credentials):
             tls.admit(secured, member=True)
     except HandshakeError as error:
         await trio.aclose_forcefully(secured)
         raise HandshakeError(f"{where}: {error}") from None
+    if identity.name != expect_node:
+        await trio.aclose_forcefully(secured)
+        raise OtherNode(f"{where}: node {identity.name!r} answers at this address; check [[members]]", identity.name)
     return FrameStream(secured, max_frame, identity)
 
 

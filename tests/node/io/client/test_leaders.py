@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from client_peer import Peer, World, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import OutcomeUnknown
-from node.io.client.types import NodeUnavailable, NotDone
+from node.io.client.types import ClientError, NodeUnavailable, NotDone
 from node.protocol import Code, Leader, Submit
 
 
@@ -176,3 +177,69 @@ async def test_a_node_whose_log_is_behind_does_not_take_members_away(autojump_cl
         assert client.members == client.connected == ("n1", "n2")
         with pytest.raises(NodeUnavailable, match="n3 is not a member"):
             await client.status("n3")
+
+
+THREE = ["n1", "n2", "n3"]
+
+
+async def announce(world: World, nodes: str, leader: str | None, term: int, members: list[str]) -> None:
+    for node in nodes.split():
+        world.peers[node].push(Leader(leader, term, members))
+    await trio.sleep(0.01)
+
+
+async def test_a_client_follows_the_members_after_older_disks_forgot_a_term(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await announce(world, "n1 n2 n3", "n1", 9, THREE)
+        await announce(world, "n3", None, 10, THREE)  # this disk alone is not set back
+        await announce(world, "n1 n2", "n2", 3, THREE)
+        await announce(world, "n2", "n2", 3, ["n1", "n2"])
+        assert client.members == ("n1", "n2")
+        await announce(world, "n1", "n1", 2, THREE)  # lower terms are stale again
+        assert client.members == ("n1", "n2")
+
+
+async def test_a_stale_leader_does_not_take_a_client_back_to_old_members(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await announce(world, "n1 n2 n3", "n2", 5, THREE)
+        await announce(world, "n1", "n1", 6, ["n1", "n2"])
+        world.peers["n1"].reachable = False
+        await world.peers["n1"].cut_connections()
+        await announce(world, "n2", "n2", 5, ["n2", "n3"])
+        assert client.members == ("n1", "n2")
+
+
+@pytest.mark.parametrize("leader", ["n1", None])
+async def test_one_older_disk_does_not_take_a_client_back_to_old_members(
+    leader: str | None, autojump_clock: MockClock, world: World
+) -> None:
+    async with client_of(world) as client:
+        await announce(world, "n1 n2 n3", "n1", 9, THREE)
+        await announce(world, "n1 n2", leader, 10, THREE)
+        await announce(world, "n3", "n3", 2, ["n3"])  # its disk is from the time when it was the only member
+        assert client.members == tuple(THREE)
+
+
+async def test_a_leader_that_commits_names_the_members_whatever_its_term(autojump_clock: MockClock, world: World) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        await announce(world, "n1", "n1", 9, THREE)  # the client hears of this term from nobody else
+        world.peers["n1"].reachable = False
+        await world.peers["n1"].cut_connections()
+        world.leader = "n2"
+        await announce(world, "n2", "n2", 3, ["n2", "n3"])
+        assert client.members == tuple(THREE)
+        await client.submit(b"y")
+        assert client.members == ("n2", "n3")
+
+
+async def test_a_client_that_reaches_no_member_says_that_they_may_have_been_replaced(
+    autojump_clock: MockClock, world: World
+) -> None:
+    for peer in world.peers.values():
+        peer.reachable = False
+    async with client_of(world) as client:
+        for call in (partial(client.submit, b"x", deadline_s=1), partial(client.query, b"q"), client.wait_connected):
+            with pytest.raises(ClientError, match=r"knows \(n1, n2, n3\) answers.*current client\.toml") as caught:
+                await call()
+            assert "majority" not in str(caught.value)

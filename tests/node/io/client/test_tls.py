@@ -20,6 +20,7 @@ from forking import HANG_S, WITH_THREADS, child, in_child
 from real_node import wait_until
 from refusals import wait_for_refusal
 
+from consensus import wire
 from node.io import fork
 from node.io.client.client import (
     Client,
@@ -35,6 +36,7 @@ from node.io.client.client import (
     open_client,
 )
 from node.io.client.sync import SyncClient
+from node.io.config.addresses import contact
 from node.io.config.config import Address, Member, TlsFiles
 from node.io.net import frames
 from node.io.net.reactor import HOST, run_hosted
@@ -42,7 +44,7 @@ from node.io.security import certificates
 from node.io.security.certificates import CertificateError
 from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED, write_revoked
-from node.protocol import Consistency, Submit
+from node.protocol import Consistency, Hello, Leader, Submit
 
 PATIENT = Settings(dial_ms=60_000, silence_ms=60_000)
 """With these, a busy machine does not replace the reason of a refusal by a timeout."""
@@ -146,6 +148,36 @@ def test_an_exit_in_a_callback_of_a_hosted_client_ends_its_tasks_in_order(served
         run_hosted(main)
     assert caught.group_contains(SystemExit)
     assert ended
+
+
+async def test_a_client_follows_the_node_that_has_taken_the_address_of_a_member(served: Served) -> None:
+    former = [replace(served.members[0], id="n0")]
+    async with open_client(former, served.tls, cluster=CLUSTER, settings=PATIENT) as client:
+        assert (await client.submit(b"x")).result == b"did x"
+
+
+async def test_neither_a_client_that_signs_nor_one_with_a_revocation_follows_another_node(served: Served) -> None:
+    former = [replace(served.members[0], id="n0")]
+    async with open_client(former, served.tls, cluster=CLUSTER, settings=PATIENT, signing=Signing(0)) as client:
+        await wait_for_refusal(client, "node 'n1' answers at this address")
+        assert client.members == ("n0",)
+    write_revoked(served.tls.ca.with_name(REVOKED), {"node/n1": int(datetime.now(UTC).timestamp())})
+    async with open_client(former, served.tls, cluster=CLUSTER, settings=PATIENT) as client:
+        await wait_for_refusal(client, "revoked")
+        assert client.members == ("n0",)
+
+
+@WITH_THREADS
+def test_a_forked_child_begins_with_the_members_that_its_parent_has_learned(served: Served) -> None:
+    async def members(client: Client) -> tuple[str, ...]:
+        return client.members
+
+    hello = [Hello(wire.VERSION, CLUSTER, "peer"), Leader("n1", 1, ["n1", f"n2 voter {contact(served.members[1])}"])]
+    served.world.peers["n1"].scripts[Hello] = lambda *_: hello
+    with SyncClient(served.members[:1], served.tls, cluster=CLUSTER, settings=PATIENT) as client:
+        client.submit(b"x")
+        served.world.peers["n1"].scripts.clear()
+        assert in_child(lambda: len(client.run(members))) == 2
 
 
 async def test_a_wrong_certificate_and_a_wrong_address_are_reported(served: Served, tmp_path: Path) -> None:
