@@ -4,6 +4,7 @@ machines (`node.admin.deployment.files`)."""
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import fcntl
 import os
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -15,20 +16,24 @@ import trio
 
 from consensus.quorum import is_quorum, spare
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
+from node.admin import client_files
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import node_names
 from node.io import fork
-from node.io.client import file as client_file
 from node.io.client.client import Client
+from node.io.client.file import CLIENT_FILE
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import file as config_file
+from node.io.config import voters
 from node.io.config.addresses import contact
 from node.io.config.config import RAFT
+from node.io.config.config import Member as Node
 from node.replica.status import StatusFields
 from sim.local import blocking, operate, rejoining
-from sim.local.folder import access, layout, renewing
+from sim.local.folder import access, joining, layout, renewing
+from sim.local.folder.joining import Joining
 from sim.local.folder.layout import RELAY, Cluster
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
@@ -61,13 +66,17 @@ class Invitation(TypedDict):
     copy: str
     """The command that copies them to the other machine."""
     replaces_witness: bool
+    joined: bool
+    """Whether the node votes already, because it was started after an interrupted call. It must not be copied again then."""
+    warnings: list[str]
+    """About the voters that the cluster has after the change."""
 
 
 def show(folder: Path) -> dict[str, Any]:
     """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
     leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are None.
     Raises ClusterError."""
-    return blocking.run(_show, operate.connected(access.load(folder)))
+    return blocking.run(_show, _connected(folder))
 
 
 def add(
@@ -77,45 +86,61 @@ def add(
     """Add a new node. `domain`: its power domain. None: the one with the fewest nodes, if possible one with power and network.
     `learner`: the node gets the log, but does not vote. `witness`: it votes and stores the log, but does not apply it. `votes`:
     how many votes the node has. `wait`: how many seconds the change may take. Returns the members. Raises ClusterError; nothing
-    has changed then, unless the message says that the change has begun or may have begun."""
+    has changed then, unless the message says that the change has begun or may have begun. The same call then finishes it, as it
+    does after a kill."""
     with _alone(folder):
-        return _join(folder, domain, None, wait, progress, learner=learner, witness=witness, votes=votes)
+        _load(folder)
+        request = Joining(domain=domain or "", learner=learner, witness=witness, votes=votes)
+        result = _join(folder, _unfinished(folder, request) or request, wait, progress)
+        joining.end(folder, result["node"])
+        return result
 
 
 def replace(folder: Path, name: str, domain: str | None, wait: float, progress: Progress) -> dict[str, Any]:
     """Replace a node by a new one in the same domain, or in `domain`. The old node may be lost already. It stays a member
     until the new one, a learner at first, has applied the log. A BFT member rejoins under its own name instead. Returns the
-    members. Raises ClusterError."""
+    members. Raises ClusterError. The same call finishes a replacement that was interrupted."""
     with _alone(folder):
         if rejoining.is_bft(folder):
             if domain is not None:
                 raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out --domain")
             return rejoining.rejoin(folder, name, wait, progress)
-        place = _load(folder).node(name)
-        replaced = _check_replaceable(folder, name)
-        result = _join(
-            folder, domain or place.domain, name, wait, progress,
-            learner=replaced.stage == LEARNER, witness=place.witness, votes=replaced.votes,
-        )  # fmt: skip
-        return result | _forget(folder, name, progress)
+        _load(folder)
+        request = _unfinished(folder, Joining(domain=domain or "", replaces=name))
+        if request is None:
+            place = _load(folder).node(name)
+            old = _check_replaceable(folder, name)
+            joining.end(folder, name)  # an interrupted `add` of that node must not bring it back
+            request = Joining(
+                domain=domain or place.domain, replaces=name, learner=old.stage == LEARNER, witness=place.witness, votes=old.votes
+            )
+        return _join(folder, request, wait, progress) | _forget(folder, name, progress)
 
 
 def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
     """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
     with _alone(folder):
         if _runs_although_removed(folder, name):
-            Control(folder.resolve()).ask(Supervisor.reload)
-            progress(f"{name} is removed")
-            return show(folder) | {"removed": name}
+            forgotten = _forget(folder, name, progress)
+            return show(folder) | forgotten
         _check_name(folder, name)
-        result = blocking.run(
-            _change, folder, lambda members: [member for member in members if member.name != name], wait, progress
-        )
+        # Before the change, so that a later `add` never takes up a node that has been removed.
+        unfinished = joining.load(folder)
+        joining.end(folder, name)
+        try:
+            result = blocking.run(
+                _change, folder, lambda members: [member for member in members if member.name != name], wait, progress
+            )
+        except _Refused:
+            joining.save(folder, unfinished)
+            raise
         if (deployed := deployment.load(folder)) is None:
             return result | _forget(folder, name, progress)
         renewing.revoke(folder, f"node/{name}")
-        deployment.drop_node(deployed, name, systemd.Systemd())
+        deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
+        _end_changes_of(folder, name)
     progress(f"{name} is removed, and its certificate is revoked. Copy revoked.txt to the other hosts, as README.txt says")
+    progress(hand_out_again(folder))
     return result | {"removed": name}
 
 
@@ -127,12 +152,17 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
             _change, folder, lambda members: [one.at(VOTER) if one.name == name else one for one in members], wait, progress
         )
         blocking.run(_catch_up, folder, name, wait, progress)
+        joining.save(folder, [one for one in joining.load(folder) if one.node != name or one.replaces])
         return result
 
 
-def invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> Invitation:
+def invite(
+    folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1,
+    announce: Callable[[Invitation], None] = lambda _: None,
+) -> Invitation:  # fmt: skip
     """Prepare a new node that will run on another machine: write its files here, and begin to add it to the members. The change
     goes on by itself once the node runs. `host`: ADDRESS=DOMAIN. `replaced`: the member whose place and votes the node takes.
+    `announce` tells the operator the result. Until it has returned, the same call again finishes this one.
 
     Raises ClusterError. Nothing has changed then, unless the message says that the change may have begun."""
     deployed = deployment.load(folder)
@@ -141,36 +171,96 @@ def invite(folder: Path, host: str, replaced: str | None, learner: bool = False,
     with _alone(folder):
         _check_name(folder, replaced)
         deployed = deployment.load(folder) or deployed  # another command may have changed it before we had the lock
-        if replaced is not None:
-            old = _check_replaceable(folder, replaced)
-            learner, votes = old.stage == LEARNER, old.votes
-        connection = _connected(folder)
-        node = deployment.add_node(deployed, host, systemd.Systemd(), replaced, _no_members(deployed, host, replaced))
-        new = Member(node.id, LEARNER if learner else VOTER, contact(node), votes)
-        asked = trio.Event()
+        [place] = deployment.read_hosts([host], deployed.members[0].address.port)
+        request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "", learner=learner, votes=votes)
+        joining.save(folder, [one for one in joining.load(folder) if deployed.node_folder(one.node).exists()])
+        if (begun := joining.repeated(folder, request)) is None:
+            joined = False
+            node, members = _invite_new(deployed, host, request)
+        else:
+            # Nothing is undone after an error here, because the change may have begun earlier.
+            joined = begun.node in read_texts(show(folder)["members"]).voters
+            connection = _connected(folder)
+            node = deployment.list_node(deployed, begun.node, systemd.Systemd())
+            members = blocking.run(_ask_to_admit, connection, folder, begun, node, trio.Event())
+        result: Invitation = {
+            "node": node.id,
+            "folder": str(deployed.node_folder(node.id)),
+            "copy": systemd.copy_command(node),
+            "replaces_witness": replaced in _witnesses(folder),
+            "joined": joined,
+            "warnings": warnings(folder, [str(member) for member in members]),
+        }
+        announce(result)
+        joining.end(folder, node.id)
+    return result
 
-        async def begin() -> None:
-            async with connection as client:
-                await _begin(
-                    client,
-                    lambda members: [*(one for one in members if one.name != replaced), new],
-                    _witnesses(folder),
-                    INVITE_SECONDS,
-                    asked,
-                )
 
-        try:
-            blocking.run(begin)
-        except BaseException as error:
-            if not asked.is_set() or isinstance(error, _Refused):
-                deployment.undo_add(deployed, node.id, systemd.Systemd())
-            raise
-    return {
-        "node": node.id,
-        "folder": str(deployed.node_folder(node.id)),
-        "copy": systemd.copy_command(node),
-        "replaces_witness": replaced in _witnesses(folder),
-    }
+def warnings(folder: Path, members: Sequence[str]) -> list[str]:
+    """Return the warnings about a cluster with these members, for example about a domain that has a majority of the votes.
+    `members`: as in the result of a change. Raises ClusterError."""
+    deployed = deployment.load(folder)
+    if deployed is None:
+        cluster = layout.load(folder)
+        return [*dict.fromkeys(layout.voter_warnings(cluster, members) + layout.warnings(cluster))]
+    domains = {member.id: member.domain for member in deployed.members}
+    commit_domains = deployed.settings.get("storage", {}).get("commit_domains", 1)
+    return voters.raft_warnings(read_texts(members).members, domains, commit_domains)
+
+
+def hand_out_again(folder: Path) -> str:
+    """Return the advice to give the clients their files again, after the members have changed."""
+    deployed = deployment.load(folder)
+    paths = client_files.of_cluster(deployed or layout.load(folder))
+    if deployed is None:
+        files = [CLIENT_FILE, *(str(path.relative_to(folder.resolve())) for path in paths)]
+    else:
+        files = [f"clients/{path.parent.name}" for path in paths if path.parent.name != deployment.OPERATOR]
+    return (
+        f"If programs have a copy of {' or '.join(files)}, copy it to them again. Running clients follow the change, but one that"
+        f" starts must reach a member that its {CLIENT_FILE} lists"
+    )
+
+
+def _invite_new(deployed: deployment.Deployment, host: str, request: Joining) -> tuple[Node, Sequence[Member]]:
+    """Write the files of a new node, and begin to add it. Returns the node, and the members after the change."""
+    folder, replaced = deployed.folder, request.replaces or None
+    if replaced is not None:
+        old = _check_replaceable(folder, replaced)
+        joining.end(folder, replaced)  # an interrupted `add` of that node must not bring it back
+        request = dataclasses.replace(request, learner=old.stage == LEARNER, votes=old.votes)
+    former = _no_members(deployed, host, replaced)
+    connection = _connected(folder)
+    request = dataclasses.replace(request, node=deployed.unused_name())
+    joining.begin(folder, request)
+    try:
+        node = deployment.add_node(deployed, host, systemd.Systemd(), replaced, former)
+    except BaseException:
+        joining.end(folder, request.node)
+        raise
+    asked = trio.Event()
+    try:
+        # An earlier node on this host that never became a member has lost its place.
+        joining.save(folder, [one for one in joining.load(folder) if one.address != request.address or one == request])
+        return node, blocking.run(_ask_to_admit, connection, folder, request, node, asked)
+    except BaseException as error:
+        if not asked.is_set() or isinstance(error, _Refused):
+            deployment.undo_add(deployed, node.id, systemd.Systemd())
+            joining.end(folder, node.id)
+        raise
+
+
+async def _ask_to_admit(
+    connection: Connection, folder: Path, request: Joining, node: Node, asked: trio.Event
+) -> Sequence[Member]:
+    """Begin to add `node` to a deployed cluster. For `asked` and the result, see `_begin`."""
+    new = Member(node.id, LEARNER if request.learner else VOTER, contact(node), request.votes)
+
+    def wanted(members: Sequence[Member]) -> list[Member]:
+        return [*(one for one in members if one.name not in (request.replaces, new.name)), new]
+
+    async with connection as client:
+        return await _begin(client, wanted, _witnesses(folder), INVITE_SECONDS, asked)
 
 
 def _no_members(deployed: deployment.Deployment, host: str, replaced: str | None) -> list[str]:
@@ -240,10 +330,7 @@ def _check_name(folder: Path, name: str | None) -> None:
 
 def _connected(folder: Path) -> Connection:
     """Return a client of the cluster, to be opened with `async with`."""
-    deployed = deployment.load(folder)
-    if deployed is None:
-        return operate.connected(_load(folder))
-    return operate.connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR)))
+    return operate.connected(access.load(folder))
 
 
 def _load(folder: Path) -> Cluster:
@@ -259,51 +346,78 @@ def _load(folder: Path) -> Cluster:
     return cluster
 
 
-def _join(
-    folder: Path, domain: str | None, replaced: str | None, wait: float, progress: Progress, *, learner: bool = False,
-    witness: bool = False, votes: int = 1,
-) -> dict[str, Any]:  # fmt: skip
+def _unfinished(folder: Path, request: Joining) -> Joining | None:
+    """Return the node that an interrupted command has added to a local cluster's folder for the same request, or None."""
+    for begun in joining.load(folder):
+        if all(place.id != begun.node for place in layout.recover_added_node(folder, begun.node).nodes):
+            joining.end(folder, begun.node)
+    return joining.repeated(folder, request)
+
+
+def _join(folder: Path, request: Joining, wait: float, progress: Progress) -> dict[str, Any]:
+    """Start a node of a local cluster and make it a member. If `request` names the node, an earlier command has begun this, and
+    each step that is done already changes nothing. The caller ends the record in `joining`, unless this raises."""
     cluster = _load(folder)
     control = Control(cluster.folder)
-    if domain is None:
-        states = control.ask(Supervisor.status)["domains"]
-        usable = [one for one in cluster.domains if states[one]["power"] == "lit" and not states[one]["silenced"]]
-        domain = min(usable or cluster.domains, key=lambda one: len(cluster.of_domain(one)))
-    changed, place = layout.add_node(cluster, domain, witness, votes)
-    progress(f"{place.id} starts in domain {domain}")
+    resumed = bool(request.node)
+    if resumed:
+        progress(f"{request.node} is left from an interrupted command, which is finished now; no other node is added")
+    else:
+        cluster, request = _add_to_folder(cluster, request)
+        progress(f"{request.node} starts in domain {request.domain}")
+    name, replaced = request.node, request.replaces
     asked = trio.Event()
     joined = False
     try:
         ended = control.ask(Supervisor.reload, wait=wait)["ended"]
-        if place.id in ended:
-            raise _Refused(f"the members are unchanged: {place.id} {ended[place.id]}", FAILED)
-        address = contact(next(member for member in changed.members() if member.id == place.id))
-        new = Member(place.id, LEARNER if learner else VOTER, address, votes)
+        if name in ended:
+            raise _Refused(f"the members are unchanged: {name} {ended[name]}", FAILED)
+        address = contact(next(member for member in cluster.members() if member.id == name))
+        new = Member(name, LEARNER if request.learner else VOTER, address, request.votes)
 
         def finally_(members: Sequence[Member]) -> list[Member]:
-            return [*(one for one in members if one.name not in (replaced, new.name)), new]
+            return [*(one for one in members if one.name not in (replaced, name)), new]
 
-        def at_first(members: Sequence[Member]) -> list[Member]:
+        def at_first(members: Sequence[Member]) -> Sequence[Member]:
+            if not replaced or any(one.name == name and one.stage == VOTER for one in members):  # no first change is needed
+                return finally_(members)
             # The leader knows only what a member has stored, and applying that can take much longer. So the old node would be
             # removed too early if this were one change.
-            return [*(one for one in members if one.name != new.name), new if replaced is None else new.at(LEARNER)]
+            return [*(one for one in members if one.name != name), new.at(LEARNER)]
 
         result = blocking.run(_change, folder, at_first, wait, progress, asked, finally_)
         joined = True
-        blocking.run(_catch_up, folder, new.name, wait, progress)
-        if replaced is not None:
+        blocking.run(_catch_up, folder, name, wait, progress)
+        if replaced:
             result = blocking.run(_change, folder, finally_, wait, progress)
     except BaseException as error:
-        if joined or (asked.is_set() and not isinstance(error, _Refused)):
-            promotion = "" if learner else f"`promote {place.id}`, then "
-            finish = "" if replaced is None else f" To finish: {promotion}`remove {replaced}`."
+        if resumed or joined or (asked.is_set() and not isinstance(error, _Refused)):
             state = "has joined" if joined else "may still join"
-            progress(f"{place.id} {state}; `members` shows it.{finish} To give it up: `remove {place.id}`")
+            progress(f"{name} {state}; `members` shows it. To finish, repeat this command. To give it up: `remove {name}`")
             raise
-        layout.drop_node(changed, place.id)
+        layout.drop_node(cluster, name)
         control.ask(Supervisor.reload)
+        joining.end(folder, name)
         raise
-    return {"node": place.id, **result}
+    return {"node": name, **result}
+
+
+def _add_to_folder(cluster: Cluster, request: Joining) -> tuple[Cluster, Joining]:
+    """Write the files of a new node. Returns the changed cluster, and the request with the node's name and domain."""
+    domain = request.domain
+    if not domain:
+        states = Control(cluster.folder).ask(Supervisor.status)["domains"]
+        usable = [
+            one for one in cluster.domains if one in states and states[one]["power"] == "lit" and not states[one]["silenced"]
+        ]
+        domain = min(usable or cluster.domains, key=lambda one: len(cluster.of_domain(one)))
+    request = dataclasses.replace(request, node=cluster.unused_name(place.id for place in cluster.nodes), domain=domain)
+    joining.begin(cluster.folder, request)
+    try:
+        return layout.add_node(cluster, domain, request.witness, request.votes)[0], request
+    except ClusterError:
+        joining.end(cluster.folder, request.node)
+        raise
 
 
 def _runs_although_removed(folder: Path, name: str) -> bool:
@@ -317,12 +431,21 @@ def _runs_although_removed(folder: Path, name: str) -> bool:
 
 
 def _forget(folder: Path, name: str, progress: Progress) -> dict[str, Any]:
-    """Stop a removed node, and revoke its certificate."""
-    renewing.revoke(folder, f"node/{name}")
-    cluster = layout.drop_node(layout.load(folder), name)
+    """Stop a removed node, and revoke its certificate. May be repeated."""
+    cluster = layout.load(folder)
+    if any(place.id == name for place in cluster.nodes):
+        renewing.revoke(folder, f"node/{name}")
+        layout.drop_node(cluster, name)
     Control(cluster.folder).ask(Supervisor.reload)
+    progress(hand_out_again(folder))
     progress(f"{name} is removed; its data stays in {cluster.node_folder(name)}")
+    _end_changes_of(folder, name)
     return {"removed": name}
+
+
+def _end_changes_of(folder: Path, removed: str) -> None:
+    """Forget the unfinished commands that were adding or replacing a node which is now removed."""
+    joining.save(folder, [one for one in joining.load(folder) if removed not in (one.node, one.replaces)])
 
 
 class _Refused(ClusterError):
@@ -355,9 +478,9 @@ async def _change(
     """Change the members of the cluster in `folder` to `wanted(present members)`, and wait until the change is committed.
     `asked`, `goal`: see `_begin`."""
     async with _connected(folder) as client:
-        names = await _begin(client, wanted, _witnesses(folder), wait, trio.Event() if asked is None else asked, goal)
+        members = await _begin(client, wanted, _witnesses(folder), wait, trio.Event() if asked is None else asked, goal)
         with trio.move_on_after(wait):
-            return await _finished(client, names, progress)
+            return await _finished(client, {member.name for member in members}, progress)
         unheard = await _unheard(client)
     raise ClusterError(
         f"the change has begun, but is not finished after {wait:g} s; `members` shows how far it is. It goes on by itself as soon"
@@ -382,11 +505,11 @@ async def _unheard(client: Client) -> str:
 
 async def _begin(
     client: Client, wanted: Wanted, witnesses: Collection[str], wait: float, asked: trio.Event, goal: Wanted | None = None,
-) -> set[str]:  # fmt: skip
+) -> Sequence[Member]:  # fmt: skip
     """Begin to change the members to `wanted(present members)`. `witnesses`: names of all witnesses; may include former members.
     `asked`: is set before the first request. Until then, the change has certainly not begun, whatever this raises.
     `goal`: the members after a second change; they are checked instead, so that the first is not made in vain.
-    Returns the names of the wanted members. Raises _Refused if the change has not begun, and another ClusterError if it is not
+    Returns the wanted members. Raises _Refused if the change has not begun, and another ClusterError if it is not
     known whether it has."""
     until = trio.current_time() + wait
     before: list[str] | None = None
@@ -395,6 +518,8 @@ async def _begin(
             await client.wait_connected(1, leader=True, timeout_s=max(0.0, round(until - trio.current_time(), 2)))
             status = await client.status(client.leader or "")
             members = wanted(_stable(status["members"]))
+            if _is_under_way(status["members"], members):
+                return members
             # If the members have changed since a request that was not answered, the change has begun.
             if before is None or before == status["members"]:
                 checked = members if goal is None else goal(members)
@@ -403,7 +528,7 @@ async def _begin(
                 before = status["members"]
                 asked.set()
                 await client.change_members([str(member) for member in members], status["members"])
-            return {member.name for member in members}
+            return members
         except NodeUnavailable as error:
             if trio.current_time() >= until:
                 if before is None:
@@ -414,14 +539,21 @@ async def _begin(
             raise _Refused(f"the members are unchanged: {error}", FAILED) from None
 
 
+def _is_under_way(texts: Sequence[str], wanted: Sequence[Member]) -> bool:
+    """Return whether the cluster has the `wanted` members, or will have them when the present change is finished."""
+    present = read_texts(texts).members
+    later = {(one.name, one.stage == LEARNER) for one in present if one.stage not in (OLD, LEAVING)}
+    return later == {(one.name, one.stage == LEARNER) for one in wanted}
+
+
 def _check_spare(members: Sequence[Member], silent: Sequence[str]) -> None:
     """Refuse a change after which too few voters would be up. Raises _Refused."""
     wanted = Membership(members)
-    voters = wanted.voters
-    down = [name for name in voters if name in silent]
+    down = [name for name in wanted.voters if name in silent]
+    count = len(wanted.voters)
     if down and spare(wanted.quorums, down) < 0:
         raise _Refused(
-            f"the members are unchanged: only {len(voters) - len(down)} of the {len(voters)} voters would be up, and writes would"
+            f"the members are unchanged: only {count - len(down)} of the {count} voters would be up, and writes would"
             f" stop. First `replace {down[0]}` or `remove {down[0]}`",
             FAILED,
         )

@@ -149,6 +149,8 @@ def up(
     if wait > 0:
         try:
             ended, late = blocking.run(_await_leader, cluster, wait)
+            if cluster.founders:
+                warnings = [*dict.fromkeys(warnings + blocking.run(_voter_warnings, cluster))]
         except BaseException:
             with contextlib.suppress(ClusterError):
                 Control(cluster.folder).down()
@@ -166,6 +168,15 @@ def up(
             for one in cluster.nodes
         ],
     }
+
+
+async def _voter_warnings(cluster: Cluster) -> list[str]:
+    """Return the warnings about the voters of a cluster whose members have changed, so that only the log says who votes."""
+    async with connected(cluster) as client:
+        with contextlib.suppress(NodeUnavailable):
+            await client.wait_connected(1, leader=True, timeout_s=3)
+            return layout.voter_warnings(cluster, (await client.status(client.leader or ""))["members"])
+    return []
 
 
 def _may_elect(cluster: Cluster, gone: Collection[str]) -> bool:

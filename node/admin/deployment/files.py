@@ -5,7 +5,7 @@ The folder has these parts:
 - `ca/`: the certificate authority. It stays with the operator.
 - `nodes/n1/` and so on: all that belongs to one node. `config.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`, and `data/`
   with an empty journal; with BFT also `signing.pem`
-- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `cert.pem`, `key.pem`
+- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
 - `README.txt`, and the files of the platform (`node.admin.deployment.systemd`, `node.admin.deployment.kubernetes`)
 
@@ -27,6 +27,7 @@ from typing import Any, Final, Protocol
 
 from consensus.bft.committee import Committee
 from consensus.quorum import majority
+from node.admin import client_files
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     CONFIG,
@@ -269,6 +270,23 @@ def add_node(
     return new
 
 
+def list_node(made: Deployment, name: str, platform: Platform) -> Member:
+    """Add a node that has its folder to the files that list all nodes, in the place of any other on its host. This finishes an
+    `add_node` that was killed. Returns the node. Raises ClusterError."""
+    node = _own_entry(made, name)
+    members = (*(one for one in made.members if one.address != node.address), node)
+    _describe(dataclasses.replace(made, members=members), platform)
+    return node
+
+
+def _own_entry(made: Deployment, name: str) -> Member:
+    """Return a node's address and domain from its own configuration. Raises ClusterError."""
+    try:
+        return config_file.load(made.node_folder(name) / CONFIG, check_files=False)[0].me
+    except ConfigError as error:
+        raise ClusterError(str(error)) from None
+
+
 def undo_add(before: Deployment, name: str, platform: Platform) -> None:
     """Undo `add_node`. `before`: the cluster as it was."""
     _describe(before, platform)
@@ -277,9 +295,16 @@ def undo_add(before: Deployment, name: str, platform: Platform) -> None:
             remove_folder(before.node_folder(name))
 
 
-def drop_node(made: Deployment, name: str, platform: Platform) -> None:
-    """Remove a node from the files that list all nodes. The node's folder stays."""
-    _describe(dataclasses.replace(made, members=tuple(one for one in made.members if one.id != name)), platform)
+def drop_node(made: Deployment, name: str, platform: Platform, remaining: Collection[str] = ()) -> None:
+    """Remove a node from the files that list all nodes. The node's folder stays. `remaining`: the cluster's members. If `name`
+    was to replace one of them on the same host, the files list that one again."""
+    members = [one for one in made.members if one.id != name]
+    for other in remaining:
+        if all(one.id != other for one in members) and (made.node_folder(other) / CONFIG).exists():
+            node = _own_entry(made, other)
+            if all(one.address != node.address for one in members):
+                members.append(node)
+    _describe(dataclasses.replace(made, members=tuple(members)), platform)
 
 
 def distribute(folder: Path) -> None:
@@ -333,6 +358,15 @@ def _describe(made: Deployment, platform: Platform) -> None:
         values |= {"lie": made.lie, "hash": made.settings.get("storage", {}).get("hash")}
     text = documents.dump({**values, "members": member_tables(made.members)})
     platform.add_files(made)
+    usual = [made.client_folder(client) / CLIENT_FILE for client in _CLIENTS]
+    further = [path for path in client_files.of_cluster(made) if path not in usual]
+    for path in further:
+        client_files.set_members(path, made.members)
+    # A client follows a node that it finds at a member's address, so it must know which nodes have been removed.
+    with exclusive(made.authority):
+        if (made.authority / REVOKED).exists():
+            for path in (*usual, *further):
+                replace(path.with_name(REVOKED), (made.authority / REVOKED).read_bytes(), 0o644)
     # `load` reads the operator's file, so that one comes last. Until then, the change has not happened.
     for client in (DEFAULT_CLIENT, OPERATOR):
         replace(made.client_folder(client) / CLIENT_FILE, text.encode())

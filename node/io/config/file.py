@@ -10,10 +10,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError
-from consensus.quorum import majority
 from consensus.raft.membership import read_texts
 from node.formats import take_version
-from node.io.config import plugins
+from node.io.config import plugins, voters
 from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, NodeConfig, Timing
 from node.io.documents import read_toml
 from node.io.schema import Reader, Whole, must_be
@@ -45,18 +44,12 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
             _check_signing_key(config.committee.key, config.me, problems, warnings)
     if problems:
         raise ConfigError(path, problems)
-    names = [member.id for member in config.members]
     if plugins.is_plugin(config.protocol):
         return config, warnings + _plugin_domain_warnings(config)
-    quorum = majority(names) if config.committee is None else config.bft_committee().quorum
-    warnings += _domain_warnings(config.members, quorum, even=config.committee is None)
-    domains = {member.domain for member in config.members}
-    if config.storage.commit_domains == len(domains) > 1:
-        warnings.append(
-            f"storage.commit_domains: each write must be in all {len(domains)} power domains; while one of them has no power,"
-            " nothing can be written"
-        )
-    return config, warnings
+    if config.committee is None:
+        return config, warnings + _raft_warnings(config)
+    domains = Counter(member.domain for member in config.members)
+    return config, warnings + voters.domain_warnings(domains, config.bft_committee().quorum)
 
 
 def parse(path: Path) -> dict[str, Any]:
@@ -213,28 +206,14 @@ def _check_commit_domains(count: int, protocol: str, members: tuple[Member, ...]
 # ------------------------------------------------------------------------------------------------ warnings and files
 
 
-def _domain_warnings(members: tuple[Member, ...], quorum: int, even: bool) -> list[str]:
-    """Returns warnings about power domains whose loss would stop all writes. `quorum`: number of members that a write needs.
-    `even`: also warn about an even number of members."""
-    warnings: list[str] = []
-    total = len(members)
-    if even and total % 2 == 0:
-        warnings.append(
-            f"members: {total} is an even number; {total - 1} members tolerate as many failures"
-            f" ({(total - 1) // 2}) with a smaller quorum"
-        )
-    for domain, count in Counter(member.domain for member in members).items():
-        if count >= quorum:
-            warnings.append(
-                f"members: domain {domain} has a quorum ({count} of {total} members; a quorum is {quorum}): while it has no"
-                " power, nothing can be written, and data that only its members have cannot be read"
-            )
-        elif total - count < quorum:
-            warnings.append(
-                f"members: without domain {domain} ({count} of {total} members) no quorum of {quorum} is left: while it has no"
-                " power, nothing can be written"
-            )
-    return warnings
+def _raft_warnings(config: NodeConfig) -> list[str]:
+    """Returns the warnings about the voters. There are none once the members have changed: only the log then says which of the
+    nodes in the file are members, and how many votes they have."""
+    domains = {member.id: member.domain for member in config.members}
+    founders = read_texts(config.founders or domains)
+    if set(founders.names) != set(domains):
+        return []
+    return voters.raft_warnings(founders.members, domains, config.storage.commit_domains)
 
 
 def _plugin_domain_warnings(config: NodeConfig) -> list[str]:

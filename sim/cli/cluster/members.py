@@ -14,7 +14,6 @@ from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import Finite
 from sim.local import members as changes
 from sim.local import rejoining, results
-from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster
 
 _WAIT = click.option(
@@ -51,14 +50,16 @@ def members(folder: Path) -> results.Members:
 def add(
     folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
 ) -> results.MemberAdded | changes.Invitation:
-    """Add a new node to the running cluster. It votes once it has caught up."""
+    """Add a new node to the running cluster. It votes once it has caught up.
+
+    If the command was interrupted, repeating it finishes it, and adds no second node."""
     if host is not None:
         if witness:
             raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
         return _invite(folder, host, None, learner, votes)
     result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=hint)
     say(f"{result.node} is a member.")
-    _warn(folder)
+    warn(changes.warnings(folder, result.members))
     return result
 
 
@@ -69,7 +70,7 @@ def add(
 def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
     """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
     result = LocalCluster(folder).remove(node, wait=wait, progress=hint)
-    _warn(folder)
+    warn(changes.warnings(folder, result.members))
     return result
 
 
@@ -92,7 +93,7 @@ def replace(
         return _invite(folder, host, node)
     result = LocalCluster(folder).replace(node, domain, wait=wait, progress=hint)
     say(f"{result.node} has taken the place of {node}.")
-    _warn(folder)
+    warn(changes.warnings(folder, result.members))
     return result
 
 
@@ -104,6 +105,7 @@ def promote(folder: Path, node: str, wait: float) -> results.Members:
     """Let the learner NODE vote."""
     result = LocalCluster(folder).promote(node, wait=wait, progress=hint)
     say(f"{node} votes.")
+    warn(changes.warnings(folder, result.members))
     return result
 
 
@@ -125,19 +127,21 @@ def _rejoin(
     return steps
 
 
-def _warn(folder: Path) -> None:
-    """Print the warnings that `up` would print, for example about a domain that now has a majority."""
-    if (folder / layout.CLUSTER_FILE).exists():
-        warn(layout.warnings(layout.load(folder)))
-
-
 def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> changes.Invitation:
-    result = changes.invite(folder, host, replaced, learner, votes)
-    say(f"{result['node']} joins as soon as it runs. Copy its folder to its host, and start it there as its README.txt says:")
-    say(f"  cd {shlex.quote(str(folder))} && {result['copy']}")
-    if result["replaces_witness"]:
-        hint(f"{replaced} is a witness. If {result['node']} is to be one, too, first add `witness = true` to its config.toml.")
+    return changes.invite(folder, host, replaced, learner, votes, lambda result: _announce(folder, replaced, result))
+
+
+def _announce(folder: Path, replaced: str | None, result: changes.Invitation) -> None:
+    node = result["node"]
+    if result["joined"]:
+        say(f"{node} runs, and has joined already.")
+    else:
+        say(f"{node} joins as soon as it runs. Copy its folder to its host, and start it there as its README.txt says:")
+        say(f"  cd {shlex.quote(str(folder))} && {result['copy']}")
+        if result["replaces_witness"]:
+            hint(f"{replaced} is a witness. If {node} is to be one, too, first add `witness = true` to its config.toml.")
     say(f"When it runs, delete {result['folder']}/data here, so that no node ever starts with this empty journal again.")
     if replaced is not None:
         hint(f"Then it takes the place of {replaced}; `members` shows when. Then `remove {replaced}` revokes its certificate.")
-    return result
+    hint(f"{changes.hand_out_again(folder)}.")
+    warn(result["warnings"])

@@ -7,6 +7,7 @@
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
+- `joining.toml`: exists while `add` or `replace` is unfinished (`sim.local.folder.joining`)
 - `events.jsonl`: power and process events of all runs
 - `drill.json`: names the drill that uses the cluster; exists while this drill runs
 
@@ -23,7 +24,7 @@ import json
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -31,7 +32,8 @@ from typing import Annotated, Any, Final
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.hashing import SHA256
 from consensus.quorum import max_witnesses
-from consensus.raft.membership import MAX_VOTES
+from consensus.raft.membership import MAX_VOTES, read_texts
+from node.admin import client_files
 from node.admin.deployment.files import OPERATOR
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
@@ -51,7 +53,7 @@ from node.admin.folder import (
 from node.io import documents
 from node.io.client.file import CLIENT_FILE
 from node.io.client.types import Signing
-from node.io.config import config, plugins
+from node.io.config import config, plugins, voters
 from node.io.config import file as config_file
 from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
 from node.io.disk.file_system import data_warnings
@@ -245,13 +247,13 @@ def refuse_deployed(folder: Path) -> None:
             raise NotLocal(folder, client) from None
 
 
-def load(folder: Path) -> Cluster:
-    """Read the folder of a cluster.
+def load(folder: Path, file: str = CLUSTER_FILE) -> Cluster:
+    """Read the folder of a cluster. With `file=CHANGED_FILE`, returns the cluster that a killed `write_configs` was writing.
 
     Raises ClusterError if it does not exist, is not a cluster's folder, has another version or is damaged. If it is
     damaged, the message names every wrong key.
     """
-    path = folder / CLUSTER_FILE
+    path = folder / file
     if not folder.is_dir():
         raise ClusterError(f"{folder}: no such folder; make a cluster with `init`")
     try:
@@ -476,6 +478,20 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     return load(cluster.folder), place
 
 
+def recover_added_node(folder: Path, name: str) -> Cluster:
+    """Mend an `add_node` of the node `name` that may have been killed, and return the cluster. If the node is not in it, no files
+    are left of it, unless it has run. Raises ClusterError."""
+    if (folder / CHANGED_FILE).exists():
+        # Some configurations may have the node's ports already, so it keeps them.
+        begun = load(folder, CHANGED_FILE)
+        write_configs(begun if any(place.id == name for place in begun.nodes) else load(folder))
+    cluster = load(folder)
+    home = cluster.node_folder(name)
+    if all(place.id != name for place in cluster.nodes) and home.exists() and not (home / "log.jsonl").exists():
+        remove_folder(home)
+    return cluster
+
+
 def drop_node(cluster: Cluster, name: str) -> Cluster:
     """Remove a node from the configuration of a cluster. Its folder stays. Returns the changed cluster."""
     founders = cluster.founders or tuple(place.id for place in cluster.nodes)
@@ -565,7 +581,10 @@ def _write_configs(cluster: Cluster) -> None:
 
 
 def write_client_file(cluster: Cluster) -> None:
-    """Write client.toml, for clients that know nothing of local clusters (`node.io.client.file`)."""
+    """Write client.toml, for clients that know nothing of local clusters (`node.io.client.file`). Also updates those that
+    a user has put into `clients/`."""
+    for path in client_files.of_cluster(cluster):
+        client_files.set_members(path, cluster.members())
     tls = cluster.client_tls()
     values: dict[str, Any] = {
         "cluster": cluster.cluster,
@@ -583,13 +602,22 @@ def write_client_file(cluster: Cluster) -> None:
 
 def warnings(cluster: Cluster) -> list[str]:
     """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
-    or data that is kept in memory only. Raises ClusterError if the configuration is invalid."""
+    or data that is kept in memory only. Once the members have changed, those about voters come from `voter_warnings`
+    instead. Raises ClusterError if the configuration is invalid."""
     try:
         found = config_file.load(cluster.node_folder(cluster.nodes[0].id) / CONFIG)[1]
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
     in_memory = [warning for data in cluster.data_folders().values() for warning in data_warnings(data)]
     return found + (data_warnings(cluster.folder) or in_memory if in_memory else [])
+
+
+def voter_warnings(cluster: Cluster, members: Sequence[str]) -> list[str]:
+    """Return the warnings about the voters of a Raft cluster. `members`: as a node's status reports them."""
+    domains = {place.id: place.domain for place in cluster.nodes}
+    return voters.raft_warnings(
+        read_texts(members).members, domains, cluster.settings.get("storage", {}).get("commit_domains", 1)
+    )
 
 
 def edited_keys(cluster: Cluster, place: Place) -> list[str]:

@@ -122,4 +122,4 @@ def test_the_old_node_stays_if_the_new_one_cannot_keep_up(tmp_path: Path, monkey
         members.replace(tmp_path / "c", "n2", None, 60, said.append)
     assert [text.split()[:2] for text in cluster.members] == [["n1"], ["n2"], ["n3"], ["n4", "learner"]]
     assert len(layout.load(tmp_path / "c").nodes) == 4
-    assert "To finish: `promote n4`, then `remove n2`" in said[-1]
+    assert "To finish, repeat this command" in said[-1]

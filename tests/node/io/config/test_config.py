@@ -205,6 +205,13 @@ def test_a_domain_whose_loss_stops_the_cluster_is_warned_about(tmp_path: Path, d
         assert warning.startswith(f"members: {start}")
 
 
+def test_the_warnings_count_the_votes_of_the_founders_and_guess_nothing_about_later_members(tmp_path: Path) -> None:
+    [warning] = load(tmp_path, good(members=members("ABC"), founders=["n1 voter*3", "n2", "n3"]))[1]
+    assert "domain A has a quorum (3 of 5 votes" in warning
+    (tmp_path / "later").mkdir()
+    assert load(tmp_path / "later", good(members=members("ABCA"), founders=["n1", "n2", "n3"]))[1] == []
+
+
 def test_files_that_cannot_be_read_are_errors_too(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no such file"):
         config_file.load(tmp_path / "absent.toml")

@@ -93,3 +93,24 @@ def test_a_cluster_starts_again_after_an_interrupted_change(cluster: Cluster) ->
     assert cluster.names == ["n1", "n2", "n3"]
     assert "has taken the place of n1" in cluster.run("replace", "n1")
     assert "there is no node 'n1'" in cluster.run("replace", "n1", code=2)
+
+
+@pytest.mark.medium
+def test_an_interrupted_add_is_finished_and_a_learner_counts_in_warnings_once_it_votes(cluster: Cluster) -> None:
+    def interrupt(line: str) -> None:
+        if line.startswith("members:"):
+            raise KeyboardInterrupt
+
+    before = cluster.names
+    with pytest.raises(KeyboardInterrupt):
+        LocalCluster(cluster.folder).add(learner=True, progress=interrupt)
+    said = cluster.run("add", "--learner")
+    [new] = set(cluster.names) - set(before)
+    assert f"{new} is a member" in said
+    assert "warning: members" not in said
+    assert "no quorum of 3 is left" in cluster.run("promote", new)
+    cluster.run("down")
+    assert "no quorum of 3 is left" in cluster.run("up")
+    said = cluster.run("remove", new)
+    assert "client.toml" in said
+    assert "warning: members" not in said

@@ -1,0 +1,32 @@
+"""Keeps the members current in the `client.toml` that an operator has made for further clients, in `clients/NAME/`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from node.admin.folder import ClusterFolder, member_tables
+from node.io import documents
+from node.io.client.file import CLIENT_FILE
+from node.io.config import file as config_file
+from node.io.config.config import ConfigError, Member
+from node.io.durable_file import replace
+
+
+def of_cluster(cluster: ClusterFolder) -> list[Path]:
+    """Return the `client.toml` of all folders in `clients/`, except files that cannot be read or belong to another cluster."""
+    found = []
+    for path in sorted((cluster.folder / "clients").glob(f"*/{CLIENT_FILE}")):
+        try:
+            if config_file.parse(path).get("cluster") == cluster.cluster:
+                found.append(path)
+        except ConfigError:
+            continue
+    return found
+
+
+def set_members(path: Path, members: Sequence[Member]) -> None:
+    """Write the members into a `client.toml`. Its other keys stay, such as the paths of the client's certificate."""
+    values, tables = config_file.parse(path), member_tables(members)
+    if values.get("members") != tables:
+        replace(path, documents.dump({**values, "members": tables}).encode())
