@@ -137,9 +137,13 @@ def node_names(folder: Path) -> list[str]:
 
 
 def require_empty(folder: Path) -> None:
-    """Raises ClusterError if there is a file or a folder with contents."""
+    """Raises ClusterError if there is a file or a folder with contents, or if this user may not write there."""
     if not is_vacant(folder):
         raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
+    real = Path(os.path.realpath(folder))
+    existing = next(path for path in (real, *real.parents) if path.exists())
+    if existing.is_dir() and not os.access(existing, os.W_OK | os.X_OK):
+        raise ClusterError(f"{folder}: you cannot write to {existing}; give another folder, or an empty one that belongs to you")
 
 
 def member_tables(members: Iterable[Member], *, with_keys: bool = False) -> list[dict[str, str]]:

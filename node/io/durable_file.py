@@ -28,6 +28,8 @@ _REPLACEMENTS: Final = ".ridethrough-files" + UNFINISHED
 """Name of the folder that `new_files` fills inside its target."""
 _MOVES: Final = ".moves"
 """A file in one of these two folders, with the names that are being moved from there to the target, in their order."""
+_OF_VOLUMES: Final = frozenset({"lost+found", ".snapshot", ".snapshots", ".zfs"})
+"""Folders that a file system keeps for itself at the top of a volume. A volume with nothing else is empty."""
 
 
 def write_new(path: Path, data: bytes, mode: int) -> None:
@@ -138,7 +140,8 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
     """Provide a hidden folder to fill. At the end of the `with` block it becomes `target`, durably. After an exception or a kill,
     `target` is as it was, and the next call removes the remains. The hidden folder's path must not be written into a file.
 
-    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode` limits its permissions.
+    `target` must be vacant (`is_vacant`). If it is a link, the link stays. `mode` limits its permissions, unless it
+    belongs to another user.
 
     Some folders cannot be replaced, such as a mount point or the current folder. Their new content is moved in name by name, and
     `last` only when the others are durable. So name the file or folder without which readers refuse the whole.
@@ -159,10 +162,12 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
             _require_vacant(target)  # another process may have finished meanwhile
             if target.exists() and not in_place:
                 shutil.copystat(target, unfinished)
-                unfinished.chmod(stat.S_IMODE(target.stat().st_mode) & (mode | stat.S_ISGID | stat.S_ISVTX))
+                _limit_permissions(unfinished, mode)
             yield unfinished
             sync_tree(unfinished)
             if in_place:
+                with contextlib.suppress(OSError):  # it may belong to another user, or its file system may have no permissions
+                    _limit_permissions(target, mode)
                 _list_moves(unfinished, last)
                 _move_up(unfinished)
             else:
@@ -171,7 +176,11 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
             with contextlib.suppress(OSError):
                 _discard(unfinished)
             raise
-    sync_path(target.parent)
+    sync_path(target if in_place else target.parent)  # the parent of a volume need not be readable
+
+
+def _limit_permissions(folder: Path, mode: int) -> None:
+    folder.chmod(stat.S_IMODE(folder.stat().st_mode) & (mode | stat.S_ISGID | stat.S_ISVTX))
 
 
 def remove_folder(folder: Path) -> None:
@@ -188,13 +197,20 @@ def _beside(target: Path) -> Path:
 
 
 def is_vacant(folder: Path) -> bool:
-    """Return whether a folder is absent, empty, or has only the remains of a `new_folder` that was killed. Raises OSError."""
+    """Return whether a folder is absent, is empty like a new volume, or has only the remains of a `new_folder` that was killed.
+    Raises OSError."""
     if not folder.exists():
         return True
     if not folder.is_dir():
         return False
     remains = {_INSIDE, *_unfinished_moves(folder / _INSIDE)}
-    return all(path.name in remains for path in folder.iterdir())
+    return all(path.name in remains or belongs_to_volume(path) for path in folder.iterdir())
+
+
+def belongs_to_volume(path: Path) -> bool:
+    """Return whether this is a folder such as `lost+found`, which a file system keeps for itself. Only root may be able to read
+    it."""
+    return path.name in _OF_VOLUMES and path.is_dir()
 
 
 def _require_vacant(folder: Path) -> None:
@@ -210,7 +226,8 @@ def _can_be_replaced(folder: Path) -> bool:
         and not folder.name.endswith(UNFINISHED)  # an enclosing `new_folder` has locked it
         and not os.path.samestat(status, os.stat("."))  # the user's shell would be left in a deleted folder
         and (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
-        and os.access(folder.parent, os.W_OK)
+        and os.access(folder.parent, os.R_OK | os.W_OK)
+        and not any(map(belongs_to_volume, folder.iterdir()))
         and _mount_of(folder) == _mount_of(folder.parent)
     )
 

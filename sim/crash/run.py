@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.durable_file import is_vacant
 from sim import invocation
 from sim.crash import recorded_run, second_cut
 from sim.crash.processes import CLIENT_OUTPUT, in_workers
@@ -280,7 +281,7 @@ def _make_folder(out: str | Path | None, label: str) -> Path:
     try:
         if out:
             folder.mkdir(parents=True, exist_ok=True)
-            if any(folder.iterdir()):
+            if not is_vacant(folder):
                 raise CrashTestError(f"{folder} is not empty; give another --out")
             return folder
         for number in range(2, 1000):

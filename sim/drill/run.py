@@ -19,6 +19,7 @@ from consensus import marks
 from node import ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
+from node.io.durable_file import is_vacant
 from sim import invocation
 from sim.check.run.stalls import stalls_before_abort
 from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
@@ -412,7 +413,7 @@ def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
     """Make the folder for results, `out` or else `runs/<time>-<label>`, with these files (name -> text). Raises ScenarioError."""
     folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-{label}"
     try:
-        if folder.exists() and any(folder.iterdir()):
+        if folder.is_dir() and not is_vacant(folder):
             raise ScenarioError(f"{folder} is not empty; give another --out")
         folder.mkdir(parents=True, exist_ok=True)
         for name, text in files.items():

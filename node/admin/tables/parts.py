@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 from node.admin.tables.source import STANDARD_INPUT, EmptyFile, UnreadableTable, listed
 from node.admin.tables.table import Format, Row, Table, column_keys
+from node.io.durable_file import belongs_to_volume
 
 MAX_OPEN: Final = 32
 """Number of files that stay open. The others are opened again for each reading."""
@@ -70,7 +71,7 @@ def _files_in(folder: Path) -> Iterator[Path]:
     _check_complete(folder)
     stems: dict[str, Path] = {}
     for path in sorted(folder.iterdir(), key=_in_natural_order):
-        if _NO_DATA.fullmatch(path.name):
+        if _NO_DATA.fullmatch(path.name) or belongs_to_volume(path):
             continue
         if path.is_dir():
             yield from _files_in(path)

@@ -12,6 +12,7 @@ import click
 
 from node.admin.console import Console
 from node.admin.tables.table_files import CSV, FORMATS, TableError, check_formats
+from node.io.durable_file import is_vacant
 from node.io.terminal import echo
 from sim import native
 from sim.cli.command_line import Finite, Names
@@ -106,7 +107,7 @@ def explore(
     known: list[Plan] = []
     console = Console(stderr=True)
     try:
-        if out is not None and out.exists() and (not out.is_dir() or any(out.iterdir())):
+        if out is not None and not is_vacant(out):
             fail(f"{out} is not an empty folder; give another --out", as_json)
         check(request)
         check_formats(formats)
