@@ -10,6 +10,8 @@ Everything is verified as it arrives. If a member fails or is too slow, the next
 
 from __future__ import annotations
 
+import math
+from contextlib import aclosing
 from itertools import islice
 from typing import Final
 
@@ -19,7 +21,7 @@ from consensus.bft.block import decode_block
 from consensus.bft.certificates import decode_qc
 from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
-from node.admin.backup.download import FAILURES, POLL_S, Dial, NodeUnusable, Source, dialer
+from node.admin.backup.download import FAILURES, POLL_S, Dial, Overtaken, Source, dialer
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress
@@ -30,7 +32,10 @@ MEMBER_S: Final = 20.0
 SLOWEST_BYTES_A_SECOND: Final = 100_000
 """A member has MEMBER_S, and the time that its verified data takes at this rate. So a Byzantine one cannot hold a backup up."""
 ATTEMPTS: Final = 3
-"""How often each member is asked. Under load, an honest one may not have written the signed snapshot yet, or delete it."""
+"""How often each member is asked, whatever its failure."""
+OVERTAKEN_S: Final = 60.0
+"""For so long after that, a member is asked again if it lacks what it has named. Under load, an honest one may not have written
+the signed snapshot yet, or delete the blocks after it. With several operators, there is no other member to ask."""
 
 
 async def fetch(where: ClusterAddress, signers: PublicKeys, progress: Watch) -> tuple[History, Snapshot | None]:
@@ -48,18 +53,25 @@ async def fetch_with(
     # Those that have answered come first, the furthest before the others.
     candidates = sorted(members, key=lambda member: rounds.get(member.id, -1), reverse=True)
     reasons: dict[str, str] = {}
-    for member in candidates * ATTEMPTS:
-        reasons[member.id] = "it is too slow, or its log does not reach the newest writes"
-        with trio.move_on_after(MEMBER_S) as limit:
-            try:
-                frames = await dial(member)
+    attempt, deadline = 0, math.inf
+    while candidates:
+        attempt += 1
+        overtaken = []
+        for member in candidates:
+            reasons[member.id] = "it is too slow, or its log does not reach the newest writes"
+            with trio.move_on_after(MEMBER_S) as limit:
                 try:
-                    source = Source(member.id, frames, signers.committee.cluster, progress)
-                    return await _download(source, signers, max(rounds.values()), limit)
-                finally:
-                    await frames.aclose()
-            except (*FAILURES, ValueError) as error:
-                reasons[member.id] = str(error) or "the connection broke"
+                    async with aclosing(await dial(member)) as frames:
+                        source = Source(member.id, frames, signers.committee.cluster, progress)
+                        return await _download(source, signers, max(rounds.values()), limit)
+                except (*FAILURES, ValueError) as error:
+                    reasons[member.id] = str(error) or "the connection broke"
+                    if isinstance(error, Overtaken):
+                        overtaken.append(member)
+        if attempt >= ATTEMPTS:
+            deadline = min(deadline, trio.current_time() + OVERTAKEN_S)
+            candidates = overtaken if trio.current_time() < deadline else []
+            await trio.sleep(POLL_S)
     raise ClusterError(f"there is no backup, because no member could send one. {_listed(reasons)}", FAILED)
 
 
@@ -92,7 +104,8 @@ async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: Pu
     if not committee.is_quorum(rounds):
         raise ClusterError(
             f"there is no backup: it could lack acknowledged writes, because {len(rounds)} members have said how far the log is,"
-            f" and a quorum is {committee.quorum}. {_listed(reasons)}",
+            f" and a quorum is {committee.quorum}. {_listed(reasons)}. If too many members have lost their disks, recover"
+            " from copies of the intact ones, with --disk; see docs/how-to/back-up-and-recover.md",
             FAILED,
         )
     return rounds
@@ -109,7 +122,7 @@ async def _download(source: Source, signers: PublicKeys, round: int, limit: trio
     meta = history.checkpoint.checkpoint.meta(signers.committee.members) if history.checkpoint else None
     # The member keeps a snapshot that is being fetched, but not the blocks. So claim the snapshot, and fetch the blocks first.
     if meta is not None and not (await source.ask_until_done(ChunkRequest(meta.index, 0), Chunk)).pieces:
-        raise NodeUnusable(f"it does not have the signed snapshot of entry {meta.index}")
+        raise Overtaken(f"it does not have the signed snapshot of entry {meta.index}")
     while history.final_round < round:
         part = await source.ask_until_done(HistoryRequest(history.height + 1), HistoryPart)
         remaining = iter(part.batches)

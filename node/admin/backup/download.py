@@ -11,6 +11,7 @@ If a node fails in any step, the next one is asked."""
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
@@ -27,7 +28,19 @@ from node.io.net import frames as framing
 from node.io.net.frames import FrameError, Frames, HandshakeError
 from node.io.security.certificates import CertificateError
 from node.io.security.credentials import Credentials
-from node.protocol import Chunk, ChunkRequest, Code, Goodbye, Hello, QueryRefused, StateOffer, StateWanted, Status, StatusRequest
+from node.protocol import (
+    Chunk,
+    ChunkRequest,
+    Code,
+    Goodbye,
+    Hello,
+    HistoryRequest,
+    QueryRefused,
+    StateOffer,
+    StateWanted,
+    Status,
+    StatusRequest,
+)
 from node.storage.segment import Identity
 from node.storage.snapshot import Assembly, SnapshotError
 
@@ -39,6 +52,8 @@ BARRIER_S: Final = 10.0
 BUSY_S: Final = 1800.0
 """How long a node may answer that it is busy. A snapshot of a large state takes minutes on a slow disk."""
 POLL_S: Final = 0.05
+OFFERS: Final = 5
+"""How often a node is asked for a snapshot, if it removes each before it is fetched. It keeps one whose transfer has begun."""
 
 TOO_OLD: Final = "it runs a release before 0.4.0, which cannot send a backup"
 UPGRADE_ADVICE: Final = (
@@ -52,6 +67,10 @@ Reply = TypeVar("Reply")
 
 class NodeUnusable(Exception):
     """This node cannot send the backup. The text says why."""
+
+
+class Overtaken(NodeUnusable):
+    """The node does not have what it has named, as when it has just compacted its journal. It is worth asking it again."""
 
 
 FAILURES: Final = (NodeUnusable, HandshakeError, FrameError, SnapshotError, trio.BrokenResourceError)
@@ -151,6 +170,12 @@ class Source:
 
     async def snapshot(self, index: int) -> Assembly:
         """Fetch a snapshot of entry `index` or later. Raises SnapshotError if a piece does not match its hash."""
+        for _ in range(OFFERS - 1):
+            with contextlib.suppress(Overtaken):
+                return await self._offered_snapshot(index)
+        return await self._offered_snapshot(index)
+
+    async def _offered_snapshot(self, index: int) -> Assembly:
         offer = await self.ask_until_done(StateWanted(index), StateOffer)
         if offer.index < index:
             raise NodeUnusable(f"it offers the state after entry {offer.index}, but entry {index} is needed")
@@ -163,7 +188,7 @@ class Source:
         while (piece := assembly.wanted) is not None:
             chunk = await self.ask_until_done(ChunkRequest(meta.index, piece), Chunk)
             if not chunk.pieces:
-                raise NodeUnusable(f"its snapshot of entry {meta.index} is damaged, or was removed for lack of space")
+                raise Overtaken(f"its snapshot of entry {meta.index} is damaged, or was removed for lack of space")
             if assembly.add(chunk.piece, chunk.data) and piece > 0:  # piece 0 is the manifest
                 received_bytes += len(chunk.data)
                 arrived(len(chunk.data))
@@ -195,7 +220,8 @@ class Source:
             _raise_goodbye(messages)
             for message in messages:
                 if type(message) is QueryRefused and message.code != Code.BUSY:
-                    raise NodeUnusable(message.reason)
+                    deleted = message.code == Code.TOO_OLD and type(request) is HistoryRequest and request.height > 0
+                    raise (Overtaken if deleted else NodeUnusable)(message.reason)
                 if type(message) in expected:
                     return message
 

@@ -46,6 +46,7 @@ class ScriptedMember:
     certified: int = WRITES
     committed: int = 2 * WRITES - 1
     delay_s: float = 0.01
+    overtaken: int = 0
     answers: list[Any] = field(default_factory=list)
 
     async def send(self, bodies: Sequence[bytes]) -> None:
@@ -70,6 +71,9 @@ class ScriptedMember:
             high = QuorumCertificate(1000, high.block, high.votes)
         if not request.height:
             return HistoryPart(high.encode(), b"", [], [])
+        if self.overtaken:
+            self.overtaken -= 1
+            return QueryRefused(0, Code.TOO_OLD, "it has deleted the block", None)
         if self.fault == "stalls":
             return QueryRefused(0, Code.BUSY, "wait", None)
         blocks = CHAIN.blocks[request.height : self.committed + 1][:3]
@@ -106,6 +110,15 @@ async def test_one_faulty_member_neither_stops_a_backup_nor_shortens_it(autojump
     history = await fetch(first, ScriptedMember(), ScriptedMember(), ScriptedMember())
     assert [entry.endswith(b"write %d" % index) for index, entry in enumerate(history.entries(), 1)] == [True] * WRITES
     assert trio.current_time() < 2 * bft_download.MEMBER_S
+
+
+async def test_the_only_member_that_sends_blocks_is_asked_again_after_each_compaction_but_not_for_ever(
+    autojump_clock: MockClock,
+) -> None:
+    others = (behind(), ScriptedMember("forges"), ScriptedMember("down"))
+    assert (await fetch(ScriptedMember(overtaken=20), *others)).final_index >= WRITES
+    with pytest.raises(ClusterError, match="it has deleted the block"):
+        await fetch(ScriptedMember(overtaken=10**9), *others)
 
 
 async def test_there_is_no_backup_without_a_quorum(autojump_clock: MockClock) -> None:

@@ -65,7 +65,8 @@ class ScriptedNode:
         assert isinstance(request, ChunkRequest)
         self.pieces_sent += 1
         pieces = [manifest.encode(), CHUNKS[0], b"c" * 100 if self.fault == "damages" else CHUNKS[1]]
-        return Chunk(request.index, request.piece, 0 if self.fault == "forgets" else len(pieces), pieces[request.piece])
+        gone = self.fault == "forgets" or (self.fault == "compacts" and self.pieces_sent <= 2)
+        return Chunk(request.index, request.piece, 0 if gone else len(pieces), pieces[request.piece])
 
     def _status(self) -> dict[str, Any]:
         elapsed_us = round((trio.current_time() - self.began_s) * 1e6)
@@ -101,6 +102,10 @@ async def test_the_snapshot_covers_a_barrier_that_was_requested_after_the_backup
 async def test_a_node_without_a_majority_sends_no_backup(autojump_clock: MockClock) -> None:
     with pytest.raises(ClusterError, match="n1: no majority has confirmed within 10 s"):
         await fetch(ScriptedNode(role="leader", barrier_s=1000))
+
+
+async def test_a_node_that_has_removed_the_offered_snapshot_is_asked_for_its_next(autojump_clock: MockClock) -> None:
+    assert (await fetch(ScriptedNode(fault="compacts"))).manifest.index == NEW_INDEX
 
 
 async def test_the_leader_is_asked_last(autojump_clock: MockClock) -> None:
