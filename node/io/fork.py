@@ -8,9 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import socket
-import tempfile
 import threading
 import time
 import weakref
@@ -122,17 +120,6 @@ def private_descriptor(path: Path, flags: int) -> Iterator[int]:
         with postponed():
             _descriptors.discard(descriptor)
             os.close(descriptor)
-
-
-@contextlib.contextmanager
-def temporary_folder(prefix: str) -> Iterator[Path]:
-    """Like `tempfile.TemporaryDirectory`, which a child would remove at its exit. This one is removed only by its creator."""
-    folder, creator = Path(tempfile.mkdtemp(prefix=prefix)), this_process()
-    try:
-        yield folder
-    finally:
-        if this_process() == creator:
-            shutil.rmtree(folder, ignore_errors=True)
 
 
 # --------------------------------------------------------------------------------------------------------- hooks

@@ -13,7 +13,6 @@ A backup or a new cluster is written all or nothing (`node.io.durable_file.new_f
 from __future__ import annotations
 
 import contextlib
-import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -34,15 +33,16 @@ from node.admin.deployment import operators, systemd
 from node.admin.deployment.files import OPERATOR, Deployment
 from node.admin.deployment.kubernetes import PROBE
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names
+from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names, require_empty
 from node.admin.progress import Watch
-from node.disk import DiskError
+from node.disk import Disk, DiskError
 from node.formats import NewerFormat
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.config.config import BFT, RAFT, ConfigError, Member, Timing
 from node.io.disk.file_disk import FileDisk
+from node.io.disk.frozen_disk import FrozenDisk
 from node.io.documents import read_toml
 from node.io.durable_file import new_folder
 from node.io.server.recovery import make_machine
@@ -55,7 +55,7 @@ from node.storage.journal import Journal, JournalError
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotError, SnapshotVersion
 from sim.check.audit.folders import ReadOnlyDisk
-from sim.local import bft_backup, blocking, operate
+from sim.local import bft_backup, blocking
 from sim.local.bft_backup import Description
 from sim.local.folder import layout
 from sim.local.folder.layout import RELAY, Cluster, Origin
@@ -66,6 +66,8 @@ BACKUP_FILE: Final = "backup.toml"
 VERSION: Final = 1
 FINALITY_S: Final = 30.0
 """How long a backup of a running local BFT cluster waits until the newest writes are final on the disks."""
+READ_ATTEMPTS: Final = 10
+"""How often the disks of running nodes are read, if a node removes a snapshot while it is being read."""
 _DISK_ERRORS: Final = (JournalError, SnapshotError, DiskError, OSError, ValueError)
 
 Tables = Mapping[str, Mapping[str, Any]]
@@ -100,15 +102,21 @@ class Survey:
         """The last entry of the old cluster's log that the state contains."""
         return self.state.applied_index if self.committee is None else self.old_index
 
+    @property
+    def meets_every_quorum(self) -> bool:
+        """BFT only: whether every quorum has one of the disks that were found. Each acknowledged write is then on one of them,
+        unless that disk is an older copy or its member is Byzantine."""
+        return self.committee is not None and len(self.found) + self.committee.quorum > len(self.committee.members)
+
 
 # Backups
 
 
 def backup(folder: Path, target: Path, progress: Watch = lambda percent, problem: None) -> dict[str, Any]:
-    """Write the state of a cluster to a new folder, `target`. A local cluster may be running, and a deployed one must be. Returns
-    the contents of `backup.toml`. Raises ClusterError, also if the backup could lack a write that was acknowledged before."""
-    if target.exists():
-        raise ClusterError(f"{target} exists already; give a new folder")
+    """Write the state of a cluster to `target`, a new or empty folder. A local cluster may be running, and a deployed one must
+    be. Returns the contents of `backup.toml`. Raises ClusterError, also if the backup could lack a write that was acknowledged
+    before."""
+    require_empty(target)
     cluster = _load(folder)
     taken = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
     if (description := _describe(cluster)) is not None:
@@ -174,6 +182,10 @@ def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None
             for name, contents in files.items():
                 (unfinished / name).write_bytes(contents)
             (unfinished / BACKUP_FILE).write_text(documents.dump(about), encoding="utf-8")
+            # The folder stays readable for others if it belongs to another user. Some file systems have no permissions.
+            with contextlib.suppress(OSError):
+                for path in unfinished.iterdir():
+                    path.chmod(0o600)
     except OSError as error:
         raise ClusterError(f"{target}: cannot write the backup: {error.strerror or error}", FAILED) from None
 
@@ -319,7 +331,7 @@ def survey(source: Path, disks: Mapping[str, Path | None] | None = None, *, trus
     folders = _data_folders(cluster, disks or {})
     if (description := _describe(cluster)) is not None:
         return _survey_bft_disks(cluster, description, folders)
-    with _read_disks(cluster, folders, salvage.read) as (usable, lost):
+    with _read_disks(cluster, folders, salvage.read) as (usable, lost, _):
         remains = list(usable.values())
     best = salvage.most_up_to_date(remains)
     found = {one.node: one.log.last_index for one in remains}
@@ -364,12 +376,16 @@ def _read_bft_disks(
     cluster: Cluster | Deployment, description: Description, folders: Mapping[str, Path]
 ) -> tuple[History, Snapshot | None, Block | None, dict[str, int], dict[str, str]]:
     """Return what `bft_salvage.Remains.history` returns, and the fields `found` and `lost` of a `Survey`."""
-    remains = bft_salvage.Remains(description.signers)
-    with _read_disks(cluster, folders, remains.read) as (found, lost):
-        try:
-            return (*remains.history(), found, lost)
-        except ValueError as error:
-            raise ClusterError(f"{cluster.folder}: {error}", FAILED) from None
+    for _ in range(READ_ATTEMPTS):
+        remains = bft_salvage.Remains(description.signers)
+        with _read_disks(cluster, folders, remains.read) as (found, lost, disks):
+            try:
+                return (*remains.history(), found, lost)
+            except ValueError as error:
+                problem = str(error)
+                if not any(disk.outdated for disk in disks):
+                    break
+    raise ClusterError(f"{cluster.folder}: {problem}", FAILED)
 
 
 def _read_trust(trust: str | Path) -> str | Description:
@@ -416,7 +432,8 @@ def _data_folders(cluster: Cluster | Deployment, disks: Mapping[str, Path | None
             )
     elif not disks:
         return cluster.data_folders()
-    known = node_names(cluster.folder)  # also nodes that were replaced
+    # Nodes that were replaced still have a folder. The members of other operators have none.
+    known = sorted({*node_names(cluster.folder), *_names(cluster)})
     for node in disks:
         if node not in known:
             raise ClusterError(f"--disk: there is no node {node!r}; there are: {', '.join(known)}")
@@ -425,28 +442,41 @@ def _data_folders(cluster: Cluster | Deployment, disks: Mapping[str, Path | None
 
 @contextlib.contextmanager
 def _read_disks(
-    cluster: ClusterFolder, folders: Mapping[str, Path], read: Callable[[ReadOnlyDisk, Identity], T]
-) -> Iterator[tuple[dict[str, T], dict[str, str]]]:
-    """Yield node -> what `read` has found on its disk, and node -> why its disk cannot be used. The disks do not change inside
-    the `with` block. Raises ClusterError if none can be used."""
+    cluster: ClusterFolder, folders: Mapping[str, Path], read: Callable[[Disk, Identity], T]
+) -> Iterator[tuple[dict[str, T], dict[str, str], list[FrozenDisk]]]:
+    """Yield node -> what `read` has found on its disk, node -> why its disk cannot be used, and the usable disks. These stay open
+    inside the `with` block. The nodes may be running. Raises ClusterError if no disk can be used."""
     usable: dict[str, T] = {}
     lost: dict[str, str] = {}
-    with tempfile.TemporaryDirectory(prefix="ridethrough-survey-") as copies:
+    disks: list[FrozenDisk] = []
+    with contextlib.ExitStack() as stack:
         for node, data in folders.items():
             if not data.is_dir():
                 lost[node] = "there is no data folder"
                 continue
             try:
-                if Control(cluster.folder).running:
-                    operate.copy_folder(data, Path(copies) / node)
-                    data = Path(copies) / node
-                usable[node] = read(ReadOnlyDisk(data), Identity(cluster.cluster, node))
+                disk, usable[node] = _read_disk(data, Identity(cluster.cluster, node), read)
+                disks.append(stack.enter_context(contextlib.closing(disk)))
             except _DISK_ERRORS as error:
                 lost[node] = str(error).split(". ")[0]  # the rest is advice for a node that is to be started
         if not usable:
             reasons = "; ".join(f"{node}: {reason}" for node, reason in lost.items())
             raise ClusterError(f"{cluster.folder}: no node's disk can be used: {reasons}", FAILED)
-        yield usable, lost
+        yield usable, lost, disks
+
+
+def _read_disk(data: Path, identity: Identity, read: Callable[[Disk, Identity], T]) -> tuple[FrozenDisk, T]:
+    """Return the open disk, and what `read` has found on it. Raises one of `_DISK_ERRORS`."""
+    attempts = READ_ATTEMPTS
+    while True:
+        disk = FrozenDisk(data)
+        try:
+            return disk, read(disk, identity)
+        except _DISK_ERRORS:
+            disk.close()
+            attempts -= 1
+            if not (attempts and disk.outdated):
+                raise
 
 
 def _peculiarities(cluster: Cluster | Deployment, members: Membership) -> list[str]:
@@ -542,7 +572,7 @@ def recover_own_member(
     if (committee.machine, committee.settings.get("first_state")) != (found.machine, found.settings["first_state"]):
         raise ClusterError(
             f"the committee was not made for this state, which ends at entry {found.index}. All operators need the same backup,"
-            " and a committee that `committee --backup` has made for it"
+            " or the same copies of disks, and a committee that was made for that with --backup or --disk"
         )
     made, warnings = operators.deploy(
         target, committee, keys_folder, systemd.Systemd(), http_port=http_port, add_state=partial(add_state, found)

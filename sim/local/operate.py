@@ -5,7 +5,6 @@ ClusterError."""
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -21,12 +20,12 @@ from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
 from node.formats import NewerFormat
-from node.io import fork
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import plugins
 from node.io.config.config import BFT, EPOCH, RAFT
+from node.io.disk.frozen_disk import FrozenDisk
 from node.io.documents import UnreadableFile, read_text
 from node.io.net import host_names
 from node.io.security import keys
@@ -61,7 +60,6 @@ LOOKUP_SECONDS: Final = 30.0
 """How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
 CONNECT_SECONDS: Final = 5.0
 """How long a command tries to reach any node of a deployed cluster."""
-COPY_ATTEMPTS: Final = 5
 _ONLY_IN_PODS: Final = (
     ". The names of pods are known only in their namespace, so run the command in a pod there, with a copy of clients/default"
 )
@@ -519,32 +517,31 @@ async def follow(folder: Path, node: str | None, count: int, show: Callable[[str
 def verify(folder: Path, live: bool = False) -> AuditReport:
     """Check the logs on the disks of all honest nodes: they must agree, with no entry corrupt or missing.
 
-    `live`: check a copy while the cluster runs; the last entries of a node may then be incomplete. Without `live`, the cluster
+    `live`: check while the cluster runs; the last entries of a node may then be incomplete. Without `live`, the cluster
     must be stopped.
     """
     from sim.check.audit.audit import audit_folders  # imports numpy, which the other commands do not need
+    from sim.check.audit.folders import read_disk
     from sim.check.audit.sources import source_of
 
     cluster = layout.load(folder)
     supervisor = Control(cluster.folder)
     if supervisor.running and not live:
         raise ClusterError(
-            f"{cluster.folder}: the cluster is running (supervisor's pid: {supervisor.pid}); `down` first, or --live to check a "
-            "copy"
+            f"{cluster.folder}: the cluster is running (supervisor's pid: {supervisor.pid}); `down` first, or add --live"
         )
     folders = {name: path for name, path in cluster.data_folders().items() if name not in cluster.byzantine}
     missing = [name for name, path in folders.items() if not path.is_dir()]
     if missing:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)
-    source = source_of(cluster.protocol)
     origin = None if cluster.origin is None else (cluster.origin.index, bytes.fromhex(cluster.origin.chain))
     try:
         if not live:
+            return audit_folders(folders, source_of(cluster.protocol), len(cluster.nodes), origin)
+        with contextlib.ExitStack() as stack:
+            disks = {path: stack.enter_context(contextlib.closing(FrozenDisk(path))) for path in folders.values()}
+            source = source_of(cluster.protocol, lambda path: read_disk(disks[path], path))
             return audit_folders(folders, source, len(cluster.nodes), origin)
-        with fork.temporary_folder("ridethrough-verify-") as copy:
-            for name, path in folders.items():
-                copy_folder(path, copy / name)
-            return audit_folders({name: copy / name for name in folders}, source, len(cluster.nodes), origin)
     except (JournalVersion, NewerFormat) as error:
         raise ClusterError(f"{cluster.folder}: {error}") from None
 
@@ -577,15 +574,3 @@ def _committee_in(folder: Path) -> tuple[Committee, dict[str, bytes]]:
     except layout.NotLocal:
         raise ClusterError(f"{folder}: a client's folder lacks the members' public keys; give the operator's folder") from None
     return cluster.committee(), cluster.public_keys()
-
-
-def copy_folder(source: Path, target: Path) -> None:
-    """Copy a folder while its files are being appended to, renamed and removed. Raises ClusterError if they change too fast."""
-    for attempt in range(COPY_ATTEMPTS):
-        try:
-            shutil.copytree(source, target)
-            return
-        except (shutil.Error, FileNotFoundError) as error:
-            shutil.rmtree(target, ignore_errors=True)
-            if attempt == COPY_ATTEMPTS - 1:
-                raise ClusterError(f"{source} changes too fast to copy: {error}", FAILED) from None

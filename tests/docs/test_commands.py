@@ -32,7 +32,7 @@ NOT_RUN: Final = {
         "needs other machines; tests/sim/cli/cluster/test_several_hosts.py has network namespaces in their place"
     ),
     r"^ridethrough cluster recover .*--to systemd": "names other machines; test_backup_of_hosts.py has namespaces",
-    r"^cd clusters/shared|--(folder|trust) clusters/shared": "needs other machines; test_four_operators.py has namespaces",
+    r"^cd clusters/shared|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/sim/operators",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",

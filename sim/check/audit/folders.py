@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from consensus.core import Record
-from node.disk import DiskError, Op
+from node.disk import Disk, DiskError, Op
 from node.storage import forgetting
 from node.storage.journal import read_segments
 
@@ -97,8 +97,13 @@ def read_folder(folder: Path) -> Iterator[Item]:
     Archived segments come before the live one. Only one segment is in memory at a time. Raises OSError or
     node.storage.journal.JournalVersion.
     """
+    yield from read_disk(ReadOnlyDisk(folder), folder)
+
+
+def read_disk(disk: Disk, folder: Path) -> Iterator[Item]:
+    """Like `read_folder`, for a disk that shows the files of `folder`."""
     empty = True
-    for view in read_segments(ReadOnlyDisk(folder)):
+    for view in read_segments(disk):
         empty = False
         for batch in view.batches:
             for record in batch.records:

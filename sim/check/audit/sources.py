@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
@@ -11,22 +12,23 @@ from consensus.raft import records as raft
 from node.io.config import plugins
 from node.io.config.config import BFT
 from node.io.server import applied_log
-from sim.check.audit.bft_log import read_bft_folder
+from sim.check.audit.bft_log import translate
 from sim.check.audit.folders import Damage, Item, Source, read_folder
 
 
-def source_of(protocol: str) -> Source:
-    """Returns the function that reads a node's folder. For every protocol, it yields records in the format of a Raft journal."""
+def source_of(protocol: str, read_journal: Source = read_folder) -> Source:
+    """Returns the function that reads a node's folder. For every protocol, it yields records in the format of a Raft journal.
+    `read_journal` yields the records as the protocol has written them."""
     if plugins.is_plugin(protocol):
-        return read_applied_folder
-    return read_bft_folder if protocol == BFT else read_folder
+        return partial(read_applied_folder, read_journal=read_journal)
+    return (lambda folder: translate(read_journal(folder))) if protocol == BFT else read_journal
 
 
-def read_applied_folder(folder: Path) -> Iterator[Item]:
+def read_applied_folder(folder: Path, read_journal: Source = read_folder) -> Iterator[Item]:
     """Read the folder of a node with a plugin protocol: the entries that the node has applied (`node.io.server.applied_log`), and
     any damage of its journal. If the node applied two different entries at the same index, one before and one after a restart, it
     had lost the earlier one. This counts as damage, too. Raises the same errors as `read_folder`."""
-    yield from (item for item in read_folder(folder) if isinstance(item, Damage))
+    yield from (item for item in read_journal(folder) if isinstance(item, Damage))
     last, seen, name = 0, dict[int, bytes](), applied_log.FOLDER
     for name, entry in applied_log.read(folder):
         index, _, _ = entry_position(entry)

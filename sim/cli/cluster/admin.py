@@ -18,7 +18,7 @@ from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.operators import lie_option, stop_option, tolerance, trust_option
+from sim.cli.cluster.operators import lie_option, read_disk_options, show_disks, stop_option, tolerance, trust_option
 from sim.cli.cluster.options import common, given_options, hint, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
@@ -240,7 +240,7 @@ def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
 @click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
 @common
 def backup(target: Path, folder: Path) -> dict[str, Any]:
-    """Write the cluster's state to a new folder. The cluster may be running.
+    """Write the cluster's state to a new or empty folder. The cluster may be running.
 
     The state of a deployed cluster comes over the network, from one of its nodes. `recover` makes a new cluster from the backup.
     With BFT, that needs the fingerprint which this command prints."""
@@ -298,7 +298,7 @@ def recover(
     _check_platform(platform, hosts, local_options=(nodes, domains), ports=(port, http_port), has_committee=shared is not None)
     members = deployment.read_hosts(hosts, port or PORT)
     layout.require_unused(place)  # now, because reading a large state takes long
-    found = _survey(source, _read_disk_options(disks), trust)
+    found = _survey(source, read_disk_options(disks), trust)
     if not found.complete:
         _ask_for_consent(found, bool(disks), unsafe, yes)
     made: ClusterFolder
@@ -355,21 +355,6 @@ def _check_platform(
         raise ClusterError(_GIVE_HOSTS)
 
 
-def _read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
-    """Return node -> the copy of its data folder, or None if the text names none. Raises ClusterError."""
-    disks: dict[str, Path | None] = {}
-    for text in texts:
-        node, equals, copy = text.partition("=")
-        if node in disks:
-            raise ClusterError(f"--disk {node} is given twice")
-        if equals and not (copy and Path(copy).is_dir()):
-            raise ClusterError(
-                f"--disk {text}: there is no such folder; write NODE=FOLDER, with a copy of the node's data folder"
-            )
-        disks[node] = Path(copy) if equals else None
-    return disks
-
-
 def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> disaster.Survey:
     """Read SOURCE, and print what is left of it. Raises ClusterError."""
     running = Control(source).running
@@ -381,10 +366,7 @@ def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> d
     found = disaster.survey(source, disks, trust=trust)
     if running and found.complete:
         raise refusal
-    for node, index in found.found.items():
-        say(f"{node}: readable, up to log entry {index}")
-    for node, reason in found.lost.items():
-        hint(f"{node}: LOST: {reason}")
+    show_disks(found)
     return found
 
 
@@ -393,7 +375,13 @@ def _ask_for_consent(found: disaster.Survey, chosen: bool, unsafe: bool, yes: bo
     newest = f"that of {found.source}, up to entry {found.index}"
     enough = "quorum" if found.committee else "majority"
     too_many = "too many for a quorum" if found.committee else "a majority of the voters"
-    if chosen:
+    if found.meets_every_quorum:
+        message = (
+            f"The readable disks ({found.source}) are no quorum. Their log ends at entry {found.index}. It has every acknowledged"
+            " write only if none of them is an older copy or comes from a Byzantine member, and nothing can prove that"
+        )
+        advice = "Add or repair another disk if you can; to go on with these, add --unsafe"
+    elif chosen:
         message = (
             f"The readable disks that --disk names are no {enough} of the voters. Their newest log is {newest}. The new cluster"
             " lacks all other writes, even if they were acknowledged"

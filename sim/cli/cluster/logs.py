@@ -63,7 +63,7 @@ def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
     metavar="[PROOF]",
     help="A finality proof of a BFT cluster, to check instead of the disks.",
 )
-@click.option("--live", is_flag=True, help="Check a copy, while the cluster is running.")
+@click.option("--live", is_flag=True, help="Check while the cluster is running.")
 @common
 def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | None:
     """Check the logs on the nodes' disks: they must agree, with no entry corrupt or missing. Exit code 1 if they do not.

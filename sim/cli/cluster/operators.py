@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from node.admin.deployment.operators import MEMBER_FILE, CommitteeFile, PublicMe
 from node.admin.errors import ClusterError
 from node.io.config.config import MACHINES
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.options import given_options, say, show, without_cluster
+from sim.cli.cluster.options import given_options, hint, say, show, warn, without_cluster
 from sim.cli.tables import Grid
 from sim.local import disaster
 from sim.scenario.scenario import committee_counts
@@ -37,6 +38,21 @@ def tolerance(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
         return committee_counts(nodes, stop, lie)
     except CommitteeError as error:
         raise ClusterError(str(error)) from None
+
+
+def read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
+    """Return node -> the copy of its data folder, or None if the text names none. Raises ClusterError."""
+    disks: dict[str, Path | None] = {}
+    for text in texts:
+        node, equals, copy = text.partition("=")
+        if node in disks:
+            raise ClusterError(f"--disk {node} is given twice")
+        if equals and not (copy and Path(copy).is_dir()):
+            raise ClusterError(
+                f"--disk {text}: there is no such folder; write NODE=FOLDER, with a copy of the node's data folder"
+            )
+        disks[node] = Path(copy) if equals else None
+    return disks
 
 
 @click.command()
@@ -66,44 +82,73 @@ def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
 @click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
 @set_option
 @click.option("--backup", type=click.Path(path_type=Path), metavar="FOLDER", help="For `recover`: begin with this backup.")
+@click.option(
+    "--disk", "disks", multiple=True, metavar="NODE=FOLDER", help="For `recover`: begin with these copies of data folders."
+)
 @trust_option
 @without_cluster
 def committee(
     file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...],
-    backup: Path | None, trust: str | None,
+    backup: Path | None, disks: tuple[str, ...], trust: str | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Join the public files of all operators into FILE, which describes a new BFT cluster. Without them, show FILE.
 
     FILE has no secrets. Before they start their nodes, all operators compare its fingerprint."""
     if not members:
-        if given := given_options("stop", "lie", "machine", "assignments", "backup", "trust"):
+        if given := given_options("stop", "lie", "machine", "assignments", "backup", "disks", "trust"):
             raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")
         return _show(operators.read_committee(file))
     public = [operators.read_member(path) for path in members]
-    if backup is None and trust is None:
+    if backup is None and not disks and trust is None:
         stop, lie = tolerance(len(public), stop, lie)
         made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
     else:
-        made = _for_backup(public, backup, trust, stop, lie)
+        made = _for_recovery(public, _old_state(backup, disks, trust), stop, lie)
     operators.write_committee(file, made)
     return _show(made)
 
 
-def _for_backup(
-    public: list[PublicMember], backup: Path | None, trust: str | None, stop: int | None, lie: int | None
-) -> CommitteeFile:
-    """Return a committee that begins with the state and the settings of a backup. Raises ClusterError."""
-    if backup is None or trust is None:
-        raise ClusterError("give both --backup and --trust, with the fingerprint that `backup` has printed or your old folder")
+def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> disaster.Survey:
+    """Read a backup or copies of disks, as `recover` will, and print how far they go. Raises ClusterError."""
     if given := given_options("machine", "assignments"):
-        raise ClusterError(f"{given}: the backup decides this, so leave it out")
-    found = disaster.survey(backup, trust=trust)
+        raise ClusterError(f"{given}: the {'old cluster' if disks else 'backup'} decides this, so leave it out")
+    if not disks:
+        if backup is None or trust is None:
+            raise ClusterError(
+                "give both --backup and --trust, with the fingerprint that `backup` has printed or your old folder"
+            )
+        found = disaster.survey(backup, trust=trust)
+        say(f"{backup}: the state after log entry {found.index}")
+        return found
+    if backup is not None:
+        raise ClusterError("give either --backup or --disk; the new cluster begins with one state")
+    if trust is None or not Path(trust).is_dir():
+        raise ClusterError("--disk needs --trust with your folder of the old cluster, which has the keys that verify the disks")
+    found = disaster.survey(Path(trust), read_disk_options(disks))
+    if found.committee is None:
+        raise ClusterError(f"--trust {trust}: not the folder of a BFT cluster")
+    show_disks(found)
+    say(f"Together: the state after log entry {found.index}")
+    if not found.complete:
+        warn(["these disks are no quorum, so acknowledged writes may be lost; each operator will need --unsafe to recover"])
+    return found
+
+
+def show_disks(found: disaster.Survey) -> None:
+    """Print how far each disk goes, or why it cannot be used."""
+    for node, index in found.found.items():
+        say(f"{node}: readable, up to log entry {index}")
+    for node, reason in found.lost.items():
+        hint(f"{node}: LOST: {reason}")
+
+
+def _for_recovery(public: list[PublicMember], found: disaster.Survey, stop: int | None, lie: int | None) -> CommitteeFile:
+    """Return a committee that begins with the state and the settings of an old cluster. Raises ClusterError."""
     assert found.committee is not None  # with `trust`, only a backup of a BFT cluster is read
     if stop is None and lie is None:
         stop, lie = disaster.tolerance_for(found.committee, len(public))
     stop, lie = tolerance(len(public), stop, lie)
     settings = operators.without_paths(disaster.new_settings(found, len({member.domain for member in public})))
-    say(f"{backup}: the state after log entry {found.index}")
     return operators.assemble(public, machine=found.machine, stop=stop, lie=lie, settings=settings)
 
 

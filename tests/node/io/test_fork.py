@@ -67,11 +67,3 @@ def test_a_child_does_not_keep_a_file_locked(tmp_path):
             fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
         held.__exit__(None, None, None)
         fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-def test_only_its_creator_removes_a_temporary_folder():
-    block = fork.temporary_folder("ridethrough-test-")
-    with block as folder:
-        in_child(lambda: block.__exit__(None, None, None))
-        assert folder.is_dir()
-    assert not folder.exists()

@@ -108,7 +108,7 @@ def test_a_damaged_backup_and_a_folder_in_use_are_refused(tmp_path: Path) -> Non
     cluster = stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1])
     target = tmp_path / "backup"
     disaster.backup(cluster.folder, target)
-    with pytest.raises(ClusterError, match="exists already"):
+    with pytest.raises(ClusterError, match="not an empty folder"):
         disaster.backup(cluster.folder, target)
     with pytest.raises(ClusterError, match="not an empty folder"):
         disaster.recover(disaster.survey(target), target, 3, 3)
@@ -116,6 +116,28 @@ def test_a_damaged_backup_and_a_folder_in_use_are_refused(tmp_path: Path) -> Non
     snapshot.write_bytes(snapshot.read_bytes()[:-1])
     with pytest.raises(ClusterError, match="the backup is damaged"):
         disaster.survey(target)
+
+
+@pytest.mark.parametrize("kind", ["empty", "volume", "link", "current"])
+def test_a_backup_and_a_recovery_accept_an_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    def prepare(name: str) -> Path:
+        (tmp_path / name / ("lost+found" if kind == "volume" else "")).mkdir(parents=True)
+        (tmp_path / f"{name}-link").symlink_to(name)
+        monkeypatch.chdir(tmp_path / name if kind == "current" else tmp_path)
+        return Path({"link": f"{name}-link", "current": "."}.get(kind, name))
+
+    cluster = stopped_cluster(tmp_path / "c", n1=[1], n2=[1])
+    disaster.backup(cluster.folder, prepare("backup"))
+    disaster.recover(disaster.survey(tmp_path / "backup"), prepare("new"), 1, 1)
+    assert disaster.survey(tmp_path / "new").index == 1
+
+
+def test_a_folder_that_cannot_be_written_is_refused_before_anything_is_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.access", lambda path, mode: path != tmp_path)  # root may write anywhere
+    with pytest.raises(ClusterError, match=f"you cannot write to {tmp_path};"):
+        disaster.backup(tmp_path / "no cluster", tmp_path / "backups" / "monday")
 
 
 def test_a_backup_without_signatures_does_not_pass_for_one_of_a_bft_cluster(tmp_path: Path) -> None:
