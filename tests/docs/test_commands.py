@@ -34,7 +34,7 @@ NOT_RUN: Final = {
     r"^ridethrough cluster recover .*--to systemd": "names other machines; test_backup_of_hosts.py has namespaces",
     r"^cd clusters/shared|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/sim/operators",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
-    r"^(kubectl|docker) |^cd clusters/pods": "needs a container registry and Kubernetes",
+    r"^(kubectl|docker) |^cd clusters/pods|clusters/pods --update": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
