@@ -296,7 +296,8 @@ Certificates expire after two years. `ridethrough cluster certificates renew --f
     {kubectl} apply -f {SECRETS} && {restart}
 
 To upgrade, run `ridethrough cluster deploy --update` of the new release with this folder. Build and push the image as above,
-but with a new tag. Write its name into both lines `image:` of {MANIFESTS}. Then run:
+but with a new tag. Write its name into both lines `image:` of {MANIFESTS}. If that file lacks the word OnDelete,
+it is from an earlier release: mend it first, as docs/how-to/upgrade-a-cluster.md says. Then run:
 
     {kubectl} apply -f {MANIFESTS} && {restart}
 
