@@ -28,7 +28,7 @@ from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import file as config_file
 from node.io.config import voters
 from node.io.config.addresses import contact
-from node.io.config.config import RAFT
+from node.io.config.config import BFT, RAFT
 from node.io.config.config import Member as Node
 from node.replica.status import StatusFields
 from sim.local import blocking, operate, rejoining
@@ -76,6 +76,8 @@ def show(folder: Path) -> dict[str, Any]:
     """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
     leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are None.
     Raises ClusterError."""
+    if (protocol := access.load(folder).protocol) not in (RAFT, BFT):
+        raise ClusterError(f"{folder}: this command is for Raft and BFT, and the protocol here is {protocol}; use `status`")
     return blocking.run(_show, _connected(folder))
 
 

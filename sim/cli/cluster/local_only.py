@@ -30,7 +30,10 @@ INSTEAD: Final = {
         "Run `systemctl stop ridethrough` on each host", f"Run `kubectl scale statefulset/{kubernetes.NAME} --replicas=0`"
     ),
     "start": Advice("Run `systemctl start ridethrough` on the node's host", "Kubernetes starts a pod again by itself"),
-    "stop": Advice("Run `systemctl stop ridethrough` on the node's host", "To restart a node, run `kubectl delete pod POD`"),
+    "stop": Advice(
+        "Run `systemctl stop ridethrough` on the node's host",
+        f"To restart the pods without losing the quorum, run {kubernetes.RESTART}",
+    ),
     "logs": Advice("Run `journalctl -u ridethrough` on the node's host", "Run `kubectl logs POD`"),
     "battery": Advice(
         "Create the file on-battery beside config.toml on the node's host, and remove it when the power is back",
