@@ -36,6 +36,10 @@ class FixedClient:
             await trio.sleep(timeout_s)
             raise NodeUnavailable("somebody is missing")
 
+    async def status(self, _: str) -> dict[str, Any]:
+        """`up` asks who votes after the members have changed. Here, only the leader does."""
+        return {"members": [name if name == self.leader else f"{name} learner" for name in self.members]}
+
     async def query(self, *_):
         """`up` waits until a new cluster has its model."""
         return SimpleNamespace(result=msgpack.packb({"model": 2}))
@@ -78,6 +82,7 @@ def test_a_cluster_stays_up_if_only_nodes_without_a_vote_have_ended(tmp_path: Pa
     _, learner = layout.add_node(cluster, "B")
     result = start(cluster.folder, FixedClient(("n1", learner.id), ("n1",), leader="n1"), exited=(learner.id,))
     assert result["ended"] == {learner.id: "ended with code 7: no room"}
+    assert any("domain A has a quorum (1 of 1 members" in warning for warning in result["warnings"])
     with pytest.raises(ClusterError, match=f"^node n1 ended with code 7: no room; node {learner.id} ended"):
         start(cluster.folder, FixedClient(("n1",), (), leader=None), exited=("n1", learner.id))
 
