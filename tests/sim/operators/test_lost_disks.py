@@ -21,6 +21,7 @@ from real_node import RealNode, wait_until
 from script_inside import run_inside
 
 from node import Consistency, kv
+from node.io import documents
 from node.io.client import SyncClient
 from node.io.client import file as client_file
 from sim.local.folder.layout import find_ports
@@ -103,7 +104,11 @@ def operators(tmp_path: Path) -> Iterator[Operators]:
         for other in NAMES:
             shutil.copy(public, tmp_path / other / f"{name}.toml")
     made.run("alice", "committee", "committee.toml", *(f"{name}.toml" for name in NAMES), "--machine", "kv")
-    made.send(tmp_path / "alice" / "committee.toml", "committee.toml")
+    file = tmp_path / "alice" / "committee.toml"
+    values = documents.read_toml(file)
+    values["storage"]["snapshot_bytes"] = 1 << 17
+    file.write_text(documents.dump(values), encoding="utf-8")
+    made.send(file, "committee.toml")
     for name in NAMES:
         given = ("--committee", "committee.toml", "--keys", "keys", "--http-port", made.port + 1)
         made.run(name, "deploy", "clusters/shared", "--to", "systemd", *given)
@@ -119,7 +124,10 @@ def test_two_intact_disks_of_four_have_every_acknowledged_write_even_if_one_is_b
     with operators.client("alice", "clusters/shared") as client:
         client.submit_many([kv.put(key, key) for key in KEYS[:20]])
         operators.kill("alice")
-        client.submit_many([kv.put(key, key) for key in KEYS[20:]])
+        client.submit_many([kv.put(key, key) for key in KEYS[20:30]])
+        client.submit_many([kv.put(b"large", b"v" * 4000)] * 100)
+        wait_until(lambda: any((operators.host("bob") / "data").glob("snapshot-*.snap")), "bob has a snapshot")
+        client.submit_many([kv.put(key, key) for key in KEYS[30:]])
         operators.kill("bob", "carol", "dave")  # at once, so the last writes need not be final on any disk
     shutil.rmtree(operators.host("dave") / "data")
     for name in ("carol", "dave"):  # carol's disk is intact
