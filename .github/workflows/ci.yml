@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, manual, systems, rest]
+        part: [gate, manual, deployed, systems, rest]
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
       image: python:3.11-bookworm

@@ -28,11 +28,11 @@ COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.co
 # The keys of all tables are expressions that are searched in a command.
 
 NOT_RUN: Final = {
-    r"^scp |/opt/ridethrough|/etc/systemd|--cacert ca\.pem|(--folder|recover) clusters/production|^cd clusters/production": (
-        "needs other machines; tests/sim/cli/cluster/test_several_hosts.py has network namespaces in their place"
+    r"^scp |^systemctl |/etc/systemd|--cacert ca\.pem|(--folder|recover) clusters/production|^cd clusters/production|production --update": (
+        "needs other machines; tests/hosts has containers in their place"
     ),
-    r"^ridethrough cluster recover .*--to systemd": "names other machines; test_backup_of_hosts.py has namespaces",
-    r"^cd clusters/shared|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/sim/operators",
+    r"^ridethrough cluster recover .*--to systemd": "names other machines; tests/hosts has containers",
+    r"^rm -r clusters/(shared|recovered)|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/hosts",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods|clusters/pods --update": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",

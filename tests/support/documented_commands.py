@@ -83,13 +83,13 @@ class Step:
         return f"{self.page}:{self.line}"
 
 
-def steps(page: Path) -> Iterator[Step]:
+def steps(page: Path, root: Path = ROOT) -> Iterator[Step]:
     """Yields the commands of a page.
 
     In a block with prompts, each prompt is a step. A shell block is one step, and a block that directly follows it is its output.
     A complete Python program is a step, too, if its output follows. So is a block after "Add ... `FILE`:" or "Change `FILE`:"."""
     text = page.read_text(encoding="utf-8")
-    name = page.relative_to(ROOT).as_posix()
+    name = page.relative_to(root).as_posix()
     for block, after in pairwise([*_FENCE.finditer(text), None]):
         assert block is not None
         line = text.count("\n", 0, block.start()) + 2

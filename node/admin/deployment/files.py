@@ -17,17 +17,18 @@ binary protocol trusts `authorities.pem`, which has those of all operators.
 from __future__ import annotations
 
 import dataclasses
+import hashlib
 import ipaddress
 import shutil
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from importlib import metadata
 from pathlib import Path
 from typing import Any, Final, Protocol
 
 from consensus.bft.committee import Committee
 from consensus.quorum import majority
 from node.admin import client_files
+from node.admin.deployment.install import CHECKSUMS
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     CONFIG,
@@ -51,6 +52,7 @@ from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
+from node.version import VERSION
 
 OPERATOR: Final = "operator"
 """Name of the client that may change the members."""
@@ -60,10 +62,11 @@ COMMITTEE_FILE: Final = "committee.toml"
 PORT: Final = 7101
 HTTP_PORT: Final = 8101
 PACKAGES: Final = (
-    "blake3", "click", "cryptography", "llvmlite", "msgpack", "numba", "numpy", "prometheus_client", "pynacl", "structlog",
-    "trio", "zlib_ng",
+    "blake3>=1.0", "click>=8.5", "cryptography>=44", "llvmlite>=0.45", "msgpack>=1.1", "numba>=0.62", "numpy>=2.0",
+    "prometheus_client>=0.22", "pynacl>=1.5", "structlog>=24.4", "trio>=0.30", "zlib-ng>=0.5",
 )  # fmt: skip
-"""The packages that a node imports."""
+"""The packages that a node imports, as pyproject.toml requires them. The versions on the operator's machine say nothing about the
+hosts, which may have another Python or another processor."""
 CREDENTIALS: Final = (AUTHORITY, REVOKED, CERTIFICATE, KEY)
 """The files in a node's folder with which nodes and clients recognise each other."""
 _TLS: Final = {"ca": AUTHORITY, "certificate": CERTIFICATE, "key": KEY}
@@ -412,7 +415,7 @@ def every_address(host: str) -> str:
 
 
 def copy_program(target: Path) -> None:
-    """Copy the code that a node runs, and write `requirements.txt` with the packages that it needs, in the versions used here."""
+    """Copy the code that a node runs, and write `requirements.txt` with its packages, and the checksums of all these files."""
     project = Path(__file__).parents[3]
     for name in ("consensus", "node"):
         shutil.copytree(project / name, target / name, ignore=_not_for_a_node)
@@ -420,8 +423,12 @@ def copy_program(target: Path) -> None:
     (target / "ridethrough").mkdir()
     for name in ("__init__.py", "_packages.py", "kv.py", "ranking.py"):
         shutil.copy(project / "ridethrough" / name, target / "ridethrough")
-    lines = [f"{name}=={metadata.version(name)}\n" for name in PACKAGES]
-    (target / "requirements.txt").write_text("".join(lines), encoding="utf-8")
+    # With the version, each release installs its packages anew, and so gets their fixes.
+    lines = [f"# for Ridethrough {VERSION}", *PACKAGES]
+    (target / "requirements.txt").write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
+    files = sorted(path for path in target.rglob("*") if path.is_file())
+    sums = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(target)}\n" for path in files]
+    (target / CHECKSUMS).write_text("".join(sums), encoding="utf-8")
 
 
 def _not_for_a_node(folder: str, names: list[str]) -> list[str]:

@@ -1,22 +1,23 @@
-"""Prepares the files of a cluster on several machines for hosts with systemd. Adds a unit, the program, and instructions."""
+"""Prepares the files of a cluster on several machines for hosts with systemd. Adds a unit, the program, its installer, and
+instructions."""
 
 from __future__ import annotations
 
 import shlex
+import shutil
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final
 
+from node.admin.deployment import install
 from node.admin.deployment.files import README, Deployment, copy_program, fill, introduction
+from node.admin.deployment.install import UNIT
 from node.admin.folder import BATTERY
 from node.io.config.config import BFT, Member
-from node.io.durable_file import replace
+from node.io.durable_file import replace, sync_tree
 
-UNIT: Final = "ridethrough.service"
-PROGRAM: Final = "/opt/ridethrough"
-HOME: Final = "/var/lib/ridethrough"
-COMPILE: Final = f"cd {PROGRAM} && XDG_CACHE_HOME=/var/cache venv/bin/python -m node.io --compile"
-"""The command that fills the cache folder of the unit. systemd gives that folder to the service's user when it starts."""
-DECLARE_LOST: Final = f"cd {PROGRAM} && venv/bin/python -m node.io --config {HOME}/config.toml --declare-lost"
+INSTALLER: Final = "install.py"
+DECLARE_LOST: Final = f"cd {install.PROGRAM} && venv/bin/python -m node.io --config {install.HOME}/config.toml --declare-lost"
 
 
 class Systemd:
@@ -31,75 +32,83 @@ class Systemd:
         return {"battery": BATTERY}
 
     def add_node_files(self, deployment: Deployment, member: Member) -> None:
-        """Write the unit, the program and a README.txt for a host."""
+        """Write or overwrite the program, its installer, the unit and a README.txt for a host."""
         home = deployment.node_folder(member.id)
+        shutil.rmtree(home / "program", ignore_errors=True)  # the installer refuses a program that is incomplete
         copy_program(home / "program")
-        (home / UNIT).write_text(fill(UNIT, node=member.id), encoding="utf-8")
-        (home / README).write_text(_host_readme(deployment, member), encoding="utf-8")
+        replace(home / INSTALLER, Path(install.__file__).read_bytes())
+        replace(home / UNIT, fill(UNIT, node=member.id).encode())
+        replace(home / README, _host_readme(deployment, member).encode())
 
     def add_files(self, deployment: Deployment) -> None:
         """Write a README.txt for the operator."""
         replace(deployment.folder / README, _readme(deployment).encode())
 
 
+def update(deployment: Deployment) -> None:
+    """Replace the program, the unit and the instructions in the folder of an existing cluster by those of this release."""
+    for member in deployment.own_members:
+        Systemd().add_node_files(deployment, member)
+        sync_tree(deployment.node_folder(member.id))
+    Systemd().add_files(deployment)
+
+
 def copy_command(member: Member) -> str:
-    """Return the command that copies a node's folder to its host. It must be run in the cluster's folder."""
-    return f"scp -r nodes/{member.id} {_target(member)}"
+    """Return the command that copies a node's folder to its host, and installs it. It must be run in the cluster's folder."""
+    host = member.address.host
+    target = shlex.quote(f"root@[{host}]:" if ":" in host else f"root@{host}:")
+    return f"scp -r nodes/{member.id} {target} && ssh root@{host} python3 {member.id}/{INSTALLER}"
 
 
 def _host_readme(deployment: Deployment, member: Member) -> str:
     return f"""\
 Node {member.id} of the cluster {deployment.cluster}, for the host {member.address.host} in the power domain {member.domain}.
 
-The host needs systemd, Python 3.11 or newer with venv, and a correct clock. Copy this folder there, as {HOME}.
-Then run as root on the host:
+The host needs systemd, Python 3.11 or newer with venv, a package index for pip, and a correct clock. Copy this folder to the
+host, for example into /root, and run this there as root:
 
-    cp -r {HOME}/program {PROGRAM} && python3 -m venv {PROGRAM}/venv
-    {PROGRAM}/venv/bin/pip install -r {PROGRAM}/requirements.txt && chmod -R a+rX {PROGRAM}
-    {COMPILE}
-    cp {HOME}/{UNIT} /etc/systemd/system/ && systemctl enable --now ridethrough
+    python3 {member.id}/{INSTALLER}
+
+It puts the program into {install.PROGRAM} and the node's files into {install.HOME}, and starts the node, now and after
+every boot. Run it again from a new copy of this folder to upgrade the node or to renew its certificates. If the host has another
+node, add --replace.
 
 `journalctl -u ridethrough` shows the node's log. The other hosts must reach the ports {member.address.port} (nodes and clients)
 and {deployment.http_port} (HTTP).
 
-Use this folder only once. If the host's disk is lost, the node must not start again with a copy of `data`, because it has
+The folder `data` is for the first start only. If the host's disk is lost, the node must not start from it again, because it has
 forgotten its votes. {_after_loss(deployment, member)}
 """
 
 
 def _after_loss(deployment: Deployment, member: Member) -> str:
     if deployment.protocol == BFT:
-        return f"""Put this folder in place without `data`, and run this before you start the service. The node then signs
-nothing until it has rejoined. Do the same after you have restored an older copy of its disk.
-
-    {DECLARE_LOST}"""
+        return f"""Run {INSTALLER} with --declare-lost. The node then signs nothing until it has rejoined. Do
+the same after you have restored an older copy of its disk. Let only one member rejoin at a time."""
     return f"Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`."
 
 
 def _readme(deployment: Deployment) -> str:
     copies = "".join(f"    {copy_command(member)}\n" for member in deployment.own_members)
-    renewed = "".join(f"    scp nodes/{one.id}/*.{{pem,txt}} {_target(one)}/\n" for one in deployment.own_members)
     privilege = "download backups" if deployment.protocol == BFT else "change the members"
     return f"""\
 {introduction(deployment)}
 
-Copy the folder of each new node to its host. The README.txt in it has the commands to run there.
+Copy the folder of each node to its host, and install it there. If a host has a node of another cluster, add --replace.
 
 {copies}
 When all nodes run, delete the empty journals here, so that no node ever starts with one again:
 
     rm -r nodes/*/data
 
-Certificates expire after two years. `ridethrough cluster certificates renew --folder` with this folder renews them. Then copy
-them to each host; the running node reads them within seconds. After `certificates revoke`, copy revoked.txt in the same way.
+Repeat the commands above whenever a node's folder has changed:
 
-{renewed}
+- Certificates expire after two years. `ridethrough cluster certificates renew --folder .` renews them. Neither that nor
+  `certificates revoke` restarts a node.
+- `ridethrough cluster deploy . --update` puts the program of a newer release into the folders. That restarts each node, so wait
+  between two hosts until `ridethrough cluster status --folder .` shows that the node has caught up.
+
 clients/default/   for programs that use the cluster
 clients/operator/  for you: this client may also {privilege}
 ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to a host.
 """
-
-
-def _target(member: Member) -> str:
-    host = member.address.host
-    return shlex.quote(f"root@{f'[{host}]' if ':' in host else host}:{HOME}")

@@ -17,6 +17,7 @@ from node.admin.deployment.files import HTTP_PORT, PORT, README, Deployment, Pla
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
+from node.version import VERSION
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.operators import lie_option, read_disk_options, show_disks, stop_option, tolerance, trust_option
 from sim.cli.cluster.options import common, given_options, hint, say, show, wants_json, warn
@@ -48,7 +49,8 @@ _keys_option: Final = click.option(
 
 @click.command()
 @click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
-@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), required=True, help="What runs the nodes.")
+@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), help="What runs the nodes.  [required]")
+@click.option("--update", is_flag=True, help="Create nothing, but put this release's program into a folder that exists.")
 @click.option(
     "--host",
     "hosts",
@@ -73,9 +75,9 @@ _keys_option: Final = click.option(
 @_keys_option
 @common
 def deploy(
-    target: Path, platform: str, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
+    target: Path, platform: str | None, hosts: tuple[str, ...], nodes: int | None, image: str | None, machine: str, port: int,
     http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None, assignments: tuple[str, ...],
-    stop: int | None, lie: int | None, committee_file: Path | None, keys_folder: Path | None,
+    stop: int | None, lie: int | None, committee_file: Path | None, keys_folder: Path | None, update: bool,
 ) -> dict[str, Any]:  # fmt: skip
     """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
     Kubernetes.
@@ -84,6 +86,10 @@ def deploy(
     the keys of all members.
 
     README.txt in the new folder has the next steps."""
+    if update:
+        return _update(target)
+    if platform is None:
+        raise ClusterError("say what runs the nodes: --to systemd or --to kubernetes")
     if protocol not in PROTOCOLS:
         raise ClusterError(f"`deploy` is for {' and '.join(PROTOCOLS)}; for {protocol}, write each node's config.toml yourself")
     runs = _platform(platform, image, namespace, cluster_domain)
@@ -113,6 +119,25 @@ def deploy(
         lie=lie or 0,
     )
     return _report_deployment(made, warnings, platform)
+
+
+def _update(folder: Path) -> dict[str, Any]:
+    """Put the program of this release into the folder of a deployed cluster. Raises ClusterError."""
+    others = [name for name in click.get_current_context().params if name not in ("target", "update", "as_json")]
+    if given := given_options(*others):
+        raise ClusterError(f"--update changes only the program, so leave out {given}")
+    made = deployment.load(folder)
+    if made is None:
+        raise ClusterError(f"{folder} is no folder that `deploy` has written; leave out --update to create a cluster")
+    warnings = []
+    if (folder / kubernetes.SECRETS).exists():
+        warnings = kubernetes.update(made)
+    else:
+        systemd.update(made)
+    say(f"{folder} now has the program of Ridethrough {VERSION}. The nodes still run their old one.")
+    say(f"Next steps: {folder / README}")
+    warn(warnings)
+    return {"folder": str(folder), "cluster": made.cluster, "version": VERSION, "warnings": warnings}
 
 
 def _platform(name: str, image: str | None, namespace: str | None, cluster_domain: str | None) -> Platform:

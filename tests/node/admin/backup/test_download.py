@@ -1,4 +1,4 @@
-"""Fetching a backup from scripted nodes, on a virtual clock. tests/sim/cli/cluster/test_backup_of_hosts.py has real ones."""
+"""Fetching a backup from scripted nodes, on a virtual clock. tests/hosts/test_life_of_a_cluster.py has real ones."""
 
 from __future__ import annotations
 

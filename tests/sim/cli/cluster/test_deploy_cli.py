@@ -17,6 +17,7 @@ from typing import Any
 import msgpack
 import pytest
 import yaml
+from installing import PROJECT
 from real_node import RealNode, wait_until
 from script_inside import run_inside
 
@@ -169,7 +170,10 @@ def test_each_host_gets_its_own_key_and_no_other(on_hosts: Path) -> None:
 
 def test_the_program_names_all_packages_that_it_imports(on_hosts: Path) -> None:
     program = on_hosts / "nodes" / "n1" / "program"
-    named = {line.partition("==")[0] for line in (program / "requirements.txt").read_text(encoding="utf-8").splitlines()}
+    required = [line for line in (program / "requirements.txt").read_text("utf-8").splitlines() if not line.startswith("#")]
+    # The versions of this machine would not fit a host with another Python.
+    assert set(required) <= set(PROJECT["dependencies"])
+    named = {line.partition(">=")[0].replace("-", "_") for line in required}
     imported: set[str] = set()
     # The front door names `sim` only for type checkers.
     for path in set(program.rglob("*.py")) - {program / "ridethrough" / "__init__.py"}:

@@ -1,42 +1,24 @@
-"""Four operators follow docs/how-to/run-with-several-operators.md, on hosts with networks and folders of their own. Skipped where
-namespaces are not available."""
+"""Four operators follow docs/how-to/run-with-several-operators.md, under load."""
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
-from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
-from documented_commands import ROOT
+from application import Application
 from four_operators import NAMES
+from real_hosts import Hosts, command
 from real_node import wait_until
-from several_hosts import MARKS, Hosts
 
 from sim.local.network.namespaces import address
 
-pytestmark = MARKS
+pytestmark = pytest.mark.slow
 
-PAGE = ROOT / "docs" / "how-to" / "run-with-several-operators.md"
+PAGE = "run-with-several-operators.md"
 DOMAINS = dict(zip(NAMES, "ABCD", strict=True))
-WRITES = 20
-CLIENT = f"""
-import msgpack, pathlib, sys
-from node import Consistency, kv
-from node.io.client import SyncClient, file
-
-folder, new, *old = sys.argv[1:]
-where = file.load(pathlib.Path(folder, "clients", "default"))
-with SyncClient(where.members, where.tls, cluster=where.cluster, signing=where.signing) as client:
-    client.submit_many([kv.put(f"{{new}}{{number}}".encode(), new.encode()) for number in range({WRITES})])
-    for word in old:
-        for number in range({WRITES}):
-            answer = client.query(kv.get(f"{{word}}{{number}}".encode()), Consistency.LINEARIZABLE, patience_ms=20_000)
-            assert msgpack.unpackb(answer.result)[0] == word.encode(), (word, number)
-"""
-"""Writes keys that begin with one word, and reads those of earlier words."""
 CONNECT = """
 import pathlib, sys, tempfile, trio
 from consensus import wire
@@ -75,7 +57,6 @@ class Operators:
         self.hosts = hosts
         for name in NAMES:
             self.folder(name).mkdir()
-            (self.folder(name) / "client.py").write_text(CLIENT, encoding="utf-8")
 
     def folder(self, name: str) -> Path:
         return self.hosts.operator / name
@@ -87,11 +68,10 @@ class Operators:
         return self.hosts.operate(f"cd {name} && unshare --mount bash -e command.sh")
 
     def command(self, name: str, beginning: str) -> str:
-        """Return a command of the page as this operator would write it."""
-        command = (
-            self.hosts.command(beginning, PAGE).replace(address(1), address(number_of(name))).replace("=A", f"={DOMAINS[name]}")
-        )
-        return command if " committee " in command else command.replace("alice", name)
+        """Return the first such command of the page, as this operator would write it."""
+        first = command(PAGE, beginning).splitlines()[0]
+        own = first.replace(address(1), address(number_of(name))).replace("=A", f"={DOMAINS[name]}")
+        return own if " committee " in own else own.replace("alice", name)
 
     def follow(self, name: str, beginning: str, more: str = "") -> str:
         return self.run(name, self.command(name, beginning) + more)
@@ -103,14 +83,11 @@ class Operators:
             if name != sender:
                 (shutil.copytree if source.is_dir() else shutil.copy)(source, self.folder(name) / path)
 
-    def copy_to_host(self, name: str, cluster: str) -> None:
-        self.run(name, self.command(name, "cd clusters/shared && scp").replace("clusters/shared", cluster))
-
     def start_all(self, cluster: str) -> None:
-        for name in NAMES:
-            self.copy_to_host(name, cluster)
-            self.hosts.start(number_of(name), packages=False)
-            shutil.rmtree(self.folder(name) / cluster / "nodes" / name / "data")
+        def start(name: str) -> str:
+            return self.follow(name, f"scp -r {cluster}/") + self.follow(name, f"rm -r {cluster}/")
+
+        self.hosts.side_by_side(start, NAMES)
 
 
 def number_of(name: str) -> int:
@@ -121,39 +98,34 @@ def fingerprints(outputs: list[str]) -> set[str]:
     return {re.findall(r"\b[0-9a-f]{64}\b", output)[-1] for output in outputs}
 
 
-@pytest.fixture
-def operators(tmp_path: Path) -> Iterator[Operators]:
-    with closing(Hosts(tmp_path, "operators", domains="ABCD")) as hosts:
-        yield Operators(hosts)
-
-
-def test_four_operators_run_a_cluster_that_survives_a_dark_domain_and_is_recovered(operators: Operators) -> None:
+def test_four_operators_run_a_cluster_that_survives_lost_power_and_disks_and_is_recovered(hosts: Hosts) -> None:
+    operators, application = Operators(hosts), Application(hosts, "kv")
+    hosts.boot(1, 2, 3, 4)
     old = deploy(operators)
-    operators.run("alice", "python client.py clusters/shared first")
-    check_that_alice_cannot_pose_as_another(operators)
-    lose_the_disk_of_carol(operators, "clusters/shared")
-
-    # Every write now needs carol's vote.
-    hosts = operators.hosts
-    hosts.links.silence("D")
-    hosts.kill(number_of("dave"))
-    operators.run("bob", "python client.py clusters/shared dark first")
-    assert hosts.links.dropped("D") > 0
-    operators.follow("bob", "ridethrough cluster backup")
-    hosts.links.restore("D")
-
+    with application.writing("alice/clusters/shared"):
+        check_that_alice_cannot_pose_as_another(operators)
+        lose_the_disk_of_carol(operators)
+        # Every write now needs carol's vote.
+        hosts[number_of("dave")].cut_power()
+        application.wait_for_writes()
+        backed_up = application.acknowledged()
+        operators.follow("bob", "ridethrough cluster backup")
+        hosts.boot(number_of("dave"))
     recovered = recover(operators)
-    operators.run("dave", "python client.py clusters/recovered recovered first dark")
+    application.assert_kept("dave/clusters/recovered", backed_up)
 
     # The same again, in a cluster whose log does not have the whole state.
-    lose_the_disk_of_carol(operators, "clusters/recovered")
-    hosts.kill(number_of("alice"))
     for name in NAMES:
         operators.run(name, "rm -r backups recovered.toml clusters/shared && mv clusters/recovered clusters/shared")
-    operators.run("bob", "python client.py clusters/shared last first")
+    lost_by_the_recovery = application.acknowledged() - backed_up
+    with application.writing("bob/clusters/shared"):
+        lose_the_disk_of_carol(operators)
+        hosts[number_of("alice")].cut_power()
+        application.wait_for_writes()
     operators.follow("bob", "ridethrough cluster backup")
+    hosts.boot(number_of("alice"))
     assert len({old, recovered, recover(operators)}) == 3
-    operators.run("alice", "python client.py clusters/recovered again first dark recovered last")
+    application.assert_kept("alice/clusters/recovered", application.acknowledged() - lost_by_the_recovery)
 
 
 def deploy(operators: Operators) -> str:
@@ -193,26 +165,24 @@ def check_that_alice_cannot_pose_as_another(operators: Operators) -> None:
     assert "certificate" in ask("bob"), "her HTTP clients trust no server that another operator has certified"
 
 
-def lose_the_disk_of_carol(operators: Operators, cluster: str) -> None:
+def lose_the_disk_of_carol(operators: Operators) -> None:
     hosts, number = operators.hosts, number_of("carol")
-    hosts.kill(number)
-    shutil.rmtree(hosts.hosts / address(number) / "var" / "lib" / "ridethrough")
-    operators.copy_to_host("carol", cluster)
-    hosts.on_host(number, operators.command("carol", "cd /opt/ridethrough && venv/bin/python"))
-    hosts.on_host(number, "systemctl start ridethrough")
-    curl = f"curl -s --cacert ca.pem --cert cert.pem --key key.pem https://{address(number)}:8101/status"
+    hosts[number].lose_disk()
+    hosts.boot(number)
+    operators.follow("carol", "ridethrough cluster replace")
+    [declare] = [line for line in command(PAGE, "scp -r clusters/shared/").splitlines() if line.endswith("--declare-lost")]
+    operators.run("carol", declare.replace("alice", "carol").replace(address(1), address(number)))
 
     def has_rejoined() -> bool:
-        status = operators.run("carol", f"cd {cluster}/clients/default && {curl} || true")
-        return re.search(r'"rejoined_round": ?[1-9]', status) is not None
+        printed = operators.run("carol", "ridethrough cluster status --folder clusters/shared --json 2>/dev/null || true")
+        status = json.loads(printed)["nodes"]["carol"]["status"]
+        return bool(status and status["facts"].get("rejoined_round"))
 
-    wait_until(has_rejoined, "carol has rejoined")
+    wait_until(has_rejoined, "carol has rejoined", 300)
 
 
 def recover(operators: Operators) -> str:
-    """Start a new cluster from bob's backup, and return its fingerprint."""
-    for name in NAMES:
-        operators.hosts.end(number_of(name))
+    """Start a new cluster from bob's backup, on the hosts of the old one. Returns its fingerprint."""
     operators.send("bob", "backups")
     printed = [operators.follow("bob", "ridethrough cluster committee recovered.toml")]
     operators.send("bob", "recovered.toml")

@@ -1,0 +1,23 @@
+"""The tests of this folder follow the guides on hosts with a real systemd."""
+
+from contextlib import closing
+
+import host_image
+import pytest
+from real_hosts import Hosts
+
+
+@pytest.fixture(scope="session")
+def image(tmp_path_factory):
+    if reason := host_image.missing():
+        pytest.skip(reason)
+    made = host_image.Image(tmp_path_factory.mktemp("image"))
+    yield made
+    made.disk.unlink()
+
+
+@pytest.fixture
+def hosts(image, tmp_path):
+    """Four hosts that are switched off."""
+    with closing(Hosts(tmp_path, image, 4)) as made:
+        yield made

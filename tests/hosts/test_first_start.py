@@ -1,0 +1,39 @@
+"""Follows the beginning of docs/how-to/run-on-several-machines.md, with the ranking model. Plain `.ci/run` runs this."""
+
+import pytest
+from application import Application
+from real_hosts import command
+
+pytestmark = pytest.mark.slow
+
+PAGE = "run-on-several-machines.md"
+CLUSTER = "clusters/production"
+
+
+def test_three_hosts_start_as_the_guide_says_and_come_back_after_a_blackout(hosts):
+    hosts.boot(1, 2, 3)
+    hosts.operate(command(PAGE, f"ridethrough cluster deploy {CLUSTER}"))
+    installations = command(PAGE, f"scp -r {CLUSTER}").splitlines()
+    for printed in hosts.side_by_side(hosts.operate, installations):
+        assert printed.endswith(" serves\n")
+
+    application = Application(hosts, "ranking")
+    with application.writing(CLUSTER):
+        hosts.operate(command(PAGE, "ridethrough cluster status"))
+        hosts.operate(f"cd {CLUSTER}/clients/default\n" + command(PAGE, "curl --cacert"))
+
+        # The folder still has its empty journal, which must not replace the node's.
+        process = hosts.service(1, "MainPID")
+        assert "runs on" in hosts.operate(installations[0])
+        assert "add --replace" in hosts.refusal(installations[1].replace(hosts[2].address, hosts[1].address))
+        assert hosts.service(1, "MainPID") == process
+        hosts.operate(command(PAGE, f"rm -r {CLUSTER}"))
+
+        for number in (1, 2, 3):
+            hosts[number].cut_power()
+        hosts.boot(1, 2, 3)
+
+    for number in (1, 2, 3):
+        log = hosts.on_host(number, "journalctl --output=cat --unit=ridethrough")
+        assert (hosts.service(number, "SubState"), hosts.service(number, "NRestarts")) == ("running", "0"), log
+        assert '"compiling"' not in log, "the installation has compiled the model"

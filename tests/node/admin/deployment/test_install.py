@@ -1,0 +1,148 @@
+"""Tests of what install.py does with a host's files. Programs such as pip and systemctl are only noted here; tests/hosts runs it
+with the real ones."""
+
+import os
+import shutil
+
+import pytest
+from four_operators import run
+
+from node.admin.deployment import install
+from node.admin.deployment.install import Refused
+
+
+class Host:
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.home, self.calls = folder, folder / "private" / "ridethrough", []
+        places = {"UNITS": folder, "PROGRAM": folder / "opt", "VERSIONS": folder / "opt.d", "HOME": folder / "link"}
+        for name, value in {**places, "PRIVATE_HOME": self.home}.items():
+            monkeypatch.setattr(install, name, value)
+        for name in ("check_host", "lock_out_others", "start"):
+            monkeypatch.setattr(install, name, lambda *_: None)
+        monkeypatch.setattr(os, "sync", lambda: None)
+        monkeypatch.setattr(install, "stop", lambda: self.calls.append("stop"))
+        monkeypatch.setattr(install, "run_node", lambda program, *options: self.calls.append(options[-1]))
+        monkeypatch.setattr(install, "prepare_packages", lambda requirements: folder / "opt.d" / "packages-1")
+
+    def install(self, node_folder, replace=False, declare_lost=False):
+        """Copy a folder into the earlier copy, as scp does, and install it. Returns whether the node was stopped."""
+        self.calls.clear()
+        copy = shutil.copytree(node_folder, self.folder / "root" / node_folder.name, dirs_exist_ok=True)
+        install.install(copy, replace=replace, declare_lost=declare_lost)
+        assert not (copy / "data").exists()
+        return "stop" in self.calls
+
+    def write_to_journal(self):
+        (self.home / "data" / "votes").write_text("promised")
+
+    def has_journal(self, folder=None):
+        return ((folder or self.home) / "data" / "votes").exists()
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    (tmp_path / "host").mkdir()
+    return Host(tmp_path / "host", monkeypatch)
+
+
+def deployed(folder, *options):
+    """Returns the folder of the node n1 of a new cluster."""
+    run("deploy", folder, "--to", "systemd", "--host", "10.0.0.1=A", "--machine", "kv", *options)
+    return folder / "nodes" / "n1"
+
+
+@pytest.fixture
+def node(tmp_path, host):
+    """The folder of a node that has run on the host."""
+    made = deployed(tmp_path / "c")
+    host.install(made)
+    host.write_to_journal()
+    return made
+
+
+def test_a_repeated_installation_brings_new_certificates_and_leaves_the_node_and_its_data_alone(host, node):
+    run("certificates", "renew", "--folder", node.parents[1])
+    assert not host.install(node)
+    assert (host.home / "cert.pem").read_bytes() == (node / "cert.pem").read_bytes()
+    assert (host.home / "key.pem").stat().st_mode & 0o777 == 0o600
+    assert host.has_journal()
+
+
+def test_a_new_program_gets_a_new_folder_without_the_files_of_the_old_one(host, node, monkeypatch):
+    before = install.PROGRAM.resolve()
+    (host.folder / "root/n1/program/node/removed.py").touch()
+    monkeypatch.setattr("node.admin.deployment.files.VERSION", "9.0.0")
+    run("deploy", node.parents[1], "--update")
+    assert host.install(node)
+    assert "9.0.0" in (install.PROGRAM / "requirements.txt").read_text()
+    assert not (install.PROGRAM / "node" / "removed.py").exists()
+    assert (install.PROGRAM / "node" / "version.py").exists()
+    assert not before.exists()
+    assert host.has_journal()
+
+
+def test_a_program_that_was_copied_in_part_is_refused_before_the_node_stops(host, tmp_path):
+    node = deployed(tmp_path / "c")
+    (node / "program" / "node" / "version.py").write_text("")
+    with pytest.raises(Refused, match=r"version\.py is missing or has changed"):
+        host.install(node)
+    assert host.calls == []
+
+
+def test_another_node_takes_the_host_only_with_replace_and_the_old_files_stay(host, node, tmp_path):
+    other = deployed(tmp_path / "other")
+    with pytest.raises(Refused, match="add --replace"):
+        host.install(other)
+    assert (host.calls, host.has_journal()) == ([], True)
+    assert host.install(other, replace=True)
+    assert (host.home / "config.toml").read_bytes() == (other / "config.toml").read_bytes()
+    [aside] = host.home.glob("former-*")
+    assert (host.has_journal(), host.has_journal(aside)) == (False, True)
+
+
+@pytest.mark.parametrize("lost", ["private", "."], ids=["its volume", "the whole host"])
+def test_a_node_that_has_lost_its_data_does_not_start_from_an_empty_journal(host, node, lost):
+    shutil.rmtree(host.folder / lost)
+    if lost == ".":  # nothing on the host remembers the node, so the guide's `rm` must protect it
+        shutil.rmtree(node / "data")
+    with pytest.raises(Refused, match=r"has run before.*cluster replace n1"):
+        host.install(node)
+    with pytest.raises(Refused, match="--declare-lost is for BFT"):
+        host.install(node, declare_lost=True)
+
+
+def test_a_bft_member_that_has_lost_its_data_is_declared_lost_and_gets_no_journal(host, tmp_path):
+    hosts = [word for number in (2, 3, 4) for word in ("--host", f"10.0.0.{number}=D{number}")]
+    node = deployed(tmp_path / "c", "--protocol", "bft", *hosts)
+    host.install(node)
+    shutil.rmtree(host.home / "data")
+    with pytest.raises(Refused, match="add --declare-lost"):
+        host.install(node)
+    host.install(node, declare_lost=True)
+    assert host.calls[-2:] == ["stop", "--declare-lost"]
+    assert not (host.home / "data").exists()
+
+
+def test_the_operators_configuration_is_installed_unless_the_hosts_was_edited(host, node):
+    def edit(path, comment):
+        path.write_text(f"{path.read_text()}# {comment}\n")
+
+    edit(node / "config.toml", "by the operator")
+    assert host.install(node)
+    edit(host.home / "config.toml", "on the host")
+    assert not host.install(node)
+    assert (host.home / "config.toml").read_text().endswith("# by the operator\n# on the host\n")
+
+
+def test_update_needs_a_deployed_cluster_and_changes_only_its_program(tmp_path):
+    assert "leave out --update" in run("deploy", tmp_path, "--update", code=2)
+    assert "leave out --to" in run("deploy", tmp_path, "--update", "--to", "systemd", code=2)
+    assert "--to systemd" in run("deploy", tmp_path, code=2)
+    node = deployed(tmp_path / "c")
+    shutil.rmtree(node / "data")
+    (node / "install.py").unlink()
+    kept = {name: (node / name).read_bytes() for name in ("config.toml", "cert.pem", "key.pem")}
+    run("deploy", tmp_path / "c", "--update")
+    assert (node / "install.py").exists()
+    assert not (node / "data").exists()
+    assert {name: (node / name).read_bytes() for name in kept} == kept

@@ -1,0 +1,61 @@
+"""The disk of a freshly installed host: a minimal Debian with systemd, sshd and Python."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from importlib import metadata
+from pathlib import Path
+
+from node.admin.deployment.files import PACKAGES
+from sim.local.network import namespaces
+from sim.local.network.links import LinksError
+
+PROGRAMS = {
+    "curl": "curl", "mke2fs": "e2fsprogs", "mmdebstrap": "mmdebstrap", "ssh": "openssh-client",
+    "openssl": "openssl", "systemd-nspawn": "systemd-container",
+}  # fmt: skip
+"""Program -> Debian package that contains it."""
+WHEELS = "/srv/wheels"
+"""Where a host finds the folder that is its package index."""
+PYTHON = "3.11"
+"""The version in the image, and the oldest that the guide allows."""
+
+
+def missing() -> str:
+    """Return why this machine cannot run hosts, or an empty text."""
+    if packages := [package for program, package in PROGRAMS.items() if shutil.which(program) is None]:
+        return f"needs Debian's packages {', '.join(packages)}"
+    try:
+        namespaces.check()
+    except LinksError as reason:
+        return str(reason)
+    return ""
+
+
+def run(*words: object) -> None:
+    done = subprocess.run([str(word) for word in words], capture_output=True, text=True, timeout=1200)
+    assert done.returncode == 0, f"{words}\n{done.stdout}{done.stderr}"
+
+
+class Image:
+    """`disk`: the file system of a new host. `key`: lets root log in there. `wheels`: the packages that its pip can install."""
+
+    def __init__(self, folder: Path) -> None:
+        self.disk, self.key, self.wheels = folder / "disk.img", folder / "key", folder / "wheels"
+        root = folder / "root"
+        run("mmdebstrap", "--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", "bookworm", root)
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
+        (root / "root/.ssh").mkdir(0o700, exist_ok=True)
+        shutil.copy(f"{self.key}.pub", root / "root/.ssh/authorized_keys")
+        (root / "root/.bashrc").write_text("umask 077\n")  # as on a hardened host
+        (root / "etc/ssh/sshd_config.d/test.conf").write_text("UsePAM no\n")
+        (root / "etc/pip.conf").write_text(f"[global]\nno-index = true\nfind-links = {WHEELS}\n")
+        run("mke2fs", "-q", "-t", "ext4", "-d", root, self.disk, "4G")
+        shutil.rmtree(root)
+        # Release 0.4.0 asks for the versions of this machine, and they meet today's requirements, too.
+        names = [requirement.partition(">=")[0] for requirement in PACKAGES]
+        wanted = [f"{name}=={metadata.version(name)}" for name in names] if sys.version.startswith(PYTHON) else PACKAGES
+        download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", f"--python-version={PYTHON}")
+        run(*download, "--dest", self.wheels, *wanted)
