@@ -24,7 +24,7 @@ import json
 import os
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -304,9 +304,7 @@ def _contradictions(cluster: Cluster) -> list[str]:
     names = [place.id for place in cluster.nodes]
     if duplicates := sorted({name for name in names if names.count(name) > 1}):
         return [f"nodes: two are called {', '.join(duplicates)}"]
-    port_uses = Counter(port for _, _, port in cluster.links)
-    for place in cluster.nodes:
-        port_uses.update((place.listen, place.http, place.client_port, place.http_port))
+    port_uses = Counter(_ports_of(cluster))
     found = []
     if conflicts := sorted(port for port, count in port_uses.items() if count > 1):
         found.append(f"nodes, links: port {', '.join(map(str, conflicts))} is used more than once")
@@ -451,7 +449,9 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
         raise ClusterError(f"a local cluster has at most {MAX_NODES} nodes; remove one first")
     name = cluster.unused_name(place.id for place in cluster.nodes)
     count = len(cluster.nodes)
-    listen, http, client_port, http_port, *between = range(first := find_ports(4 + 2 * count), first + 4 + 2 * count)
+    # The ports of a node that is down look free, but it needs them again.
+    first = find_ports(4 + 2 * count, reserved=set(_ports_of(cluster)))
+    listen, http, client_port, http_port, *between = range(first, first + 4 + 2 * count)
     place = Place(
         id=name,
         domain=domain,
@@ -735,14 +735,20 @@ def _assign(domains: Mapping[str, str], base: int) -> tuple[tuple[Place, ...], t
 # Ports
 
 
+def _ports_of(cluster: Cluster) -> list[int]:
+    """Return the ports of all nodes and links."""
+    own = [port for place in cluster.nodes for port in (place.listen, place.http, place.client_port, place.http_port)]
+    return [*own, *(port for _, _, port in cluster.links)]
+
+
 def _ports_needed(nodes: int) -> int:
     return 4 * nodes + nodes * (nodes - 1)
 
 
-def find_ports(count: int) -> int:
+def find_ports(count: int, reserved: Container[int] = ()) -> int:
     """Return the first of `count` consecutive free ports; see `sim.local.folder.ports.find_row`. Raises ClusterError."""
     try:
-        return ports.find_row(count)
+        return ports.find_row(count, reserved)
     except NoPorts as error:
         raise ClusterError(str(error), FAILED) from None
 
@@ -774,8 +780,7 @@ def check_ports(cluster: Cluster) -> None:
     """
     if cluster.network == NAMESPACES:
         return
-    own = [port for place in cluster.nodes for port in (place.listen, place.http, place.client_port, place.http_port)]
-    _require_free(sorted([*own, *(port for _, _, port in cluster.links)]), "`init --move` gives the cluster free ports")
+    _require_free(sorted(_ports_of(cluster)), "`init --move` gives the cluster free ports")
 
 
 # The mark of a drill. Other programs must not disturb a cluster that has it.

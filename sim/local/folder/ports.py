@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import socket
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -39,13 +39,14 @@ def is_free(port: int) -> bool:
     return True
 
 
-def first_taken(ports: Iterable[int]) -> int | None:
-    """Return the first port that is not free, or None."""
-    return next((port for port in ports if not is_free(port)), None)
+def first_taken(ports: Iterable[int], reserved: Container[int] = ()) -> int | None:
+    """Return the first port that is `reserved` or not free, or None."""
+    return next((port for port in ports if port in reserved or not is_free(port)), None)
 
 
-def find_row(count: int) -> int:
+def find_row(count: int, reserved: Container[int] = ()) -> int:
     """Return the first of `count` consecutive free ports. Avoids the range of outgoing connections if there is enough room.
+    `reserved`: ports that count as taken even if nobody listens on them.
 
     The search starts at a random port, so that clusters created at the same time rarely conflict. Raises NoPorts.
     """
@@ -61,7 +62,7 @@ def find_row(count: int) -> int:
         place = (start + step) % room
         base = first + place
         # Start with the last port of the range: the search can then continue after the highest port in use.
-        taken = first_taken(range(base + count - 1, base - 1, -1))
+        taken = first_taken(range(base + count - 1, base - 1, -1), reserved)
         if taken is None:
             return base
         step += min(taken - base + 1, room - place)  # after the last place, go on with the first

@@ -304,3 +304,10 @@ def test_a_cluster_is_marked_while_the_drill_runs_and_even_if_it_fails(tmp_path:
 def test_the_marker_of_a_killed_drill_and_an_invalid_one_are_ignored(tmp_path: Path, text: str) -> None:
     (tmp_path / MARKER).write_text(text)
     assert running_drill(tmp_path) is None
+
+
+def test_a_new_node_does_not_take_the_ports_of_one_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ports.secrets, "randbelow", lambda _: 0)  # every search begins at the same port
+    cluster = layout.create(tmp_path / "c", 1, 1, "kv", settings=SMALL)
+    _, place = layout.add_node(cluster, "B")
+    assert place.listen != cluster.nodes[0].listen
