@@ -28,13 +28,13 @@ COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.co
 # The keys of all tables are expressions that are searched in a command.
 
 NOT_RUN: Final = {
-    r"^scp |^systemctl |/etc/systemd|--cacert ca\.pem|(--folder|recover) clusters/production|^cd clusters/production|production --update": (
+    r"^scp |^systemctl |/etc/systemd|--cacert ca\.pem|(--folder|recover|^cd|^rm -r) clusters/production|--update$": (
         "needs other machines; tests/hosts has containers in their place"
     ),
     r"^ridethrough cluster recover .*--to systemd": "names other machines; tests/hosts has containers",
     r"^rm -r clusters/(shared|recovered)|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/hosts",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
-    r"^(kubectl|docker) |^cd clusters/pods|clusters/pods --update": "needs Kubernetes; tests/kubernetes has a control plane",
+    r"^(kubectl|docker) |^cd clusters/pods": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
