@@ -3,6 +3,7 @@
 import pytest
 from application import Application
 from real_hosts import command
+from real_node import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +20,9 @@ def test_three_hosts_start_as_the_guide_says_and_come_back_after_a_blackout(host
 
     application = Application(hosts, "ranking")
     with application.writing(CLUSTER):
-        hosts.operate(command(PAGE, "ridethrough cluster status"))
+        wait_until(
+            lambda: hosts.attempt(command(PAGE, "ridethrough cluster status")).returncode == 0, "status sees a quorum", 120
+        )
         hosts.operate(f"cd {CLUSTER}/clients/default\n" + command(PAGE, "curl --cacert"))
 
         # The folder still has its empty journal, which must not replace the node's.
@@ -34,6 +37,7 @@ def test_three_hosts_start_as_the_guide_says_and_come_back_after_a_blackout(host
         hosts.boot(1, 2, 3)
 
     for number in (1, 2, 3):
+        wait_until(lambda number=number: hosts.service(number, "SubState") == "running", "the node runs", 120)
         log = hosts.on_host(number, "journalctl --output=cat --unit=ridethrough")
-        assert (hosts.service(number, "SubState"), hosts.service(number, "NRestarts")) == ("running", "0"), log
+        assert hosts.service(number, "NRestarts") == "0", log
         assert '"compiling"' not in log, "the installation has compiled the model"

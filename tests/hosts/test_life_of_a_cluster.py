@@ -41,13 +41,14 @@ class Operator:
         return {name: node["status"] for name, node in json.loads(printed).get("nodes", {}).items() if node["status"]}
 
     def wait_caught_up(self):
-        target = max(status["applied_index"] for status in self.statuses().values())
+        """Returns the statuses, when all nodes answer and have applied what one of them had before."""
+        target = max(status["applied_index"] for status in wait_until(self.statuses, "a node answers", 300).values())
 
         def all_have_applied():
             found = self.statuses()
-            return all(found.get(f"n{number}", {}).get("applied_index", 0) >= target for number in self.numbers)
+            return all(found.get(f"n{number}", {}).get("applied_index", -1) >= target for number in self.numbers) and found
 
-        wait_until(all_have_applied, "all nodes have caught up", 300)
+        return wait_until(all_have_applied, "all nodes have caught up", 300)
 
 
 @pytest.mark.parametrize(("protocol", "machine"), [("raft", "ranking"), ("bft", "kv")])
@@ -91,8 +92,7 @@ def deploy_the_release(operator, release):
 
 def upgrade(operator, application):
     hosts = operator.hosts
-    operator.wait_caught_up()
-    assert {status["version"] for status in operator.statuses().values()} == {"0.4.0"}
+    assert {status["version"] for status in operator.wait_caught_up().values()} == {"0.4.0"}
     hosts.on_host(1, "echo '# edited on the host' >> /var/lib/ridethrough/config.toml")
     hosts.operate(command(UPGRADE, f"ridethrough cluster deploy {CLUSTER} --update"))
     for number in operator.numbers:
@@ -100,7 +100,7 @@ def upgrade(operator, application):
         assert printed.index("installing its packages") < printed.index("stopping the node")
         assert ("is kept" in printed) == (number == 1)
         operator.wait_caught_up()
-    assert {status["version"] for status in operator.statuses().values()} == {VERSION}
+    assert {status["version"] for status in operator.wait_caught_up().values()} == {VERSION}
     assert "edited on the host" in hosts.on_host(1, "cat /var/lib/ridethrough/config.toml")
 
 
@@ -124,7 +124,7 @@ def lose_a_disk(operator, application):
     assert "has run before" in hosts.refusal(operator.install(2))
     if operator.protocol == "bft":
         hosts.operate(operator.install(2) + " --declare-lost")
-        wait_until(lambda: operator.statuses()["n2"]["facts"].get("rejoined_round"), "n2 has rejoined", 300)
+        wait_until(lambda: operator.statuses().get("n2", {}).get("facts", {}).get("rejoined_round"), "n2 has rejoined", 300)
     else:
         printed = hosts.operate(command(HOSTS, "ridethrough cluster replace n2"))
         hosts.operate(next(line for line in printed.splitlines() if "scp -r" in line))

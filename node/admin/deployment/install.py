@@ -200,7 +200,8 @@ def prepare_packages(requirements: Path) -> Path:
     if not finished.exists():
         say("installing its packages with pip")
         run(sys.executable, "-m", "venv", "--clear", folder, advice="On Debian and Ubuntu: apt-get install python3-venv")
-        pip = (folder / "bin/python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
+        # Without bytecode: the service keeps its own, in its cache folder.
+        pip = (folder / "bin/python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile")
         run(*pip, "-r", requirements, advice="The host must reach a package index; /etc/pip.conf can name your own")
         os.sync()
         finished.touch()
