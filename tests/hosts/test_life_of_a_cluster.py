@@ -140,7 +140,7 @@ def lose_a_disk(operator, application):
 
 def renew_certificates(operator, application):
     hosts = operator.hosts
-    hosts.operate(command(HOSTS, "ridethrough cluster certificates renew"))
+    hosts.operate(command(HOSTS, f"ridethrough cluster certificates renew --folder {CLUSTER}"))
     for number in operator.numbers:
         process = hosts.service(number, "MainPID")
         hosts.operate(operator.install(number))
