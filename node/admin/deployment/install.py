@@ -324,15 +324,35 @@ def start(node: Identity) -> None:
         return
     say("starting the node")
     run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")
-    this_start = service_property("InvocationID")
-    give_up_at = time.monotonic() + START_SECONDS
-    while '"serving"' not in run("journalctl", "--output=cat", f"_SYSTEMD_INVOCATION_ID={this_start}"):
-        has_ended = service_property("InvocationID") != this_start or service_property("SubState") != "running"
-        if has_ended or time.monotonic() > give_up_at:
-            log = run("journalctl", "--output=cat", "--lines=6", f"--unit={SERVICE}")
-            raise Refused(f"the node is installed, but does not serve. systemd keeps trying. Its log ends with:\n{log}")
-        time.sleep(0.3)
+    if not comes_up(service_property("MainPID")):
+        log = run("journalctl", "--output=cat", "--lines=6", f"--unit={SERVICE}")
+        raise Refused(f"the node is installed, but does not serve. systemd keeps trying. Its log ends with:\n{log}")
     say(f"{node} serves")
+
+
+def comes_up(pid: str) -> bool:
+    """Wait until the node with this process id has opened its ports, which it does when it has read its data. Its log would not
+    tell, because that may go to a file, or have only warnings."""
+    give_up_at = time.monotonic() + START_SECONDS
+    while time.monotonic() < give_up_at:
+        listened = is_listening(pid)
+        time.sleep(0.5)  # it may still fail at its second port
+        if pid == "0" or service_property("MainPID") != pid:
+            return False
+        if listened:
+            return True
+    return False
+
+
+def is_listening(pid: str) -> bool:
+    process = Path("/proc", pid)
+    try:
+        own = {os.readlink(descriptor) for descriptor in (process / "fd").iterdir() if descriptor.is_symlink()}
+        rows = [line.split() for table in (process / "net").glob("tcp*") for line in table.read_text().splitlines()[1:]]
+    except OSError:  # it has just closed a file, or has ended
+        return False
+    state, inode, listening = 3, 9, "0A"  # see proc_net(5)
+    return any(row[state] == listening and f"socket:[{row[inode]}]" in own for row in rows)
 
 
 def service_property(name: str) -> str:

@@ -123,7 +123,7 @@ def _rejoin(
     say(f"The other members can let {node} rejoin. Nothing has changed yet. Run {steps['where']}:")
     for command in steps["commands"]:
         say(f"  {command}")
-    hint("A new host first needs the node's folder, with its configuration and keys, but without `data`.")
+    hint("With systemd, a host that has lost more than the node's data needs the node's folder, and install.py --declare-lost.")
     return steps
 
 

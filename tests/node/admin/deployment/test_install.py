@@ -3,6 +3,8 @@ with the real ones."""
 
 import os
 import shutil
+import socket
+import subprocess
 
 import pytest
 from four_operators import run
@@ -132,6 +134,13 @@ def test_the_operators_configuration_is_installed_unless_the_hosts_was_edited(ho
     edit(host.home / "config.toml", "on the host")
     assert not host.install(node)
     assert (host.home / "config.toml").read_text().endswith("# by the operator\n# on the host\n")
+
+
+def test_a_process_counts_as_serving_only_while_it_listens_itself():
+    with subprocess.Popen(["sleep", "600"]) as other, socket.create_server(("127.0.0.1", 0)):
+        found = [install.is_listening(str(pid)) for pid in (other.pid, os.getpid())]
+        other.kill()
+    assert found == [False, True]
 
 
 def test_update_needs_a_deployed_cluster_and_changes_only_its_program(tmp_path):
