@@ -178,6 +178,6 @@ def come_back_after_a_read_only_disk(operator):
     hosts.on_host(1, f"systemctl stop ridethrough\nmount --bind -o ro {data} {data}\nsystemctl start ridethrough")
     wait_until(lambda: int(hosts.service(1, "NRestarts")) >= 2, "systemd tries again", 120)
     assert "Read-only file system" in hosts.on_host(1, "journalctl -u ridethrough")
-    hosts.on_host(1, f"umount {data}")
+    hosts.on_host(1, f"umount --lazy {data}")  # the node may just be trying again
     # From now on, every write needs the first host.
     hosts[2].cut_power()
