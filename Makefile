@@ -67,7 +67,7 @@ test-unit: $(QUICK_TESTS) ## the part of `test` that starts no process and simul
 
 test: check ## lint, types, the quick tests, a real cluster that loses a domain, and short campaigns (a few minutes)
 	@echo "running the quick tests; collecting them takes up to half a minute"
-	$(PYTEST) --quick $(TESTS)
+	$(PYTEST) --no-loadscope-reorder --quick $(TESTS)
 
 test-medium: $(READY) ## the tests of up to ten seconds that `test` leaves out; CI always runs them
 	$(PYTEST) -m "medium and not slow" $(TESTS)

@@ -413,8 +413,8 @@ def make_folder(out: Path | None, label: str, files: Mapping[str, str]) -> Path:
     """Make the folder for results, `out` or else `runs/<time>-<label>`, with these files (name -> text). Raises ScenarioError."""
     folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-{label}"
     try:
-        if folder.is_dir() and not is_vacant(folder):
-            raise ScenarioError(f"{folder} is not empty; give another --out")
+        if not is_vacant(folder):
+            raise ScenarioError(f"{folder} is not {'empty' if folder.is_dir() else 'a directory'}; give another --out")
         folder.mkdir(parents=True, exist_ok=True)
         for name, text in files.items():
             (folder / name).write_text(text, encoding="utf-8")

@@ -274,7 +274,7 @@ def write(path: Path, data: bytes, mode: int) -> None:
     """Replace a file atomically and durably, unless it has this content. It gets the owner of its folder."""
     if content(path) == data:
         return
-    unfinished, owner = path.with_name(f".{path.name}.unfinished"), path.parent.stat()
+    unfinished, owner = path.with_name(f".{path.name}.new"), path.parent.stat()
     unfinished.unlink(missing_ok=True)
     with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         os.fchown(file.fileno(), owner.st_uid, owner.st_gid)

@@ -49,7 +49,7 @@ _keys_option: Final = click.option(
 
 @click.command()
 @click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
-@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), help="What runs the nodes.  [required]")
+@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), help="What runs the nodes of a new cluster.")
 @click.option("--update", is_flag=True, help="Create nothing, but put this release's program into a folder that exists.")
 @click.option(
     "--host",

@@ -38,6 +38,7 @@ def test_after_the_alarm_a_rollback_with_reset_restores_the_quality(tmp_path: Pa
     assert verdict["full_ndcg_at_10"]["with_cuts"] < verdict["full_ndcg_at_10"]["without_cuts"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_with_a_plain_rollback_the_poison_comes_back(tmp_path: Path) -> None:
     assert failed(verdict_of(tmp_path, {'rollback = "reset"': 'rollback = "plain"'})) == ["poison_gone", "quality_restored"]

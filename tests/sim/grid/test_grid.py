@@ -65,6 +65,7 @@ def command(scenario: Path, out: Path, *more: str) -> Any:
     return CliRunner().invoke(main, ["grid", str(scenario), "--vary", "faults.1.delay_ms=5,20", "--out", str(out), *more])
 
 
+@pytest.mark.medium
 def test_a_varied_key_shows_in_the_phase_that_it_acts_on_and_in_no_other(grid: GridResult) -> None:
     assert grid
     median = {(row["faults_1_delay_ms"], row["phase"]): row for row in grid.summary if row["figure"] == "write_p50_ms"}
@@ -79,6 +80,7 @@ def test_a_varied_key_shows_in_the_phase_that_it_acts_on_and_in_no_other(grid: G
     assert found["low"] < found["mean"] < found["high"]
 
 
+@pytest.mark.medium
 def test_all_formats_have_the_same_rows_and_each_event_has_a_plot(grid: GridResult) -> None:
     results = grid.folder / "results"
     for name, rows in (("results", grid.rows), ("summary", grid.summary)):
@@ -91,6 +93,7 @@ def test_all_formats_have_the_same_rows_and_each_event_has_a_plot(grid: GridResu
     assert not list(grid.folder.rglob("for-next-*"))
 
 
+@pytest.mark.medium
 def test_the_command_of_a_run_repeats_it(grid: GridResult, tmp_path: Path) -> None:
     run = grid.runs[-1]
     assert json.loads((run.folder / "verdict.json").read_text())["command"] == run.command
@@ -146,6 +149,7 @@ def test_a_run_that_did_not_pass_is_shown_and_is_in_no_mean(scenario: Path, copy
     assert f"runs: 3 passed, 1 {verdict}" in shown
 
 
+@pytest.mark.medium
 def test_a_plot_says_that_runs_are_left_out(grid: GridResult, tmp_path: Path) -> None:
     result = replace(grid, runs=[replace(grid.runs[0], verdict="failed"), *grid.runs[1:]])
     plot.draw(result, {cell.label: result.means(cell) for cell in result.cells}, "load", tmp_path / "load.svg")

@@ -97,6 +97,7 @@ def backups(tmp_path_factory: pytest.TempPathFactory) -> Backups:
     return Backups(folder / "old", folder / "young", folder / "loaded", fingerprint, acknowledged, fetched)
 
 
+@pytest.mark.medium
 def test_every_source_has_the_writes_that_were_acknowledged_before(backups: Backups) -> None:
     loaded = disaster.survey(backups.loaded, trust=backups.fingerprint)
     for state in (loaded.state, backups.fetched, disaster.survey(backups.cluster).state):

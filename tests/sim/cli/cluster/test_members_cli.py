@@ -83,6 +83,7 @@ def test_repeating_a_removal_that_was_killed_before_its_last_step_stops_the_node
     assert place.id not in control.call("status")["nodes"]
 
 
+@pytest.mark.medium
 def test_a_cluster_starts_again_after_an_interrupted_change(cluster: Cluster) -> None:
     _, place = layout.add_node(layout.load(cluster.folder), "B")  # and then the command was killed
     cluster.run("down")
