@@ -91,7 +91,7 @@ def _object_files(say: Say) -> list[ObjectFile] | None:
     except BrokenAssumption as reason:
         say(
             f"numba {_numba_version()} with numpy {np.__version__} cannot make the fastest form of the ranking model ({reason}). "
-            "The model uses numba's public interface instead. Its results are the same, but a node starts about a second later. "
+            "The model uses numba's public interface instead. Its results are the same, but a node takes longer to start. "
             "To avoid that, install the versions in Ridethrough's constraints.txt."
         )
         return None
