@@ -23,6 +23,7 @@ from node.io.disk.file_disk import FileDisk
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.cli.cluster.start_stop import EXAMPLE_REQUEST
+from sim.local import LocalCluster
 from sim.local.folder import layout
 from sim.local.process import is_alive
 from sim.local.supervisor.control import Control
@@ -393,6 +394,7 @@ def test_after_two_of_three_disks_are_lost_a_new_cluster_serves_what_the_other_o
     try:
         old.inside("up", "--nodes", "3")
         old.inside("observe", "42:7", "42:9")
+        LocalCluster.attach(old.folder).wait_caught_up()  # n3 may have started after the others had acknowledged the write
         old.inside("backup", str(tmp_path / "backup"))  # while the cluster runs
     finally:
         old.inside("down")
