@@ -1,6 +1,7 @@
 """The crash test: two runs of any program on a recorded disk, and then hundreds of power cuts of these runs.
 
-Start with `run.py`. A *position* is a moment of a run, given as the size that the disk's log had then. The *subject* is what is
+Start with `run.py` and `gathering.py`. `states.py` lists the disks that a cut can leave, `priority.py` orders them, and `causes/`
+explains the failures. A *position* is a moment of a run, given as the size that the disk's log had then. The *subject* is what is
 tested: a `System` (`system_subject.py`), or two shell commands (`shell_subject.py`).
 """
 

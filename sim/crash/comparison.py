@@ -39,6 +39,18 @@ def compare(writes: Sequence[Write], position: int, found: Mapping[str, object])
     return None
 
 
+def allowed_values(writes: Sequence[Write], position: int) -> dict[str, list[str | None]]:
+    """Returns for each key that was written before a cut what it may hold afterwards."""
+    by_key: dict[str, list[Write]] = {}
+    for write in writes:
+        if write.began <= position:
+            by_key.setdefault(write.key, []).append(write)
+    return {
+        key: [value for value in (None, *(write.value for write in history)) if compare(history, position, {key: value}) is None]
+        for key, history in by_key.items()
+    }
+
+
 def _keys(count: int) -> str:
     return "1 key" if count == 1 else f"{count:,} keys"
 

@@ -10,7 +10,7 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
@@ -19,14 +19,13 @@ from typing import Any, Final
 import cloudpickle
 
 from sim.crash.subject import CrashTestError, with_output
-from sim.crash.worker import Record, TryCuts
 from sim.installation import module_command
 from sim.local.process import tail
 
 CLIENT_OUTPUT: Final = "client.log"
 
 
-def in_workers(jobs: Sequence[Record | TryCuts], folder: Path, silence: float) -> Generator[Any, None, None]:
+def in_workers(jobs: Sequence[Callable[[], Iterator[object]]], folder: Path, silence: float) -> Generator[Any, None, None]:
     """Run each job in a worker, and yield what they yield. `silence`: seconds after which they must be stuck."""
     try:
         pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, Protocol
 
 from sim.crash.recorded_run import RecordedRun
+from sim.crash.tracing.tracer import Printed
 from sim.local import sandbox
 from sim.local import system_calls as calls
 
@@ -57,6 +58,16 @@ class Finding:
         return replace(self, text=f"{step}, {self.text}")
 
 
+class Observer(sandbox.Tracer, Protocol):
+    """Watches the program of a recorded run, which must be started with it as its tracer."""
+
+    def program_time(self) -> float:
+        """Returns seconds on a clock that stands still while the harness keeps the program stopped."""
+
+    def printed(self) -> Sequence[Printed]:
+        """Returns what the program has written to terminals. Call this when it has ended."""
+
+
 @dataclass(slots=True, frozen=True)
 class Session:
     """What a subject gets while it is recorded."""
@@ -64,8 +75,7 @@ class Session:
     seconds: float
     seed: int
     position: Callable[[], int]
-    tick: Callable[[], None]
-    """To be called every `POLL_S`."""
+    observer: Observer
 
 
 class Subject(Protocol):
@@ -74,9 +84,23 @@ class Subject(Protocol):
     name: str
     timeout: float
     """The most seconds that one start of the program may take."""
+    from_start: bool
+    """The cuts cover the whole run."""
+    syncs_before_first_cut: bool
+    """`record` syncs the disk at the position of the first cut."""
 
     def install(self) -> None:
         """Fill the empty folder."""
+
+    def control_start(self) -> None:
+        """With `from_start`: make sure that the folder passes as `install` has left it. May change the folder."""
+
+    def not_covered(self, names: Sequence[str]) -> str:
+        """Returns a note about the files that the program has changed before the first cut."""
+
+    def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
+        """Fill an archive's folder with what the check of a cut needs, beside `data`. Returns the lines of a shell script that
+        runs the check in a copy of that folder, which is `$work`."""
 
     def record(self, session: Session) -> RecordedRun:
         """Run the program under load, and note its writes and the position of the first cut."""

@@ -1,4 +1,4 @@
-"""Tells what happened around a cut: writes with their files, flushes, changes of names, and acknowledgements."""
+"""Tells what happened around a cut: the program's calls, the disk's writes and flushes, and acknowledgements."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Final
 
 from sim.crash.recorded_run import NumberedCut, RecordedRun
-from sim.local.recorded_disk.files import journal_name
+from sim.crash.tracing.trace import Op, Trace
 from sim.local.recorded_disk.recording import Entry, Log
 
 BEFORE, AFTER = 10, 5
@@ -29,9 +29,10 @@ class _Event:
     size: int = 0
     at: int | None = None
     """The offset in the file."""
+    time_us: int = 0
 
 
-def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
+def surroundings(run: RecordedRun, log: Log, cut: NumberedCut, trace: Trace | None = None) -> list[str]:
     """Returns lines in the order of time."""
     position = cut.cut.position
     flushed, count = log.flushed(position), log.count(position)
@@ -56,14 +57,15 @@ def surroundings(run: RecordedRun, log: Log, cut: NumberedCut) -> list[str]:
         events.append(_Event(entry.end, "flush") if entry.is_flush else _Event(entry.end, "write", name, fate, size, at))
     since = log.entries[places.start - 1].end if places.start else 0
     events += [_Event(at, "name", text) for at, text in run.name_changes if at >= since]
-    events += [
-        _Event(write.acknowledged, "acknowledged", f"{write.key} = {write.value}" if write.key else write.value)
-        for write in run.writes
-        if write.acknowledged is not None and write.acknowledged >= since
-    ]
+    calls = [call for call in trace.calls if call.op != Op.UNSEEN and call.position >= since] if trace else []
+    events += [_Event(call.position, "call", f"the program calls: {call}", time_us=call.time_us) for call in calls]
+    for write in run.writes:
+        if write.acknowledged is not None and write.acknowledged >= since:
+            what = f"{write.key} = {write.value}" if write.key else write.value
+            events.append(_Event(write.acknowledged, "acknowledged", what, time_us=write.acknowledged_us))
     events += [_Event(at, "provoked", "(a commit of the journal was provoked)") for at in run.kernel.commits if at >= since]
     events += [_Event(at, "provoked", "(write-back was provoked)") for at in run.kernel.write_backs if at >= since]
-    events.sort(key=lambda event: event.position)
+    events.sort(key=lambda event: (event.position, event.time_us))
     before = _lines([event for event in events if event.position <= position])
     after = _lines([event for event in events if event.position > position])
     return [
@@ -95,12 +97,8 @@ def unsynced_files(run: RecordedRun, log: Log, position: int) -> list[str]:
 
 
 def _file(run: RecordedRun, entry: Entry) -> tuple[str, int | None]:
-    place = bisect_right(run.extents, entry.offset, key=lambda extent: extent.offset)
-    if place and entry.offset < (extent := run.extents[place - 1]).offset + extent.size:
-        if extent.name == journal_name(run.file_system):
-            return extent.name, None
-        return extent.name, extent.offset_in_file + entry.offset - extent.offset
-    return "metadata, or a file that is gone at the end", None
+    name, at = run.file_of(entry)
+    return name or "metadata, or a file that is gone at the end", at
 
 
 def _lines(events: list[_Event]) -> list[str]:
@@ -111,11 +109,11 @@ def _lines(events: list[_Event]) -> list[str]:
         if kind == "write":
             size = first.size + sum(event.size for event in more)
             where = "" if first.at is None else f" at {first.at:,}"
-            lines.append(f"write {size / 1024:g} KiB: {first.what}{where}{f'  [not flushed: {fate}]' if fate else ''}")
+            lines.append(f"the disk gets {size / 1024:g} KiB: {first.what}{where}{f'  [not flushed: {fate}]' if fate else ''}")
         elif kind == "acknowledged":
             last = more[-1].what if more else first.what
             shown = last if len(last) <= _WIDTH else f"{last[: _WIDTH - 3]}..."
             lines.append(f"acknowledged: {f'{len(more) + 1:,} writes, the last ' if more else ''}{shown}")
         else:
-            lines.append(first.what or kind)
+            lines.append(first.what or "the disk is flushed")
     return lines

@@ -22,6 +22,7 @@ from sim.crash.comparison import compare
 from sim.crash.load import SHORT_BYTES, WRITERS, LoadSize, WriteSource, after_recovery
 from sim.crash.recorded_run import Write
 from sim.crash.subject import CONFIG, DATA, MAX_LOG_BYTES, POLL_S, CrashTestError, Finding, Session
+from sim.crash.tracing.trace import now_us
 from sim.local import sandbox
 from sim.local.process import die_with
 from sim.systems.system import PORTS, TIMEOUT_S, Node, Refused, System
@@ -56,7 +57,7 @@ class NoAnswer(Exception):
         return NoAnswer, (str(self), self.hung, self.slow)
 
 
-def in_child(work: Callable[[], T], program: sandbox.Program, seconds: float, tick: Callable[[], None] = lambda: None) -> T:
+def in_child(work: Callable[[], T], program: sandbox.Program, seconds: float) -> T:
     """Returns what `work` returns in a child process. Raises NoAnswer, also as soon as the program has ended."""
     answers, answer = Pipe(duplex=False)
     parent = os.getpid()
@@ -82,7 +83,6 @@ def in_child(work: Callable[[], T], program: sandbox.Program, seconds: float, ti
     deadline = time.monotonic() + seconds + 2 * TIMEOUT_S
     try:
         while not answers.poll(POLL_S):
-            tick()
             if (code := program.poll()) is not None:
                 raise NoAnswer(f"it ended with {f'signal {-code}' if code < 0 else f'exit code {code}'}", hung=False)
             if time.monotonic() > deadline:
@@ -263,5 +263,5 @@ class SystemClient:
             self._note("write", error)
             self._close(connection)
             return None
-        write.acknowledged = session.position()
+        write.acknowledged, write.acknowledged_us = session.position(), now_us()
         return connection

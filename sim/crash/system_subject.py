@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
+import json
+import shlex
 import shutil
+import sys
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from sim.crash import load
-from sim.crash.comparison import continued
+from sim.crash import archived_check, load
+from sim.crash.comparison import allowed_values, continued
 from sim.crash.load import LoadSize
+from sim.crash.own_files import copy_with_imports, is_own
 from sim.crash.recorded_run import RecordedRun, Write
+from sim.crash.replay import copy_config
 from sim.crash.subject import (
     CONFIG,
     DATA,
@@ -27,6 +35,8 @@ from sim.crash.subject import (
     with_output,
 )
 from sim.crash.system_client import NODE, SETTLE_S, SHORT_SETTLE_S, NoAnswer, SystemClient, describe_error, in_child
+from sim.crash.tracing.trace import now_us
+from sim.crash.wording import listed
 from sim.local import sandbox
 from sim.systems.system import System
 
@@ -42,6 +52,9 @@ T = TypeVar("T")
 class SystemSubject:
     """`timeout`: seconds that the node may take to start and to answer, unless the system states its `recovery_s`."""
 
+    from_start = False
+    syncs_before_first_cut = True
+
     def __init__(self, name: str, system: System, timeout: float) -> None:
         size = system.max_value_bytes
         if size is not None and (not isinstance(size, int) or size < 0):
@@ -50,6 +63,9 @@ class SystemSubject:
         self.timeout = max(timeout, system.recovery_s or 0)
         self._recovery_s = system.recovery_s or timeout
         self._system = system
+        # A worker gets a class of the user's script by value, and cannot tell where it has come from.
+        file = getattr(sys.modules.get(type(system).__module__), "__file__", None)
+        self._module = Path(file).absolute() if file else None
         self._settle_s = SETTLE_S
         self._earlier_size: LoadSize | None = None
 
@@ -77,10 +93,36 @@ class SystemSubject:
                 how = f"did not end within {INSTALL_S} s" if code is None else f"ended with exit code {code}"
                 raise CrashTestError(with_output(f"{self.name}: {command[0]}, a command of install(), {how}", output))
 
-    def _start(self) -> sandbox.Program:
+    def control_start(self) -> None:
+        pass
+
+    def not_covered(self, names: Sequence[str]) -> str:
+        return f"no cut came during the program's first start and create(), which changed {listed(names)}"
+
+    def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
+        kind, module = type(self._system), self._module
+        if module is None or not module.is_file():
+            raise OSError(f"the class {kind.__name__} has no source file")
         with self._adapter("command"):
             command = self._command(self._system.command(NODE, [NODE]))
-        return sandbox.Program(command, OUTPUT, reach=[PLACE])
+        for file in (module, *(Path(word) for word in map(str, command) if word.startswith("/") and is_own(Path(word)))):
+            if not file.is_relative_to(PLACE):
+                copy_with_imports(file, folder / "files")
+        shutil.copy(inspect.getfile(System), folder / "contract.py")
+        shutil.copy(archived_check.__file__, folder / "check.py")
+        copy_config(CONFIG, folder / "config")
+        values = allowed_values(run.writes, position)
+        plan = {
+            "module": module.stem, "class": kind.__name__, "host": NODE.host, "ports": NODE.ports, "timeout_s": self._recovery_s,
+            "allowed": {key: [archived_check.digest(value) for value in allowed] for key, allowed in values.items()},
+        }  # fmt: skip
+        (folder / "plan.json").write_text(json.dumps(plan))
+        return f"PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH\npython3 check.py\n"
+
+    def _start(self, tracer: sandbox.Tracer | None = None) -> sandbox.Program:
+        with self._adapter("command"):
+            command = self._command(self._system.command(NODE, [NODE]))
+        return sandbox.Program(command, OUTPUT, reach=[PLACE], tracer=tracer)
 
     def _unusable(self, error: NoAnswer, program: sandbox.Program) -> CrashTestError:
         program.kill()
@@ -91,10 +133,10 @@ class SystemSubject:
 
     def record(self, session: Session) -> RecordedRun:
         size, notes = self._load_size(session)
-        with self._start() as program:
+        with self._start(session.observer) as program:
             try:
                 limit = 3 * self.timeout + (1 + load.WRITERS) * session.seconds
-                run = in_child(lambda: self._load(session, size), program, limit, session.tick)
+                run = in_child(lambda: self._load(session, size), program, limit)
             except NoAnswer as error:
                 raise self._unusable(error, program) from None
         run.notes += notes
@@ -107,7 +149,7 @@ class SystemSubject:
     def _load(self, session: Session, size: LoadSize) -> RecordedRun:
         client = SystemClient(self._system, self.timeout)
         client.create()
-        run = RecordedRun(subject=self.name, first=session.position())
+        run = RecordedRun(subject=self.name, first=session.position(), first_us=now_us())
         run.writes = client.load(session, size)
         write_errors = client.errors.pop("write", [])
         if failed := sum(write.acknowledged is None for write in run.writes):
@@ -155,7 +197,7 @@ class SystemSubject:
 
         A system that states no limit may be made for short values only. It may cut a large one off, overwrite the next record,
         or stop reading its log there. That must not look like the work of a power cut, so it is tried on a folder of its own."""
-        trial = Session(session.seconds + _TRIAL_S, session.seed, lambda: 0, lambda: None)
+        trial = replace(session, seconds=session.seconds + _TRIAL_S, position=lambda: 0)
         client = SystemClient(self._system, self.timeout, SHORT_SETTLE_S if self._system.linearizable else SETTLE_S)
 
         def write() -> list[Write]:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 
 from sim.crash.recorded_run import RecordedRun
 from sim.crash.subject import Finding, with_output
+from sim.crash.tracing.trace import CHANGING, Op, Trace
+from sim.local.recorded_disk.recording import Log
 
 
 def void_reasons(cuts: Sequence[tuple[RecordedRun, int]], undecided: Sequence[Finding]) -> Iterator[str]:
@@ -19,8 +22,35 @@ def void_reasons(cuts: Sequence[tuple[RecordedRun, int]], undecided: Sequence[Fi
             "--check also accepts an empty folder, and files that hold noise (let it fail if acknowledged data is missing, and "
             "let --run keep its data in $RIDETHROUGH_DATA)"
         )
-    if cuts and not any(write.promised(position) for run, position in cuts for write in run.writes):
+    if cuts and all(run.changed_nothing for run, _ in cuts):
+        run = cuts[0][0]
+        if run.from_start or run.subject != "--run":
+            yield "the program changed no file on the test's disk"
+        else:
+            yield "--run changed no file on the test's disk after its first line (with --setup, cuts also come before that line)"
+    promised = (write.promised(position) for run, position in cuts for write in run.writes)
+    if cuts and not any(run.from_start for run, _ in cuts) and not any(promised):
         yield "no write was acknowledged before any of the cuts (give more --cuts)"
+
+
+def has_changed_files(run: RecordedRun, log: Log, trace: Trace) -> bool:
+    """Whether the program has changed a file while cuts were possible."""
+    if trace.complete_until is not None or any(call.op in CHANGING and call.time_us >= run.first_us for call in trace.calls):
+        return True
+    # What changes without a call shows only on the disk.
+    unseen = any(call.op == Op.UNSEEN for call in trace.calls)
+    return unseen and any(run.file_of(entry)[1] is not None for entry in log.entries[log.count(run.first) :])
+
+
+def changed_before_first_cut(run: RecordedRun, trace: Trace) -> list[str]:
+    """Returns the names of the files, those with the most changes first."""
+    changes: Counter[str] = Counter()
+    last_names = {}
+    for call in trace.calls:
+        if call.op in CHANGING and call.time_us < run.first_us:
+            changes[call.file] += 1
+            last_names[call.file] = call.name
+    return list(dict.fromkeys(last_names[file] for file, _ in changes.most_common()))
 
 
 def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator[str]:
@@ -36,7 +66,7 @@ def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator
     if sizes := value_sizes(run):
         yield f"{which} wrote {_size(sum(sizes))} of values, the largest of {_size(max(sizes))}; {disk}"
     else:
-        yield f"after the first line of {which}, {disk}"
+        yield f"during {which}, {disk}" if run.from_start else f"after the first line of {which}, {disk}"
 
 
 def value_sizes(run: RecordedRun) -> list[int]:

@@ -109,6 +109,13 @@ def _prepare_files(plan: dict[str, Any]) -> None:
             _replace("/etc/passwd", b"ridethrough:x:%d:%d::/nonexistent:/bin/false\n" % user + users.read(), 0o444)
 
 
+def _number_processes_from(pid: int) -> None:
+    """A new namespace would give a program the same process id at each start. It would then take the id in its own stale lock
+    for that of a living process."""
+    with contextlib.suppress(OSError), open("/proc/sys/kernel/ns_last_pid", "wb", 0) as last:
+        last.write(b"%d" % pid)
+
+
 def _require_open_way(plan: dict[str, Any]) -> None:
     """Without a mount namespace, nothing can open the way to the files in the command line. Raises OSError."""
     for folder, _ in [step for file in plan["files"] for step in _steps(file)]:
@@ -141,6 +148,8 @@ def _become_program(plan: dict[str, Any], output: int, failure: int) -> NoReturn
         environment = plan["env"]
         if not os.access(environment.get("TMPDIR", "/"), os.W_OK):
             environment.pop("TMPDIR", None)
+        if plan["filter"]:
+            calls.filter_system_calls(plan["filter"])
         os.execve(plan["program"], plan["command"], environment)
     except OSError as error:
         hint = f"; user {plan['user'][0]} must be able to read and execute it" if error.errno == errno.EACCES else ""
@@ -280,10 +289,12 @@ def main() -> None:
             with open(plan["network"], "rb") as network:
                 calls.enter(network.fileno())
         separate = _separate()
+        outer = os.getpid()
         keeper = os.fork()
         if keeper == 0:
             if separate:
                 _prepare_files(plan)
+                _number_processes_from(outer)
             else:
                 _require_open_way(plan)
             _keep(plan, harness)

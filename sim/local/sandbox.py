@@ -18,7 +18,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Any, Final, Protocol, Self
 
 from sim.installation import ROOT
 from sim.local import janitor
@@ -104,6 +104,13 @@ def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable
     }  # fmt: skip
 
 
+class Tracer(Protocol):
+    """Follows the system calls of a program."""
+
+    def attach(self, pid: int) -> bytes:
+        """Begin to trace a process and all that it will start. Returns the seccomp filter that chooses the program's calls."""
+
+
 class Program:
     """A running command line, with all processes that it starts. They end when the first one ends, or when this process does.
 
@@ -121,6 +128,7 @@ class Program:
         cwd: Path | None = None,
         env: Mapping[str, str] | None = None,
         reach: Iterable[Path] = (),
+        tracer: Tracer | None = None,
     ) -> None:
         """Start the program. Its output is appended to `log`; with `pipe`, its standard output goes to `stdout`. `network`:
         the file of a network namespace. `env`: additional variables. `reach`: more paths that it needs. Raises OSError."""
@@ -141,6 +149,7 @@ class Program:
                 )  # fmt: skip
             self.stdout = self._keeper.stdout
             self.keeper_pid = self._keeper.pid
+            plan["filter"] = tracer.attach(self.keeper_pid) if tracer else b""
             assert self._keeper.stdin is not None
             with contextlib.suppress(BrokenPipeError), self._keeper.stdin as stdin:
                 stdin.write(marshal.dumps(plan))

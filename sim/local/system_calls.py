@@ -15,6 +15,9 @@ from typing import BinaryIO, Final
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 NEW_MOUNTS, NEW_IPC, _NEW_USER, NEW_PID, NEW_NETWORK = 0x20000, 0x8000000, 0x10000000, 0x20000000, 0x40000000
+NEW_HOST_NAME: Final = 0x4000000
+_PR_SET_SECCOMP, _SECCOMP_FILTER, _INSTRUCTION_BYTES = 22, 2, 8
+_AT_CURRENT_FOLDER, _AT_FOLLOW, _MAX_HANDLE_BYTES = -100, 0x400, 128
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS, _PR_CAP_AMBIENT, _AMBIENT_RAISE = 1, 36, 38, 47, 2
 _CAP_NET_ADMIN, _CAP_SYS_ADMIN, _CAPABILITY_VERSION = 12, 21, 0x20080522
 _MS_BIND, _MS_REC, _MS_PRIVATE, _MS_SLAVE, _MS_SHARED = 1 << 12, 1 << 14, 1 << 18, 1 << 19, 1 << 20
@@ -167,6 +170,23 @@ def drop_privileges() -> None:
     """Give up all capabilities, and the means to gain any, such as setuid programs. Raises OSError."""
     _set_capabilities(0)
     _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl")
+
+
+def filter_system_calls(instructions: bytes) -> None:
+    """Install a seccomp filter for this process and all that it starts. Call `drop_privileges` first. Raises OSError."""
+    in_memory = ctypes.create_string_buffer(instructions)
+    program = struct.pack("HP", len(instructions) // _INSTRUCTION_BYTES, ctypes.addressof(in_memory))
+    _check(_libc.prctl(_PR_SET_SECCOMP, ctypes.c_ulong(_SECCOMP_FILTER), program, 0, 0), "seccomp")
+
+
+def file_identity(path: str | os.PathLike[str], follow: bool = False) -> str:
+    """Return the handle of a file. Like the number of its inode, it survives a rename and a new mount, but it is never given to
+    another file. `follow`: whether to follow a symbolic link. Raises OSError."""
+    handle = ctypes.create_string_buffer(struct.pack("I", _MAX_HANDLE_BYTES), 8 + _MAX_HANDLE_BYTES)
+    mount_id = ctypes.byref(ctypes.c_int())
+    flags = _AT_FOLLOW if follow else 0
+    _check(_libc.name_to_handle_at(_AT_CURRENT_FOLDER, os.fsencode(path), handle, mount_id, flags), "name_to_handle_at")
+    return handle.raw[8 : 8 + struct.unpack_from("I", handle)[0]].hex()
 
 
 def adopt_orphans() -> None:

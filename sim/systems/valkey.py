@@ -21,7 +21,7 @@ class Valkey(System):
     """https://valkey.io/topics/persistence/"""
 
     settings = "appendonly yes, appendfsync always"
-    promise = "The append-only file is synced before a write is answered."
+    promise = "The append-only file is synced before a write is answered, and a power outage does not corrupt it."
     appendfsync = "always"
 
     def check(self) -> None:

@@ -83,8 +83,9 @@ class Device:
             unmount(str(self.folder))
 
     def wait_for_release(self) -> None:
-        """After a recording, wait until `image` may be replaced. Raises OSError."""
+        """After a mount, wait until `image` may be replaced. Raises OSError."""
         wait_for_release(self._recorded.path)
+        wait_for_release(self._direct.path)
 
 
 def wait_for_release(disk: str) -> None:

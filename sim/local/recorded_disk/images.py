@@ -52,9 +52,13 @@ class Images:
         self._durable = durable
         self._position = 0
 
+    def can_make(self, cut: Cut) -> bool:
+        """Whether nothing is durable yet that the cut may lose."""
+        return self._log.flushed(cut.position) >= self._log.flushed(self._position)
+
     def make(self, cut: Cut, rng: Random, target: int) -> None:
         """Fill a file with what a cut leaves. Raises OSError."""
-        assert cut.position >= self._position
+        assert self.can_make(cut)
         self._write(self._log.durable(self._position, cut.position), self._durable)
         self._position = cut.position
         copy_sparse(self._durable, target)

@@ -15,7 +15,7 @@ from typing import Final
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
 _CACHESTAT: Final = 451
-_WRITE_AND_WAIT: Final = 2 | 4
+_WRITE, _WAIT = 2, 4
 _COUNTS: Final = struct.Struct("=8xQ24x")
 _OPEN: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOATIME
 """Looking must not change the disk, or wait for the program."""
@@ -77,9 +77,24 @@ def write_back(path: Path, rng: Random) -> bool:
         status = os.fstat(file)
         if stat.S_ISREG(status.st_mode) and status.st_size:
             first = _random_dirty_page(file, -(-status.st_size // PAGE), rng)
-            offset, size = ctypes.c_int64(first * PAGE), ctypes.c_int64(rng.choice((1, 1, 2, 8)) * PAGE)
-            return bool(_libc.sync_file_range(file, offset, size, _WRITE_AND_WAIT) == 0)
+            return _send(file, first * PAGE, rng.choice((1, 1, 2, 8)) * PAGE, _WRITE | _WAIT)
     return False
+
+
+def write_back_last_page(path: Path) -> None:
+    """Send the last page of a file to the disk, without a flush, and before the dirty pages in front of it."""
+    with contextlib.suppress(OSError), _opened(path) as file:
+        _send(file, (os.fstat(file).st_size - 1) // PAGE * PAGE, PAGE, _WRITE | _WAIT)
+
+
+def begin_write_back(path: Path) -> None:
+    """Start to send all dirty pages of a file to the disk, which is the first step of a sync, and return at once."""
+    with contextlib.suppress(OSError), _opened(path) as file:
+        _send(file, 0, 0, _WRITE)
+
+
+def _send(file: int, offset: int, size: int, flags: int) -> bool:
+    return bool(_libc.sync_file_range(file, ctypes.c_int64(offset), ctypes.c_int64(size), flags) == 0)
 
 
 def _random_dirty_page(file: int, pages: int, rng: Random) -> int:

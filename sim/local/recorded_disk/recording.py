@@ -39,6 +39,10 @@ class Cut:
     loss: str
     keeps_only_last: bool = False
     """With the loss `writes`: the last write has overtaken all others, and is the only one that survives."""
+    loses_only: int | None = None
+    """With the loss `writes`: the place in the log of the only write that is lost."""
+    tear: int = 0
+    """With the loss `blocks` or `sectors`: only the last write is torn, and has a bit here for each part that survives."""
 
     def __str__(self) -> str:
         lost = self.loss if self.loss in ("nothing", "everything") else f"some {self.loss}"
@@ -97,14 +101,26 @@ class Log:
         unflushed = self.entries[self.flushed(cut.position) : self.count(cut.position)]
         if cut.keeps_only_last:
             yield from unflushed[-1:]
-            return
-        for offset, start, end in unflushed:
-            size = LOSSES[cut.loss]
-            if not size or offset < SUPERBLOCK or offset in self._superblocks:
-                size = end - start
-            for part in range(start, end, size):
-                if cut.loss == "nothing" or rng.random() < 0.5:
-                    yield Entry(offset + part - start, part, min(part + size, end))
+        elif cut.loses_only is not None:
+            yield from (write for write in unflushed if write != self.entries[cut.loses_only])
+        elif cut.tear:
+            yield from unflushed[:-1]
+            yield from (part for bit, part in enumerate(self.parts(unflushed[-1], cut.loss)) if cut.tear >> bit & 1)
+        else:
+            for write in unflushed:
+                yield from (part for part in self.parts(write, cut.loss) if cut.loss == "nothing" or rng.random() < 0.5)
+
+    def parts(self, write: Entry, loss: str) -> Iterator[Entry]:
+        """Yields the parts into which a loss may tear a write."""
+        offset, start, end = write
+        size = self.part_size(write, loss)
+        for part in range(start, end, size):
+            yield Entry(offset + part - start, part, min(part + size, end))
+
+    def part_size(self, write: Entry, loss: str) -> int:
+        if not LOSSES[loss] or write.offset < SUPERBLOCK or write.offset in self._superblocks:
+            return write.end - write.start
+        return LOSSES[loss]
 
     def fingerprint(self, cut: Cut, rng: Random) -> bytes:
         """Returns a value that is equal for two cuts if the same parts of the same writes are on their disks."""

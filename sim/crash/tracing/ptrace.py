@@ -1,0 +1,128 @@
+"""Stops a program before and after chosen system calls. A seccomp filter chooses them, so that all others cost nothing.
+
+`strace` could list these calls, but the crash test must also act while the program is stopped: it reads the position of the
+disk's log and the data that was written, and it provokes the kernel at exactly that point."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import re
+import signal
+import struct
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_CONTINUE, _UNTIL_RETURN, _SEIZE, _LISTEN, _GET_CALL = 7, 24, 0x4206, 0x4208, 0x420E
+_MARK_RETURNS, _FOLLOW_CHILDREN, _REPORT_EXEC, _REPORT_FILTER, _KILL_WITH_TRACER = 0x1, 0xE, 0x10, 0x80, 0x100000
+_FILTER_EVENT, _STOP_EVENT = 7, 128
+_RETURN: Final = signal.SIGTRAP | 0x80
+_STOP_SIGNALS: Final = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
+_ALL_THREADS: Final = 0x40000000
+_CAP_SYS_PTRACE: Final = 19
+_ENTRY, _RESULT = struct.Struct("=24xQ6Q8x"), struct.Struct("=24xq")
+
+_LOAD, _IF_EQUAL, _IF_ANY_BIT, _DECIDE = 0x20, 0x15, 0x45, 0x06
+_ALLOW, _TRACE = 0x7FFF0000, 0x7FF00000
+_NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
+
+
+class _Architecture(NamedTuple):
+    code: int
+    numbers: dict[str, int]
+
+
+_ARCHITECTURES: Final = {
+    "x86_64": _Architecture(0xC000003E, {
+        "write": 1, "open": 2, "mmap": 9, "pwrite64": 18, "writev": 20, "sendfile": 40, "fsync": 74, "fdatasync": 75,
+        "truncate": 76, "ftruncate": 77, "rename": 82, "mkdir": 83, "rmdir": 84, "creat": 85, "link": 86, "unlink": 87,
+        "symlink": 88, "ptrace": 101, "sync": 162, "io_setup": 206, "openat": 257, "mkdirat": 258, "unlinkat": 263,
+        "renameat": 264, "linkat": 265, "symlinkat": 266, "splice": 275, "fallocate": 285, "pwritev": 296, "syncfs": 306,
+        "renameat2": 316, "copy_file_range": 326, "pwritev2": 328, "io_uring_setup": 425, "openat2": 437,
+    }),
+    "aarch64": _Architecture(0xC00000B7, {
+        "io_setup": 0, "mkdirat": 34, "unlinkat": 35, "symlinkat": 36, "linkat": 37, "renameat": 38, "truncate": 45,
+        "ftruncate": 46, "fallocate": 47, "openat": 56, "write": 64, "writev": 66, "pwrite64": 68, "pwritev": 70,
+        "sendfile": 71, "splice": 76, "sync": 81, "fsync": 82, "fdatasync": 83, "ptrace": 117, "mmap": 222, "syncfs": 267,
+        "renameat2": 276, "copy_file_range": 285, "pwritev2": 287, "io_uring_setup": 425, "openat2": 437,
+    }),
+}  # fmt: skip
+_CHANGES_FILE: Final = os.O_CREAT | os.O_TRUNC
+_ONLY_IF: Final = {"open": (1, _CHANGES_FILE), "openat": (2, _CHANGES_FILE), "mmap": (3, 0x1)}
+"""These calls are traced only if an argument has one of these bits. That of `mmap` is `MAP_SHARED`."""
+
+AfterCall = Callable[[int], None]
+"""Gets the result of a system call, which is negative for an error."""
+BeforeCall = Callable[[int, str, Sequence[int]], AfterCall | None]
+"""Gets the thread, the name of the system call and its arguments."""
+
+
+def obstacle() -> str:
+    """Returns why no program can be traced on this machine, or an empty text."""
+    if os.uname().machine not in _ARCHITECTURES:
+        return f"system calls cannot be traced on {os.uname().machine}"
+    status = dict(re.findall(r"(\w+):\s*(\w+)", Path("/proc/self/status").read_text("ascii", "replace")))
+    if "Seccomp" not in status:
+        return "this kernel has no seccomp"
+    if not int(status["CapEff"], 16) >> _CAP_SYS_PTRACE & 1:
+        return "this container lacks the capability CAP_SYS_PTRACE"
+    return ""
+
+
+def call_filter() -> bytes:
+    """Returns the seccomp filter that a traced program must install."""
+    architecture = _ARCHITECTURES[os.uname().machine]
+    # An instruction has a code, how many instructions to skip if a test is true and if it is false, and a value.
+    allow, trace = (_DECIDE, 0, 0, _ALLOW), (_DECIDE, 0, 0, _TRACE)
+    program = [(_LOAD, 0, 0, _ARCHITECTURE_AT), (_IF_EQUAL, 1, 0, architecture.code), trace, (_LOAD, 0, 0, _NUMBER_AT)]
+    for name, number in architecture.numbers.items():
+        decision = [trace]
+        if name in _ONLY_IF:
+            argument, bits = _ONLY_IF[name]
+            decision = [(_LOAD, 0, 0, _ARGUMENTS_AT + 8 * argument), (_IF_ANY_BIT, 0, 1, bits), trace, allow]
+        program += [(_IF_EQUAL, 0, len(decision), number), *decision]
+    return b"".join(struct.pack("HBBI", *instruction) for instruction in [*program, allow])
+
+
+def _request(kind: int, thread: int, address: int = 0, data: int = 0) -> bool:
+    """Returns False if the request was refused, as it is when the thread was killed meanwhile."""
+    return bool(_libc.ptrace(kind, thread, ctypes.c_void_p(address), ctypes.c_void_p(data)) >= 0)
+
+
+def attach(pid: int) -> bool:
+    """Make the calling thread the tracer of a process, and of all that it starts. They are killed when that thread ends."""
+    return _request(_SEIZE, pid, data=_MARK_RETURNS | _FOLLOW_CHILDREN | _REPORT_EXEC | _REPORT_FILTER | _KILL_WITH_TRACER)
+
+
+def follow(before_call: BeforeCall) -> None:
+    """Report the calls of the attached processes until all of them have ended. A call of another architecture, as a 32-bit
+    program makes it, has the name `foreign`."""
+    architecture = _ARCHITECTURES[os.uname().machine]
+    names = {number: name for name, number in architecture.numbers.items()}
+    info = ctypes.create_string_buffer(_ENTRY.size)
+    in_call: dict[int, AfterCall] = {}
+    while True:
+        try:
+            thread, status = os.waitpid(-1, _ALL_THREADS)
+        except ChildProcessError:
+            return
+        after_call = in_call.pop(thread, None)
+        if not os.WIFSTOPPED(status):
+            continue
+        number, event = os.WSTOPSIG(status), status >> 16
+        if event == _FILTER_EVENT and _request(_GET_CALL, thread, len(info), ctypes.addressof(info)):
+            call, *arguments = _ENTRY.unpack(info.raw)
+            is_native = struct.unpack_from("=4xI", info)[0] == architecture.code
+            if after_call := before_call(thread, names.get(call, "foreign") if is_native else "foreign", arguments):
+                in_call[thread] = after_call
+            _request(_UNTIL_RETURN if after_call else _CONTINUE, thread)
+        elif number == _RETURN:
+            if after_call and _request(_GET_CALL, thread, len(info), ctypes.addressof(info)):
+                after_call(_RESULT.unpack_from(info)[0])
+            _request(_CONTINUE, thread)
+        elif event == _STOP_EVENT and number in _STOP_SIGNALS:
+            _request(_LISTEN, thread)  # it stays stopped, as it would without a tracer
+        else:
+            _request(_CONTINUE, thread, data=0 if event else number)
