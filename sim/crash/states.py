@@ -2,8 +2,8 @@
 
 What was flushed is on the disk, so each flush that follows a write begins a new state. Of the writes until the next flush, any
 combination may survive, and these are far too many. So the list has those that single out one write: the disk has everything up
-to it, or only it, or everything but it, or some of its parts. Writes to the file system's own journal are not singled out,
-because a commit counts either as a whole or not at all.
+to it, or only it, or everything but it, or some of its parts. Writes to the file system's own journal, or to btrfs's
+trees, are not singled out, because a commit counts either as a whole or not at all.
 
 Each state is judged at the last moment at which a cut can leave it, because most has been acknowledged then."""
 
@@ -70,8 +70,9 @@ def intervals(run: RecordedRun, log: Log) -> list[Interval]:
 
 def crash_states(run: RecordedRun, log: Log, seed: int, losses: Sequence[str]) -> list[State]:
     """Returns the states that these losses can leave, interval by interval. No two of them are the same disk."""
-    journal = journal_name(run.file_system)
-    file_writes = {place for place, entry in enumerate(log.entries) if not entry.is_flush and run.file_of(entry)[0] != journal}
+    # A write to an unknown place is metadata, or of a file that is gone at the end.
+    atomic = {journal_name(run.file_system), ""} if run.mounted_as().copies_on_write else {journal_name(run.file_system)}
+    file_writes = {place for place, entry in enumerate(log.entries) if not entry.is_flush and run.file_of(entry)[0] not in atomic}
     tears = min(max(_TEARS_PER_RUN // max(len(file_writes), 1), 1), _MAX_TEARS)
     states = []
     for interval in intervals(run, log):

@@ -62,9 +62,10 @@ def diagnose(difference: Difference, view: View, survivors: Sequence[int], kind:
     if difference.acknowledgement is not None and not is_unrelated:
         event = f"{name} was {_participle(call, name)} before acknowledgement {difference.acknowledgement:,}"
         remedy = f"The missing call is {sync} before the acknowledgement."
-        if is_syncing:
-            remedy += " A sync was under way at the cut, but the acknowledgement had not waited for it."
-        return diagnosis(f"unsynced {what}", f"{event}, but {what}{' by then' * is_syncing}.", remedy)
+        if view.history.was_syncing(difference.call, difference.acknowledgement):
+            remedy += " A sync had begun, but the acknowledgement did not wait for it."
+            return diagnosis(f"unsynced {what}", f"{event}, but {what} yet.", remedy)
+        return diagnosis(f"unsynced {what}", f"{event}, but {what}.", remedy)
     if file and file.emptied is not None and damage in (Damage.DATA, Damage.ZEROS) and call.op == Op.WRITE:
         text = f"{name} was truncated and then written again in place, and the cut came in between."
         return diagnosis("in place", text, f"Write a new file, sync it, and rename it onto {name}.")

@@ -72,6 +72,11 @@ class History:
         place = bisect_right(self._acknowledgements, self.calls[call].time_us, key=lambda write: write.acknowledged_us)
         return place + 1 if place < len(self._acknowledgements) and self._acknowledgements[place].promised(position) else None
 
+    def was_syncing(self, call: int, acknowledgement: int) -> bool:
+        """Whether the sync that covers a call had begun at an acknowledgement."""
+        sync = self.syncs[call]
+        return sync is not None and sync.time_us < self._acknowledgements[acknowledgement - 1].acknowledged_us
+
     def data(self, pieces: list[Piece]) -> Iterator[bytes]:
         """Yields what was written to each piece. Raises OSError."""
         with open(self._written, "rb", 0) as written:

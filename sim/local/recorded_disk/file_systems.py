@@ -38,6 +38,8 @@ class FileSystem:
     min_size_mib: ClassVar[int]
     superblocks: ClassVar[tuple[int, ...]] = ()
     """Offsets of the superblocks that are not in the disk's first block."""
+    copies_on_write: ClassVar[bool] = False
+    """Its metadata goes to unused places, and counts only when the superblock points to it."""
 
     def __str__(self) -> str:
         return f"{self.name} with {self.options}" if self.options else self.name
@@ -126,6 +128,7 @@ class Btrfs(FileSystem):
     own_options = "nodiscard"  # the recorder knows only writes and flushes
     min_size_mib = 128
     superblocks = (64 << 10, 64 << 20)
+    copies_on_write = True
 
     _START_SYNC, _WAIT_SYNC, _TREE_SEARCH = 0x80089418, 0x40089416, 0xD0009411
     _CHUNK_TREE, _CHUNK_OBJECT, _CHUNK_ITEM = 3, 256, 228

@@ -47,7 +47,6 @@ COMMANDS = {
 
 
 def run() -> None:
-    print("ready", flush=True)  # cuts begin at the first line
     for name, command in COMMANDS.items():
         command()
         print(name, flush=True)

@@ -1,7 +1,6 @@
 """The parts of the crash test that need no disk."""
 
 import json
-import os
 from collections import Counter
 from pathlib import Path
 from random import Random
@@ -12,12 +11,13 @@ from click.testing import CliRunner
 from sim.cli.partition.disk import disk
 from sim.crash import recorded_run
 from sim.crash.comparison import compare
-from sim.crash.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write, choose
-from sim.crash.result import Evidence, TriedRun, verdict
+from sim.crash.cutting import Outcome
+from sim.crash.drawn_cuts import draw_cuts
+from sim.crash.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write
 from sim.crash.surroundings import surroundings, unsynced_files
-from sim.crash.worker import Outcome
+from sim.crash.verdict import Evidence, TriedRun, verdict
 from sim.local.recorded_disk.file_systems import Xfs
-from sim.local.recorded_disk.files import Extent, NameChanges
+from sim.local.recorded_disk.files import Extent
 from sim.local.recorded_disk.images import Images
 from sim.local.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
 
@@ -57,7 +57,7 @@ def test_only_what_was_acknowledged_before_a_cut_must_be_there(position, value, 
     assert (finding and finding.kind) == kind
 
 
-def test_a_cut_depends_only_on_its_number_and_most_cuts_are_aimed():
+def test_a_drawn_cut_depends_only_on_its_number_and_most_cuts_are_aimed():
     log = Log(log_of(*[(8192, b"x" * 512), (12288, b"y" * 512), None] * 50))
     ends = [entry.end for entry in log.entries]
     run = RecordedRun(
@@ -67,16 +67,16 @@ def test_a_cut_depends_only_on_its_number_and_most_cuts_are_aimed():
         writes=[Write("k", "v", 0, end) for end in ends[9::7]],
         name_changes=[(ends[50], "rename a to b")],
     )
-    cuts = choose(run, log, 1, range(1, 301), list(LOSSES))
+    cuts = draw_cuts(run, log, 1, range(1, 301), list(LOSSES))
     positions = [one.cut.position for one in cuts]
     assert positions == sorted(positions)
     assert run.first <= positions[0] <= positions[-1] <= run.end
-    assert all(choose(run, log, 1, [one.number], list(LOSSES)) == [one] for one in cuts[::30])
+    assert all(draw_cuts(run, log, 1, [one.number], list(LOSSES)) == [one] for one in cuts[::30])
     aims = Counter(one.aim for one in cuts)
     assert aims["right after an acknowledgement"] > 120
     assert min(aims["just before a flush"], aims["soon after a rename"]) > 25
     assert {one.cut.loss for one in cuts} == set(LOSSES)
-    assert {one.cut.loss for one in choose(run, log, 1, range(50), ["blocks"])} == {"blocks"}
+    assert {one.cut.loss for one in draw_cuts(run, log, 1, range(50), ["blocks"])} == {"blocks"}
 
 
 def test_sparse_images_equal_whole_ones_whichever_cuts_came_before(tmp_path: Path):
@@ -107,25 +107,14 @@ def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
     )
     assert surroundings(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
         "rename new to wal",
-        "write 4 KiB: wal at 0",
-        "flush",
+        "the disk gets 4 KiB: wal at 0",
+        "the disk is flushed",
         "acknowledged: one",
-        "write 4 KiB: wal at 4,096  [not flushed: LOST]",
+        "the disk gets 4 KiB: wal at 4,096  [not flushed: LOST]",
         "acknowledged: 2 writes, the last three",
         "---- POWER CUT; without it, the run went on ----",
-        "flush",
+        "the disk is flushed",
     ]
-
-
-def test_changes_of_names_are_seen_in_new_folders_too(tmp_path: Path):
-    watch = NameChanges(tmp_path)
-    (tmp_path / "sub").mkdir()
-    assert list(watch.read()) == ["create sub"]
-    (tmp_path / "sub/a").touch()
-    os.rename(tmp_path / "sub/a", tmp_path / "b")
-    (tmp_path / "b").unlink()
-    assert list(watch.read()) == ["create sub/a", "rename sub/a to b", "remove b"]
-    watch.close()
 
 
 def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
@@ -147,6 +136,7 @@ def test_a_recording_is_read_back_unless_its_log_is_cut_short(tmp_path: Path):
     [
         ("--run true", "both --run and --check"),
         ("--system sqlite --check true", "either --system"),
+        ("--system sqlite --setup true", "--setup belongs to --run"),
         ("--system nonesuch", "no system 'nonesuch'"),
         ("--system sqlite --cut 3", "--recording"),
         ("--system sqlite --seconds 0", "--seconds must be from"),
@@ -171,7 +161,7 @@ def test_a_recording_of_format_1_is_of_ext4_and_keeps_its_cuts(tmp_path: Path):
     (tmp_path / recorded_run.LOG).write_bytes(data)
     run, log = recorded_run.load(tmp_path)
     assert str(run.mounted_as()) == "ext4"
-    cuts = [(one.number, one.cut.position, one.cut.loss) for one in choose(run, log, 0, range(1, 6), list(LOSSES))]
+    cuts = [(one.number, one.cut.position, one.cut.loss) for one in draw_cuts(run, log, 0, range(1, 6), list(LOSSES))]
     assert cuts == [
         (1, 544, "everything"),
         (2, 544, "sectors"),
@@ -185,9 +175,9 @@ def test_some_cuts_keep_a_write_back_and_lose_the_write_before_it_if_the_losses_
     log = Log(log_of(*[(8192, b"l" * 4096), (16384, b"d" * 4096), None] * 10))
     kernel = KernelActivity(write_backs=[entry.end for entry in log.entries[1::3]])
     run = RecordedRun(subject="s", end=len(log.log), writes=[Write("k", "v", 0, 0)], kernel=kernel)
-    cuts = choose(run, log, 0, range(1, 201), list(LOSSES))
+    cuts = draw_cuts(run, log, 0, range(1, 201), list(LOSSES))
     assert sum([part.offset for part in log.survivors(one.cut, one.rng())] == [16384] for one in cuts) > 40
-    assert {one.cut.loss for one in choose(run, log, 0, range(1, 201), ["everything"])} == {"everything"}
+    assert {one.cut.loss for one in draw_cuts(run, log, 0, range(1, 201), ["everything"])} == {"everything"}
 
 
 def test_two_cuts_have_the_same_fingerprint_exactly_if_they_leave_the_same_disk():

@@ -105,7 +105,9 @@ def test_a_check_that_fails_without_a_cut_is_no_finding():
 
 
 def test_two_cuts_that_hang_end_the_test_as_void():
-    result = run_crash_test(run="touch log; echo 1", check="test -e log || sleep 100", timeout=2, losses=["everything"])
+    result = run_crash_test(
+        run="touch log; echo 1; touch more; echo 2", check="test -e log || sleep 100", timeout=2, losses=["everything"]
+    )
     assert (result.exit_code, result.cuts) == (2, 0)
     assert "from 2 cuts was not over in time" in result.summary
     assert "--timeout" in result.summary
@@ -139,5 +141,5 @@ def test_no_process_is_left_when_the_command_is_killed(number: signal.Signals, t
 
 def test_our_own_commands_are_all_or_nothing_and_durable():
     program = shlex.join([sys.executable, str(Path(__file__).with_name("commands_under_test.py"))])
-    result = run_crash_test(run=f"{program} run", check=f"{program} check", cuts=16, seconds=60)
+    result = run_crash_test(setup="true", run=f"{program} run", check=f"{program} check", cuts=16, seconds=60)
     assert result, str(result)

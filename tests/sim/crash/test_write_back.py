@@ -25,10 +25,9 @@ def test_a_name_is_committed_before_its_data_after_the_program_has_ended():
         "run": "echo x > marker; sync -f .; echo ready; echo content > new; echo done",
         "check": "test -s marker && { test ! -e new || test -s new; }",
     }
-    result = run_crash_test(**commands, cuts=3, write_back=False, file_system="xfs")
-    failure = result.failures[-1]
-    assert (failure.cut, failure.aim) == (3, "some seconds after the run had ended")
-    assert "(xfs, " in result.summary
+    result = run_crash_test(**commands, cuts="all", losses=["everything"], write_back=False, file_system="xfs")
+    (failure,) = [failure for failure in result.failures if failure.aim == "some seconds after the run had ended"]
+    assert "tried on xfs" in str(result)
     if recorded_run.load(result.folder)[0].kernel.shows_dirty_pages:
         assert failure.unsynced == ("new: 4 KiB only in memory",)
 
@@ -54,7 +53,7 @@ def test_ctrl_c_keeps_the_failures_and_both_runs_of_which_only_one_has_write_bac
     assert json.loads(Path("out/result.json").read_text())["failures"]
     quiet, provoked = (recorded_run.load(Path(folder))[0].kernel for folder in ("out", "out/write-back"))
     assert (quiet.write_backs, quiet.commits) == ([], [])
-    assert provoked.write_backs
+    assert provoked.commits
 
 
 def test_a_mount_option_that_the_kernel_refuses_is_named():

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from sim.crash import CrashResult, recorded_run, run_crash_test
+from sim.examples import crash as examples
 from tests.support.real_disk import require_real_disk
 
 pytestmark = pytest.mark.slow
@@ -76,3 +77,22 @@ def test_the_report_names_the_file_of_a_write_and_the_recording_keeps_its_file_s
     recorded, log = recorded_run.load(result.folder)
     (big,) = [extent for extent in recorded.extents if extent.name == "big"]
     assert any(entry.offset == big.offset and entry.end - entry.start >= 40960 for entry in log.entries)
+
+
+def test_valkey_does_not_start_on_a_log_that_ends_in_zeros_and_does_when_they_are_cut_off():
+    result = run_crash_test("valkey", cuts=24, seconds=2)
+    assert "appendonly.aof.1.incr.aof ends in zeros" in result.causes[0].text
+    repaired = run_crash_test("sim.examples.crash.valkey_zeros:Trimmed", recording=result.folder, cuts=24)
+    assert repaired, str(repaired)
+
+
+@pytest.mark.parametrize(
+    ("script", "cause"),
+    [("tantivy_commit", "meta.json was replaced before"), ("zodb_pack", "Data.fs.pack was renamed to Data.fs before its data")],
+)
+def test_a_finding_has_its_cause_and_its_repair_passes(script: str, cause: str):
+    program = shlex.join([sys.executable, str(Path(examples.__file__).with_name(f"{script}.py"))])
+    commands = {"setup": f"{program} setup", "check": f"{program} check", "cuts": 24, "jobs": 2}
+    assert any(one.text.startswith(cause) for one in run_crash_test(run=f"{program} run", **commands).causes)
+    repaired = run_crash_test(run=f"{program} run-repaired", **commands)
+    assert repaired, str(repaired)

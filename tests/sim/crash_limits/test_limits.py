@@ -7,6 +7,7 @@ from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 from tests.sim.crash.test_recoveries import crash
 
 pytestmark = pytest.mark.slow
+APPENDS = "for n in 1 2 3; do echo $n >> log; sync log; echo $n; done"
 
 
 def test_a_store_that_stops_syncing_when_its_log_is_long_fails():
@@ -43,7 +44,7 @@ def test_a_slow_recovery_is_void_unless_the_system_states_its_time():
 
 def test_a_check_that_cannot_be_repeated_is_run_once_and_the_verdict_says_so():
     check = "mkdir seen && test -s log"
-    result = run_crash_test(run="echo 1 > log; sync log .; echo 1", check=check, cuts=5, write_back=False)
+    result = run_crash_test(setup="echo 0 > log", run=APPENDS, check=check, cuts=5, write_back=False)
     assert result, str(result)
     assert "not checked: a restart after a recovery" in str(result)
 
@@ -51,6 +52,6 @@ def test_a_check_that_cannot_be_repeated_is_run_once_and_the_verdict_says_so():
 @pytest.mark.parametrize(("code", "failures"), [(1, 0), (11, 1)])
 def test_a_check_that_trips_over_its_own_files_after_a_second_cut_fails_only_if_it_says_so(code, failures):
     check = f"test -s log || exit 10; mkdir lock || exit {code}; rmdir lock"
-    result = run_crash_test(run="echo 1 > log; sync log .; echo 1", check=check, cuts=5, losses=["everything"], write_back=False)
+    result = run_crash_test(setup="echo 0 > log", run=APPENDS, check=check, cuts=5, losses=["everything"], write_back=False)
     assert len(result.failures) == failures
     assert "when the power was cut again" in str(result)
