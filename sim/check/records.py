@@ -119,6 +119,9 @@ class FailoverRecord(TypedDict):
     """Whether it was meant to cause a failover, in a cluster with other nodes."""
     obstacle: str
     """Why no failover could be expected; else empty."""
+    without: NotRequired[list[str]]
+    """Only if the program does not say who leads: the nodes that were away. `successor` is then the first of the others that
+    acknowledged a write."""
 
 
 class NodeRecord(TypedDict):

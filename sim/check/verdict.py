@@ -226,6 +226,8 @@ class RunVerdict(TypedDict):
     adapter_errors: NotRequired[list[AdapterErrorRecord]]
     beyond_promise: NotRequired[str]
     """A sentence, if the cuts and faults were more than the cluster promises to survive: which, and what was still demanded."""
+    served_without: NotRequired[list[str]]
+    """Of a program that does not say who leads: the nodes that were kept away until the others acknowledged writes."""
     recovery_ms: NotRequired[list[float | None]]
     """For each cut, the time from the return of the power to the next acknowledged write."""
 

@@ -158,18 +158,20 @@ class Failovers(ABC):
             required = required or awaited
         if not (required or awaited or self._takes_leader(disturbance)):
             return
-        record = FailoverRecord(
+        self.records.append(self._new_record(disturbance, prolonged_us, required, obstacle))
+
+    def _new_record(self, disturbance: Disturbance, prolonged_us: int, required: bool, obstacle: str) -> FailoverRecord:
+        return FailoverRecord(
             label=disturbance.label,
-            leader=leader,
+            leader=disturbance.leader,
             successor=disturbance.successor,
             took_us=None if disturbance.successor is None else disturbance.taken_over_us - disturbance.at_us,
             lasted_us=self._now() - disturbance.at_us,
             prolonged_us=prolonged_us,
-            awaited=awaited,
+            awaited=bool(disturbance.plan.wait_for_failover_s),
             required=required,
             obstacle=obstacle,
         )
-        self.records.append(record)
 
 
 class OwnFailovers(Failovers):

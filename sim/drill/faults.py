@@ -166,6 +166,8 @@ class Faults:
             with trio.move_on_after(FIND_LEADER_S):
                 return await self._view.find_leader()
             return self._view.leader
+        elif "follower" not in plan.what:
+            return await self._view.leader_for_record()
         return await self._view.find_leader()
 
     async def _hold(self, fault: ActiveFault, at_us: int, down: Collection[str] = (), cut: Collection[Pair] = ()) -> None:

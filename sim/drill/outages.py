@@ -166,7 +166,7 @@ class Outages:
             # A cut that does not wait for recovery must not wait for a leader either: there may be none while other domains
             # are down.
             with trio.move_on_after(math.inf if plan.after_recovery else FIND_LEADER_S):
-                leader = await self._view.find_leader()
+                leader = await (self._view.find_leader() if plan.domain == "leader" else self._view.leader_for_record())
             leading = self._domains[leader] if leader is not None else None
             # The leader's domain is not cut if it has a Byzantine node. With BFT, the leader changes with every block, so look
             # again.

@@ -12,9 +12,10 @@ from sim.drill.failovers import Failovers
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.program import SAMPLE_S, Drill
 from sim.drill.systems.adapter_errors import AdapterErrors
-from sim.drill.systems.failovers import SystemFailovers
+from sim.drill.systems.failovers import LeaderlessFailovers, SystemFailovers
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
+from sim.drill.systems.plan import knows_leader
 from sim.drill.systems.world import SystemWorld
 from sim.drill.view import NodeView, ObserverView
 from sim.drill.world import DrillNode
@@ -46,7 +47,8 @@ class SystemDrill(Drill[SystemWorld]):
         return self._system_load
 
     def _new_failovers(self) -> Failovers:
-        return SystemFailovers(self._observer, self.live)
+        kind = SystemFailovers if knows_leader(self.cluster.subject.system) else LeaderlessFailovers
+        return kind(self._observer, self.live)
 
     async def _sample_node(self, member: DrillNode, write_row: Callable[..., None]) -> None:
         """Only a node's role is known."""

@@ -51,6 +51,10 @@ class NodeView(ABC):
             await trio.sleep(LEADER_WAIT_S)
         return None
 
+    async def leader_for_record(self) -> str | None:
+        """Return the leader before a cut or fault that does not aim at it or at a follower."""
+        return await self.find_leader()
+
     async def _ask_for_leader(self) -> str | None:
         return self.leader
 
@@ -102,6 +106,10 @@ class ObserverView(NodeView):
     def leader(self) -> str | None:
         """The node that the adapter calls the leader."""
         return self.observer.leader
+
+    async def leader_for_record(self) -> str | None:
+        """Another program may have no leader at all, and to wait for one would delay the cut or fault."""
+        return self.leader
 
     async def recovered(self, nodes: Sequence[str]) -> bool:
         """The observer judges all nodes at once."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -16,11 +17,13 @@ from node.admin.errors import ClusterError
 from node.io.terminal import echo
 from sim.check.history import HistoryError
 from sim.check.verdict import PASSED
+from sim.cli import command_line
 from sim.cli.drill.output import console, fail
 from sim.cli.drill.summary import wrapped
 from sim.cli.system_option import system_option
 from sim.drill import run as drills
-from sim.drill.explore.campaign import MAX_SEEDS, Campaign, Exploration, Finding, Progress
+from sim.drill.explore.campaign import MAX_SEEDS, SHRINKING_S, Campaign, Progress
+from sim.drill.explore.exploration import Exploration, Finding
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
 from sim.drill.explore.schedules import WEIGHTS, Event
 from sim.drill.run import MAX_SEED, DrillOptions
@@ -58,6 +61,13 @@ _STYLES = {"passed": "green", "failed": "bold red", "void": "yellow", NOT_POSSIB
 )
 @click.option("--stop-after", type=click.IntRange(0), default=0, help="Stop after this many failures.  [default: run all seeds]")
 @click.option("--shrink/--no-shrink", default=True, help="Make the first failure of each kind smaller.  [default: shrink]")
+@click.option(
+    "--budget",
+    type=command_line.Finite(0),
+    default=SHRINKING_S,
+    metavar="SECONDS",
+    help=f"Time for shrinking. A run that has begun is finished.  [default: {SHRINKING_S:g}]",
+)
 @click.option("--repeat", type=click.IntRange(0, 100), default=3, show_default=True, help="Runs of each shrunk scenario.")
 @click.option(
     "--out",
@@ -77,38 +87,50 @@ def explore(
     world: str,
     stop_after: int,
     shrink: bool,
+    budget: float,
     repeat: int,
     out: Path | None,
     as_json: bool,
 ) -> None:
     """Run drills with random faults, and shrink those that fail.
 
-    Each seed draws cuts and faults that overlap, and takes about half a minute. A failure is saved as a scenario for `run`."""
+    Each seed draws cuts and faults that overlap, and takes about half a minute, or a minute with --system. A failure is saved as
+    a scenario for `run`. After Ctrl-C, the failures so far are listed, and the exit code is 1 if there are any."""
     options = DrillOptions(protocol=protocol, machine=machine, world=world, system=system, allow_stale_reads=allow_stale_reads)
     display = _Display()
-    show = Progress(starts=display.starts, event=display.event, ends=display.ends)
-    resume = ""
+    show = Progress(starts=display.starts, event=display.event, ends=display.ends, found=display.found)
+    command_line.interrupt_on_sigterm()
+    campaign, problem, code = None, "", 3
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
             campaign = Campaign(scenario, options, seeds=range(first, first + seeds), kinds=kinds, out=out, show=show)
-            resume = f"; to resume, repeat the command with --out {campaign.result.folder}"
             console.print(Text(f"results go to {campaign.result.folder}"), soft_wrap=True)
             with display.line:
-                result = campaign.run(stop_after=stop_after, shrinks=shrink, repeats=repeat)
+                campaign.run(stop_after=stop_after, shrinks=shrink, repeats=repeat, budget_s=budget)
     except (ScenarioError, DataError, SystemUnavailable) as error:
-        fail(2, str(error), as_json)
+        problem, code = str(error), 2
     except (ClusterError, LinksError, HistoryError) as error:
-        fail(3, str(error), as_json)
+        problem = str(error)
     except OSError as error:
-        fail(3, f"{error.filename or 'a run'}: {(error.strerror or str(error)).lower()}{resume}", as_json)
+        problem = f"{error.filename or 'a run'}: {(error.strerror or str(error)).lower()}{_how_to_resume(campaign)}"
     except KeyboardInterrupt:
-        fail(3, f"interrupted{resume}", as_json)
+        problem = f"interrupted{_how_to_resume(campaign)}"
+    if campaign is None or not campaign.result.runs or (code == 2 and not campaign.result.findings):
+        fail(code, problem, as_json)
+    result = campaign.result
+    result.stopped = problem
     if as_json:
         echo(json.dumps(result.as_json()))
     console.print()
     for line in _summary(result):
         console.print(line, soft_wrap=True)
+    if problem:
+        echo(f"drill: {problem}", err=True)
     sys.exit(result.exit_code)
+
+
+def _how_to_resume(campaign: Campaign | None) -> str:
+    return "" if campaign is None else f"; to resume, repeat the command with --out {shlex.quote(str(campaign.result.folder))}"
 
 
 class _Display:
@@ -131,6 +153,9 @@ class _Display:
         line.stylize(_STYLES[run.outcome], 2, 2 + len(run.outcome))
         console.print(line, soft_wrap=True)
 
+    def found(self, finding: Finding) -> None:
+        console.print(Text(f"  the smallest scenario so far: {finding.command}"), soft_wrap=True)
+
 
 def _summary(result: Exploration) -> Iterator[Text]:
     width = console.width
@@ -138,11 +163,15 @@ def _summary(result: Exploration) -> Iterator[Text]:
     yield wrapped(effects, width, "took effect: ")
     for finding in result.findings:
         yield from _described(finding, width)
+    yield from (wrapped(sentence, width) for sentence in result.not_tested)
     counts = ", ".join(f"{result.outcomes[outcome]} {outcome}" for outcome in _STYLES if result.outcomes[outcome])
     if result.exit_code == PASSED:
         mark = "PASSED"
+        counts += "; see above for what was not tested" * bool(result.not_tested)
     elif result.findings:
         mark = "FAILED"
+    elif result.stopped:
+        mark = "NOT FINISHED"
     else:
         mark = "NOT POSSIBLE" if result.outcomes[NOT_POSSIBLE] else "VOID"
         counts = "; ".join([counts, *result.void_reasons])
@@ -152,8 +181,11 @@ def _summary(result: Exploration) -> Iterator[Text]:
 
 def _described(finding: Finding, width: int) -> Iterator[Text]:
     seeds = ", ".join(map(str, finding.seeds))
-    yield wrapped(f"{finding.check} failed in seed{'s' * (len(finding.seeds) > 1)} {seeds}: {finding.detail}", width)
+    where = "while shrinking seed" if finding.while_shrinking else f"in seed{'s' * (len(finding.seeds) > 1)}"
+    yield wrapped(f"{finding.check} failed {where} {seeds}: {finding.detail}", width)
     yield wrapped("; ".join(finding.faults), width, "  faults: ")
+    if len(finding.faults) > 1 and not finding.is_smallest:
+        yield Text("  Fewer faults may be enough, because shrinking has not finished.")
     if finding.repeats:
         yield Text(f"  it failed in {finding.repeats_failed} of {finding.repeats} further runs")
     yield Text(f"  {finding.command}")

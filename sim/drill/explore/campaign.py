@@ -2,101 +2,34 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import shlex
-from collections import Counter
+import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from node.admin.errors import ClusterError
 from sim import invocation
-from sim.check.verdict import FAILED, PASSED, VOID
+from sim.drill.explore.exploration import Exploration, Finding
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs, is_of_safety
 from sim.drill.explore.schedules import Event, Values, events_of, with_events
 from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
 from sim.drill.run import MAX_SEED, DrillOptions
+from sim.drill.systems.plan import knows_leader
 from sim.local.isolation import in_isolation
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
+from sim.systems import lookup
 
 MAX_SEEDS: Final = 2_000
 """About a day of real runs."""
-RUN_NOT_POSSIBLE: Final = 3
-"""The exit code."""
-
-
-@dataclass(slots=True, kw_only=True)
-class Finding:
-    """One kind of failure: the runs whose gravest failed check is the same."""
-
-    check: str
-    safety: bool
-    seeds: list[int]
-    detail: str
-    """What the check found in the first of these seeds."""
-    scenario: str = ""
-    """The smallest file that has shown it."""
-    faults: list[str] = field(default_factory=list)
-    """The cuts and faults of that file."""
-    command: str = ""
-    repeats: int = 0
-    """How often that file was run again, after it had been chosen."""
-    repeats_failed: int = 0
-
-
-@dataclass(slots=True, kw_only=True)
-class Exploration:
-    """The result of a campaign."""
-
-    folder: Path
-    runs: list[Outcome] = field(default_factory=list)
-    """One for each seed that has run."""
-    drawn: Counter[str] = field(default_factory=Counter)
-    """Kind of cut or fault -> how many the schedules of these runs have."""
-    findings: list[Finding] = field(default_factory=list)
-    """Those of safety first."""
-
-    @property
-    def outcomes(self) -> Counter[str]:
-        """Outcome -> number of seeds."""
-        return Counter(run.outcome for run in self.runs)
-
-    @property
-    def effective(self) -> Counter[str]:
-        """Kind of cut or fault -> how many took effect."""
-        return Counter(kind for run in self.runs for kind in run.effective)
-
-    @property
-    def void_reasons(self) -> list[str]:
-        """Why the campaign as a whole proves nothing."""
-        reasons = [f"no fault of kind {kind} took effect" for kind in self.drawn if not self.effective[kind]]
-        return reasons + ["most seeds were void"] * (2 * self.outcomes["void"] > len(self.runs))
-
-    @property
-    def exit_code(self) -> int:
-        """As that of a single drill."""
-        if self.findings:
-            return FAILED
-        if self.outcomes[NOT_POSSIBLE]:
-            return RUN_NOT_POSSIBLE
-        return VOID if self.void_reasons else PASSED
-
-    def as_json(self) -> dict[str, Any]:
-        """The content of `summary.json`."""
-        return {
-            "folder": str(self.folder),
-            "exit_code": self.exit_code,
-            "seeds": len(self.runs),
-            "outcomes": dict(self.outcomes),
-            "void_reasons": self.void_reasons,
-            "faults": {kind: {"drawn": count, "took_effect": self.effective[kind]} for kind, count in self.drawn.items()},
-            "findings": [asdict(finding) for finding in self.findings],
-            "runs": [{key: value for key, value in asdict(run).items() if key != "scenario"} for run in self.runs],
-        }
+SHRINKING_S: Final = 180.0
+"""After this time, shrinking begins no further run."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -107,6 +40,12 @@ class Progress:
     event: Callable[[str], None] = lambda line: None
     """Something has happened within the run."""
     ends: Callable[[Outcome], None] = lambda outcome: None
+    found: Callable[[Finding], None] = lambda finding: None
+    """A finding is new, or has a smaller scenario."""
+
+
+class _OutOfTime(Exception):
+    pass
 
 
 class Campaign:
@@ -120,21 +59,37 @@ class Campaign:
         if not 0 < len(seeds) <= MAX_SEEDS or seeds[0] < 0 or seeds[-1] > MAX_SEED:
             raise ScenarioError(f"a campaign has 1 to {MAX_SEEDS} seeds, from 0 to {MAX_SEED}; change --seeds or --first")
         chosen = kinds_to_draw(kinds, options)
+        replicas: list[str] = []
+        has_leads = True
         if options.system is None:
             self._scenarios = draw_scenarios(name, options, chosen, seeds)
         else:
             self._scenarios = in_isolation(lambda _: draw_scenarios(name, options, chosen, seeds))
+            system = lookup.named(options.system)[1]
+            replicas = [f"n{number}" for number in range(1, system.nodes + 1)] if system.nodes > 1 else []
+            has_leads = knows_leader(system)
         self._options, self._show = options, show
         self._runs = Runs(out, {"scenario": name, "options": options.arguments(), "faults": chosen}, options, show.event)
-        self.result = Exploration(folder=self._runs.folder)
+        self.result = Exploration(folder=self._runs.folder, replicas=replicas, knows_leader=has_leads)
+        self._smallest: dict[str, Values] = {}
+        """The check of a finding -> the smallest scenario that has failed it."""
 
-    def run(self, *, stop_after: int = 0, shrinks: bool = True, repeats: int = 3) -> Exploration:
+    def run(self, *, stop_after: int = 0, shrinks: bool = True, repeats: int = 3, budget_s: float = SHRINKING_S) -> Exploration:
         """`stop_after`: begin no seed after this many have failed; 0: run all. `repeats`: how often the smallest scenario of
-        each finding is run again. Raises ClusterError if not even the first run is possible, and what `Runs.run` does."""
+        each finding is run again. `budget_s`: the time for shrinking all findings. Raises ClusterError if not even the first run
+        is possible, and what `Runs.run` does; `result` then has all that was found so far."""
         try:
             self._run_seeds(stop_after)
-            for finding in self.result.findings if shrinks else ():
-                self._shrink(finding, repeats)
+            deadline = time.monotonic() + budget_s
+            done: list[Finding] = []
+            # Shrinking can add findings.
+            while shrinks and (finding := next((one for one in self.result.findings if one not in done), None)):
+                self._shrink(finding, deadline)
+                self._repeat(finding, repeats)
+                done.append(finding)
+        except BaseException as error:
+            self.result.stopped = "interrupted" if isinstance(error, KeyboardInterrupt) else str(error) or repr(error)
+            raise
         finally:
             (self.result.folder / "summary.json").write_text(json.dumps(self.result.as_json(), indent=2) + "\n", encoding="utf-8")
         return self.result
@@ -158,43 +113,56 @@ class Campaign:
         self._show.ends(outcome)
         return outcome
 
-    def _add_failure(self, outcome: Outcome, values: Values) -> None:
+    def _add_failure(self, outcome: Outcome, values: Values, while_shrinking: bool = False) -> None:
         findings = self.result.findings
         check, detail = next(iter(outcome.failed.items()))
         finding = next((one for one in findings if one.check == check), None)
-        if finding is not None:
+        if finding is None:
+            finding = Finding(
+                check=check, safety=is_of_safety(check), seeds=[outcome.seed], detail=detail, while_shrinking=while_shrinking
+            )
+            findings.append(finding)
+            findings.sort(key=lambda one: not one.safety)
+            self._keep(finding, values)
+        elif not while_shrinking:
             finding.seeds.append(outcome.seed)
-            return
-        finding = Finding(check=check, safety=is_of_safety(check), seeds=[outcome.seed], detail=detail)
-        self._keep(finding, values)
-        findings.append(finding)
-        findings.sort(key=lambda one: not one.safety)
 
     def _keep(self, finding: Finding, values: Values) -> None:
         """Make this scenario the one that shows a finding."""
         seed = finding.seeds[0]
+        self._smallest[finding.check] = values
         file = self._runs.save(Path(finding.check), values | {"title": f"faults of seed {seed} that have failed {finding.check}"})
         finding.scenario, finding.faults = str(file), [str(event) for event in events_of(values)]
         words = ["run", str(file), "--seed", str(seed), *self._options.arguments()]
         finding.command = f"{invocation.command('drill')} {shlex.join(words)}"
+        self._show.found(finding)
 
-    def _shrink(self, finding: Finding, repeats: int) -> None:
+    def _shows(self, finding: Finding, what: str, values: Values, suffix: str) -> bool:
+        """Run a scenario, and return whether it fails the check of a finding. Any other failure is a finding of its own."""
         seed = finding.seeds[0]
-        whole = self._scenarios[seed]
+        name = f"seed-{seed}-{hashlib.sha256(to_toml(values).encode()).hexdigest()[:8]}-{suffix}"
+        outcome = self._run(f"{what} {finding.check}", name, values, seed)
+        if outcome.failed:
+            self._add_failure(outcome, values, while_shrinking=True)
+        return finding.check in outcome.failed
 
-        def shows_it(what: str, events: Sequence[Event], suffix: str) -> bool:
-            values = with_events(whole, events)
-            name = f"seed-{seed}-{hashlib.sha256(to_toml(values).encode()).hexdigest()[:8]}-{suffix}"
-            return finding.check in self._run(f"{what} {finding.check}", name, values, seed).failed
+    def _shrink(self, finding: Finding, deadline: float) -> None:
+        whole = self._smallest[finding.check]
 
         def fails(events: Sequence[Event], attempt: int) -> bool:
-            failed = shows_it("shrinking", events, f"attempt-{attempt}")
-            if failed:
-                self._keep(finding, with_events(whole, events))
+            if time.monotonic() >= deadline:
+                raise _OutOfTime
+            values = with_events(whole, events)
+            if failed := self._shows(finding, "shrinking", values, f"attempt-{attempt}"):
+                self._keep(finding, values)
             return failed
 
-        smallest = shrink(events_of(whole), fails)
-        # The runs that have chosen it do not count: it was chosen because they failed.
+        with contextlib.suppress(_OutOfTime):
+            shrink(events_of(whole), fails)
+            finding.is_smallest = True
+
+    def _repeat(self, finding: Finding, repeats: int) -> None:
+        """The runs that have chosen the smallest scenario do not count: it was chosen because they failed."""
         for number in range(1, repeats + 1):
-            finding.repeats_failed += shows_it("repeating", smallest, f"repeat-{number}")
+            finding.repeats_failed += self._shows(finding, "repeating", self._smallest[finding.check], f"repeat-{number}")
             finding.repeats = number

@@ -18,6 +18,7 @@ from sim.check.verdict import FAILED, PASSED, RunVerdict, exit_code
 from sim.drill.delays import OF_TIME
 from sim.drill.explore.schedules import CUT, Values
 from sim.drill.run import DrillOptions, carry_out, make_folder
+from sim.drill.untested import made_in, untested_in
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
@@ -48,6 +49,12 @@ class Outcome:
     beyond_promise: str = ""
     acknowledged_writes: int = 0
     command: str = ""
+    tested: list[str] = field(default_factory=list)
+    untested: dict[str, str] = field(default_factory=dict)
+    """See `made_in` and `untested_in`."""
+    served_without: list[str] = field(default_factory=list)
+    """As in the verdict."""
+    longest_fault_s: float = 0.0
 
 
 class Runs:
@@ -123,6 +130,8 @@ def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
     failed = [check for check in verdict["checks"] if not check["passed"]]
     failed.sort(key=lambda check: not is_of_safety(check["name"]))
     harmless = [reason for reason in verdict["void_reasons"] if reason.startswith("cut ") and "could do no harm" in reason]
+    lengths_us = [fault["until_us"] - fault["at_us"] for fault in verdict["faults"] if fault["bit"]]
+    lengths_us += [cut["restored_at_us"] - cut["at_us"] for cut in verdict["cuts"] if cut["restored_at_us"]]
     return Outcome(
         name=name,
         seed=verdict["seed"],
@@ -134,4 +143,8 @@ def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
         beyond_promise=verdict.get("beyond_promise", ""),
         acknowledged_writes=verdict["acked_updates"],
         command=verdict["command"],
+        tested=made_in(verdict),
+        untested=untested_in(verdict),
+        served_without=verdict.get("served_without", []),
+        longest_fault_s=round(max(lengths_us, default=0) / 1e6, 1),
     )

@@ -1,10 +1,12 @@
 """Draws the cuts and faults of a drill from a seed. The result is an ordinary scenario.
 
-A schedule has two episodes, with a calm between them. The cuts and faults of an episode overlap.
+A schedule has two episodes, with a calm between them. The cuts and faults of an episode overlap. With another program, whose
+time-outs nobody knows, a third episode takes one node away for a long time.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
@@ -23,6 +25,8 @@ FIRST_S: Final = 2.0
 CALM_S: Final = 4.0
 """Between two episodes: enough for processes to start."""
 FAILOVER_S: Final = 60.0
+LONG_S: Final = (12, 12, 18, 33)
+"""The lengths of the third episode. They lie a little above the usual time-outs of 5, 10, 15 and 30 s."""
 ATTEMPTS: Final = 40
 """How often a cut or fault is drawn again if the scenario cannot have it."""
 
@@ -61,6 +65,8 @@ class Event:
     @property
     def target(self) -> str:
         """What it hits."""
+        if pairs := self.keys.get("pairs"):
+            return str(pairs[0].partition(">")[0])  # only the links of one node are drawn as pairs
         return str(self.keys.get("domain") or self.keys.get("shape") or self.keys.get("node") or "all links")
 
     def __str__(self) -> str:
@@ -94,8 +100,9 @@ class Drawer:
         self._events: list[Event] = []
         self._refusal = ""
 
-    def draw(self) -> Values:
-        """Returns the scenario. Raises ScenarioError if none of the kinds is possible."""
+    def draw(self, turn: int = 0) -> Values:
+        """Returns the scenario. `turn` chooses the node of the third episode, so that a few seeds in a row have all nodes. Raises
+        ScenarioError if none of the kinds is possible."""
         at_s = FIRST_S
         for _ in range(EPISODES):
             episode: list[Event] = []
@@ -104,7 +111,30 @@ class Drawer:
             at_s = max((event.end_s + CALM_S for event in episode), default=at_s)
         if not self._events:
             raise ScenarioError(f"no fault of the kinds {', '.join(self._kinds)} is possible: {self._refusal}")
+        nodes = self._scenario.cluster.node_names
+        if not self._own and len(nodes) > 1:
+            self._add_long_absence(nodes[turn % len(nodes)], at_s)
         return with_events(self._base, self._events)
+
+    def _add_long_absence(self, node: str, at_s: float) -> None:
+        shape, length_s = self._scenario.cluster, self._rng.choice(LONG_S)
+        links = [pair for other in shape.node_names if other != node for pair in (f"{node}>{other}", f"{other}>{node}")]
+        ways: dict[str, Values] = {
+            "partition": {"for_s": length_s, "kind": "partition", "pairs": links},
+            "pause": {"for_s": length_s, "kind": "pause", "node": node},
+            "kill": {"for_s": length_s, "kind": "kill", "node": node},
+            CUT: {"dark_s": length_s, "domain": shape.domain_of[node]},
+        }
+        kinds = [kind for kind in ways if kind in self._kinds]
+        # Mostly a partition, because a node that goes on by itself can do most harm.
+        if self._rng.random() < 1 / 3:
+            self._rng.shuffle(kinds)
+        for kind in kinds:
+            event = Event({"at_s": round(at_s, 1), **ways[kind], "wait_for_failover_s": FAILOVER_S})
+            with contextlib.suppress(ScenarioError):
+                self._accept(with_events(self._base, [*self._events, event]))
+                self._events.append(event)
+                return
 
     def _add_to(self, episode: list[Event], begin_s: float) -> None:
         rng = self._rng

@@ -34,7 +34,7 @@ def _failing_part(events: Sequence[Event], fails: Fails) -> list[Event]:
 def _parts(events: Sequence[Event]) -> Iterator[Sequence[Event]]:
     """Each alone, because that is the quickest run and the usual result; then all but one."""
     if len(events) > 1:
-        yield from ([event] for event in events)
+        yield from ([event] for event in sorted(events, key=lambda event: event.length_s))
     if len(events) > 2:
         yield from ([*events[:place], *events[place + 1 :]] for place in range(len(events)))
 

@@ -60,7 +60,7 @@ def draw_scenarios(name: str | None, options: DrillOptions, kinds: Sequence[str]
         base = _drawn_base(options, subject, seed, rng) if given is None else given
         # The load ends soon after the last cut or fault.
         base = {"title": f"the faults that seed {seed} draws", "seconds": 1, **base}
-        drawn[seed] = Drawer(base, kinds, rng, accept, own=subject is None).draw()
+        drawn[seed] = Drawer(base, kinds, rng, accept, own=subject is None).draw(turn=seed - 1)
     return drawn
 
 

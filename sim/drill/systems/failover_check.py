@@ -10,6 +10,8 @@ from sim.check.verdict import FAILED_OVER, Check, NotMade
 
 def check_failovers(records: Sequence[FailoverRecord], void: list[str]) -> Iterator[Check | NotMade]:
     """Yield nothing if no cut or fault concerned the leader. Adds to `void` if one was meant to cause a failover, and did not."""
+    yield from _check_service_of_the_rest([record for record in records if "without" in record])
+    records = [record for record in records if "without" not in record]
     done = [record for record in records if record["successor"] is not None]
     missed = [record for record in records if record["successor"] is None]
     for record in missed:
@@ -21,6 +23,29 @@ def check_failovers(records: Sequence[FailoverRecord], void: list[str]) -> Itera
         yield Check(FAILED_OVER, True, "; ".join(texts), len(done))
     elif missed:
         yield NotMade(name=FAILED_OVER, reason=f"no failover was tested by {'; nor by '.join(map(_describe_miss, missed))}")
+
+
+def served_without(records: Sequence[FailoverRecord]) -> list[str]:
+    """Return the nodes in whose absence the others have acknowledged writes."""
+    return sorted({node for record in records if record["successor"] is not None for node in record.get("without", ())})
+
+
+def _check_service_of_the_rest(records: Sequence[FailoverRecord]) -> Iterator[Check | NotMade]:
+    """Nobody knows whether a node that was away had led. So this is no `FAILED_OVER`, but its absence shows that there was
+    none."""
+    served, unserved = [], []
+    for record in records:
+        away, label = ", ".join(record["without"]), record["label"]
+        if record["successor"] is None:
+            why = record["obstacle"] or f"no other node acknowledged a write within {record['lasted_us'] / 1e6:.1f} s"
+            unserved.append(f"{label} took {away} away, and {why}")
+        else:
+            took_s = (record["took_us"] or 0) / 1e6
+            served.append(f"without {away}, {record['successor']} acknowledged a write {took_s:.1f} s into {label}")
+    if served:
+        yield Check("others_served", True, "; ".join([*served, *unserved]), len(served))
+    elif unserved:
+        yield NotMade(name=FAILED_OVER, reason="; ".join(unserved))
 
 
 def _describe_failover(record: FailoverRecord) -> str:

@@ -14,6 +14,7 @@ from sim.drill.failovers import POLL_S, Disturbance, Failovers
 from sim.drill.live import Live
 from sim.drill.systems.connection import CallFailed
 from sim.drill.systems.observer import Observer
+from sim.drill.systems.reads import cut_off
 from sim.systems.system import offers
 
 SERVED_US: Final = 2_000_000
@@ -53,7 +54,10 @@ class SystemFailovers(Failovers):
         for disturbance in self._active:
             if disturbance.successor is None and self._is_by_successor(operation, disturbance):
                 disturbance.successor, disturbance.taken_over_us = operation.node, self._now()
-                self._live.note(self._now(), f"{operation.node} has taken over from {disturbance.leader}")
+                self._live.note(self._now(), self._announcement(disturbance))
+
+    def _announcement(self, disturbance: Disturbance) -> str:
+        return f"{disturbance.successor} has taken over from {disturbance.leader}"
 
     def _is_by_successor(self, write: Operation, disturbance: Disturbance) -> bool:
         node = write.node or ""
@@ -151,3 +155,30 @@ class SystemFailovers(Failovers):
         with trio.move_on_after(SERVE_S):
             while node in self._world.started_us and not self._observer.serves(node):
                 await trio.sleep(POLL_S)
+
+
+class LeaderlessFailovers(SystemFailovers):
+    """Those of a program that has no leader, or does not say which it is.
+
+    Any node that is away may have led, and the others may wait for its time-out. So a cut or fault that waits for a failover goes
+    on until one of the others has acknowledged a write."""
+
+    def _away(self, disturbance: Disturbance) -> list[str]:
+        return [*disturbance.down, *cut_off(self._nodes, [f"{sender}>{receiver}" for sender, receiver in disturbance.cut])]
+
+    def _takes_leader(self, disturbance: Disturbance) -> bool:
+        return bool(disturbance.plan.wait_for_failover_s and self._away(disturbance))
+
+    def _is_by_successor(self, write: Operation, disturbance: Disturbance) -> bool:
+        return self._takes_leader(disturbance) and write.invoke > disturbance.at_us and write.node not in self._away(disturbance)
+
+    def _announcement(self, disturbance: Disturbance) -> str:
+        return f"{disturbance.successor} acknowledges writes without {', '.join(self._away(disturbance))}"
+
+    def _record(self, disturbance: Disturbance, prolonged_us: int, hindrance: str) -> None:
+        if self._takes_leader(disturbance):
+            record = self._new_record(disturbance, prolonged_us, required=False, obstacle=hindrance)
+            record["without"] = self._away(disturbance)
+            self.records.append(record)
+        else:
+            super()._record(disturbance, prolonged_us, hindrance)

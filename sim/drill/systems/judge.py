@@ -25,7 +25,7 @@ from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun
 from sim.drill.quorum import Quorum
 from sim.drill.systems.blinded import weigh_adapter_errors
-from sim.drill.systems.failover_check import check_failovers
+from sim.drill.systems.failover_check import check_failovers, served_without
 from sim.drill.systems.kept import KeptWrites
 from sim.drill.systems.load import WRITER
 from sim.drill.systems.observer import RECOVERY_S
@@ -101,6 +101,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         "recovery_ms": [None if wait is None else round(wait / 1000, 1) for wait in _recoveries_us(run, acks)],
         "adapter_errors": facts.get("adapter_errors", []),
     }
+    if away := served_without(facts.get("failovers", [])):
+        verdict["served_without"] = away
     if beyond:
         verdict["beyond_promise"] = beyond
     weigh_stalls(verdict, folder, facts, operations, scenario, served)

@@ -211,7 +211,8 @@ class SystemLoad:
             operation.result = msgpack.packb([None if value is None else value.encode(errors="replace")])
             operation.source = operation.tier = SYSTEM
         except CallFailed as error:
-            operation.outcome, operation.error = "failed", str(error)
+            operation.outcome, operation.error = "refused" if error.refused and error.sent else "failed", str(error)
+            operation.attempts = int(error.sent)
         self._record(operation)
         return operation.outcome != "ok", value
 
@@ -236,7 +237,7 @@ class SystemLoad:
         count = self._outcomes
         return (
             f"writes {count['write', 'ok']:,} acknowledged, {count['write', 'unknown']} unknown, {count['write', 'refused']} "
-            f"refused   reads {count['query', 'ok']:,} answered, {count['query', 'failed']} failed"
+            f"refused   reads {count['query', 'ok']:,} answered, {count['query', 'failed'] + count['query', 'refused']} failed"
         )
 
     def facts(self) -> LoadRecord:

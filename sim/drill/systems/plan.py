@@ -68,7 +68,7 @@ def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
     fitted = scenarios.on_cluster(scenarios.with_machine(scenario, "kv"), nodes, domains, "raft", "kv")
     required = replace(
         fitted.require,
-        leader_cut=fitted.require.leader_cut and _knows_leader(subject.system),
+        leader_cut=fitted.require.leader_cut and knows_leader(subject.system),
         cut_between_write_and_fsync=False,
         unsynced_bytes=False,
         min_writes_per_s=0,
@@ -77,13 +77,13 @@ def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
     return replace(fitted, require=required, stated=stated), changes
 
 
-def _knows_leader(system: System) -> bool:
+def knows_leader(system: System) -> bool:
     return system.nodes == 1 or offers(system, "leads")
 
 
 def _obstacles(scenario: Scenario, subject: Subject, domains: int) -> Iterator[str]:
     shape = scenario.cluster
-    no_leader = "" if _knows_leader(subject.system) else "needs to know who leads; add the method `leads`, or name the target"
+    no_leader = "" if knows_leader(subject.system) else "needs to know who leads; add the method `leads`, or name the target"
     if scenario.liars or shape.witnesses or shape.founders or shape.protocol != "raft":
         yield "its protocol, witnesses, founders or Byzantine nodes are Ridethrough's own; `durability` fits every system"
     for number, cut in enumerate(scenario.cuts, 1):

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import math
+from bisect import bisect_right
 from collections.abc import Collection, Container, Iterator, Sequence
 from typing import Final
 
 from sim.check.general import READ, Op, Outcome, check_history, describe
 from sim.check.history import Operation
+from sim.check.records import nodes_of
 from sim.check.verdict import Check, NotMade
 from sim.drill.judge import GENERAL_S, RecordedRun
 from sim.drill.systems.kept import TRADE_OFF, as_texts
 from sim.drill.systems.load import OVERWRITER, WRITER, key_of
 
 LINEARIZABLE: Final = "general_linearizable"
+_STOPPING: Final = ("kill", "pause", "damage")
 
 
 def check_reads(run: RecordedRun, void: list[str], without_quorum: Container[str] = ()) -> Iterator[Check | NotMade]:
@@ -133,8 +137,9 @@ def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quoru
     """Describe the partitions that cut nodes off from a majority: those that tested for stale reads, and those that did not.
 
     The majority must have changed a register, and each node that was cut off must have been asked after that. It need not
-    answer: to stay silent is what a linearizable system does."""
+    answer: to stay silent is what a linearizable system does. But it must have been able to."""
     tested, untested = [], []
+    nodes = _WorkingNodes(run, operations)
     for fault in run.facts["faults"]:
         isolated = cut_off(list(run.facts["nodes"]), fault["pairs"]) if fault["kind"] == "partition" else []
         if not isolated:
@@ -146,6 +151,7 @@ def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quoru
         for write in (o for o in done if o.op == "write" and o.node not in isolated):
             changed_us.setdefault(key_of(write), write.returned or 0)
         asked = [o for o in during if o.op == "query" and o.node in isolated and _could_be_stale(o, changed_us, end_us)]
+        counted = [read for read in asked if nodes.could_answer(read, fault["at_us"])]
         if not changed_us and label in without_quorum:
             continue
         if not changed_us:
@@ -154,10 +160,45 @@ def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quoru
             untested.append(f"no read was answered during {label}")
         elif {o.node for o in asked} != set(isolated):
             untested.append(f"{label} ended before {names} was asked for a register that the other nodes had changed")
+        elif down := sorted(set(isolated) - {read.node for read in counted}):
+            untested.append(
+                f"{', '.join(down)} was not serving when {label} cut it off, so it could not have given a stale answer"
+            )
         else:
-            answers = sum(o in done for o in asked)
-            tested.append(f"cut off by {label}, {names} answered {answers:,} of {len(asked):,} reads that could have been stale")
+            answers = f"{sum(read in done for read in counted):,} of {len(counted):,}"
+            tested.append(f"cut off by {label}, {names} answered {answers} reads that could have been stale")
     return tested, untested
+
+
+class _WorkingNodes:
+    """Tells a node that withholds its answers because it is cut off from one that has none to give."""
+
+    def __init__(self, run: RecordedRun, operations: Sequence[Operation]) -> None:
+        reads = sorted((o for o in operations if o.op == "query"), key=lambda read: read.returned or 0)
+        self._reads = {node: [read for read in reads if read.node == node] for node in run.facts["nodes"]}
+        self._stops = [(cut.nodes, cut.at_us, cut.restored_at_us or math.inf) for cut in run.cuts]
+        self._stops += [(nodes_of(one), one["at_us"], one["until_us"]) for one in run.facts["faults"] if one["kind"] in _STOPPING]
+        first_us = min([cut.at_us for cut in run.cuts] + [fault["at_us"] for fault in run.facts["faults"]], default=0)
+        in_calm = [{read.outcome for read in own if (read.returned or 0) < first_us} for own in self._reads.values()]
+        # In some systems only the leader reads. A refusal is then all that can be expected of another node.
+        self._signs_of_life = ("ok", "refused") if {"refused"} in in_calm else ("ok",)
+
+    def could_answer(self, read: Operation, cut_off_us: int) -> bool:
+        """Return whether the node of a read has answered it, or was serving until the partition and has not been stopped."""
+        if read.outcome == "ok":
+            return True
+        own = self._reads[read.node or ""]
+        ended = own[: bisect_right(own, read.returned or 0, key=lambda other: other.returned or 0)]
+        for earlier in reversed(ended):
+            alive_us = earlier.returned or 0
+            if earlier.outcome in self._signs_of_life:
+                return not any(
+                    read.node in nodes and begin_us < (read.returned or 0) and alive_us < end_us
+                    for nodes, begin_us, end_us in self._stops
+                )
+            if alive_us < cut_off_us:
+                break
+        return False
 
 
 def _could_be_stale(read: Operation, changed_us: dict[str, int], end_us: int) -> bool:

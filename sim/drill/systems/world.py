@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import socket
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -23,7 +24,7 @@ from sim.check.verdict import SystemJson
 from sim.drill.systems.file_damage import damage_file
 from sim.drill.systems.plan import Subject
 from sim.faults.effects import CutEffects, LinkEffects
-from sim.local import sandbox
+from sim.local import sandbox, system_calls
 from sim.local.cut_disk import CutDisk, cut_power
 from sim.local.folder import ports
 from sim.local.folder.layout import NAMESPACES
@@ -38,6 +39,7 @@ LOOPBACK: Final = "loopback"
 """`World.links` of nodes that share the machine's network."""
 INSTALL_S: Final = 120.0
 """Time limit of each command of `System.install` and `System.follow`."""
+_HOSTS: Final = Path("/etc/hosts")
 
 T = TypeVar("T")
 
@@ -96,6 +98,7 @@ class SystemWorld:
                 self._network.build()
                 for member in self.nodes:
                     self._network.keep_no_closed_connections(member.id)
+                stack.enter_context(_known_by_name([member.id for member in self.nodes], scratch))
             first = ports.find_row(PORTS * len(self.nodes))
             self.places = tuple(self._place(number, first, scratch, stack) for number in range(1, len(self.nodes) + 1))
             stack.callback(lambda: cut_power(self._programs.values(), self._disks.values()))
@@ -401,6 +404,22 @@ def _words(command: Command) -> list[str | int | Path]:
 
 def _one_line(lines: Sequence[str]) -> str:
     return escape.one_line(" | ".join(lines))
+
+
+@contextlib.contextmanager
+def _known_by_name(nodes: Sequence[str], scratch: Path) -> Iterator[None]:
+    """No name server can be reached, so this process's own mounts get a list of hosts with the nodes and the machine's name."""
+    lines = [f"{namespaces.address(number)} {node}" for number, node in enumerate(nodes, 1)]
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(OSError):  # names that are missing are then refused at once
+            known = _HOSTS.read_bytes()
+            if os.fsencode(socket.gethostname()) not in known.split():
+                lines.append(f"127.0.1.1 {socket.gethostname()}")
+            (scratch / "hosts").write_bytes(known + os.fsencode("\n".join(["", *lines, ""])))
+            (scratch / "hosts").chmod(0o644)
+            system_calls.bind(str(scratch / "hosts"), str(_HOSTS))
+            stack.callback(system_calls.unmount, str(_HOSTS), lazily=True)
+        yield
 
 
 @contextlib.contextmanager

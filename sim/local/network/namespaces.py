@@ -238,6 +238,10 @@ class NamespaceLinks:
                     f"addr add {address(number)}/30 dev eth0",
                     "link set eth0 up",
                     f"route add default via 10.77.{number}.1",
+                    f"route add 10.77.0.0/16 via 10.77.{number}.1",
+                    # Some programs need a default route. But a query to a name server must fail at once, and not time out.
+                    "route add unreachable 0.0.0.0/1",
+                    "route add unreachable 128.0.0.0/1",
                     inside=self.namespace(name),
                 )
             # /proc/sys/net shows the network of the process that opens it. So a process inside the hub must write to it.

@@ -19,8 +19,8 @@ from sim.drill.failovers import Failovers, OwnFailovers
 from sim.drill.faults import Faults
 from sim.drill.live import Live
 from sim.drill.outages import Outages
-from sim.drill.systems.failover_check import check_failovers
-from sim.drill.systems.failovers import SystemFailovers
+from sim.drill.systems.failover_check import check_failovers, served_without
+from sim.drill.systems.failovers import LeaderlessFailovers, SystemFailovers
 from sim.drill.timetable import Timetable
 from sim.drill.view import ObserverView
 from sim.faults.effects import CutEffects, LinkEffects
@@ -90,6 +90,8 @@ class Store:
         """Carries out the plans. `spans` then has the seconds at which each began and ended, in the order of their beginnings."""
         live, world = Live(), self.world
         failovers: Failovers = SystemFailovers(self, live)  # type: ignore[arg-type]
+        if self.leader is None:
+            failovers = LeaderlessFailovers(self, live)  # type: ignore[arg-type]
         if self.own is not None:
             failovers = OwnFailovers(world, live, self.own, lambda: self.leader)  # type: ignore[arg-type]
         timetable, view = Timetable(plans, failovers), ObserverView(self)  # type: ignore[arg-type]
@@ -206,3 +208,43 @@ def test_the_key_is_refused_where_it_could_have_no_effect(table: str, words: str
     (tmp_path / "it.toml").write_text(f"{table}\nat_s = 1\nwait_for_failover_s = 5\n")
     with pytest.raises(ScenarioError, match=words):
         scenarios.load(str(tmp_path / "it.toml"))
+
+
+class WithoutLeads(Store):
+    """Its adapter does not say who leads. Only n1 acknowledges writes, and from `failover_s` on also n2."""
+
+    leader = None
+
+    def role(self, node: str) -> str:
+        return "serving"
+
+    async def _write(self, failovers: Failovers) -> None:
+        while True:
+            sent_us = self.now()
+            await trio.sleep(0.05)
+            for node in ("n1", "n2") if self.now() >= self.failover_s * 1e6 else ("n1",):
+                failovers.add(Operation("write", "c", sent_us, self.now(), "ok", node=node))
+
+
+async def test_without_a_leader_cuts_and_faults_keep_their_times(autojump_clock: MockClock) -> None:
+    plans = [ScenarioFault(1, 3, "kill", node="n1"), PowerCut(5, 1, "untouched"), ScenarioFault(7, 1, "partition", shape="one")]
+    store = await WithoutLeads().drill(*plans)
+    assert store.lasted((1, 4), (5, 6), (7, 8))
+    assert store.verdict() == ("", [])
+
+
+N1_ALONE = ScenarioFault(1, 2, "partition", pairs=("n1>n2", "n2>n1", "n1>n3", "n3>n1"), wait_for_failover_s=30)
+
+
+@pytest.mark.parametrize("plan", [N1_ALONE, replace(KILL, node="n1"), replace(DARK, domain="A")])
+async def test_without_a_leader_a_node_stays_away_until_the_others_serve(autojump_clock: MockClock, plan: Plan) -> None:
+    store = await WithoutLeads(failover_s=11).drill(plan)
+    assert store.lasted((1, 13.1))
+    assert store.verdict()[0].startswith("without n1, n2 acknowledged a write 10.")
+    assert served_without(store.failovers) == ["n1"]
+
+
+async def test_it_is_said_if_the_others_never_serve(autojump_clock: MockClock) -> None:
+    store = await WithoutLeads().drill(N1_ALONE)
+    assert "no other node acknowledged a write within 32." in store.verdict()[0]
+    assert served_without(store.failovers) == []

@@ -6,6 +6,7 @@ import json
 from collections import Counter
 from itertools import pairwise
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -16,7 +17,8 @@ from sim.cli.drill.explore import explore
 from sim.drill import delays
 from sim.drill.explore import runs
 from sim.drill.explore.campaign import Campaign, Progress
-from sim.drill.explore.schedules import WEIGHTS, Event, events_of
+from sim.drill.explore.exploration import Exploration
+from sim.drill.explore.schedules import WEIGHTS, Drawer, Event, events_of
 from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
 from sim.drill.run import DrillOptions
@@ -72,6 +74,7 @@ class Drills:
 
     def __init__(self, monkeypatch):
         self.made, self.error, self.limit = [], KeyboardInterrupt, None
+        self.not_made, self.more_checks = [], lambda plan: {}
         monkeypatch.setattr(runs, "carry_out", self.carry_out)
 
     def carry_out(self, name, options, seed, folder, say):
@@ -83,11 +86,13 @@ class Drills:
         holds = {
             "progress_after_heals": all(fault.kind != "pause" for fault in plan.faults),
             "writes_in_log": all(cut.domain != "all" for cut in plan.cuts),
+            **self.more_checks(plan),
         }
         verdict = {
-            "checks": [{"name": check, "passed": passed, "detail": ""} for check, passed in holds.items()],
-            "faults": [{"kind": fault.kind, "bit": fault.kind != "kill"} for fault in plan.faults],
-            "cuts": plan.cuts, "void": False, "void_reasons": [], "seed": seed, "acked_updates": 1, "command": "",
+            "checks": [{"name": check, "passed": passed, "detail": "", "counted": 1} for check, passed in holds.items()],
+            "faults": [{"kind": fault.kind, "bit": fault.kind != "kill", "at_us": 0, "until_us": 5e6} for fault in plan.faults],
+            "cuts": [{"at_us": 0, "restored_at_us": 1} for _ in plan.cuts], "not_made": self.not_made, "void": False,
+            "void_reasons": [], "seed": seed, "acked_updates": 1, "command": "",
         }  # fmt: skip
         return SimpleNamespace(verdict=verdict)
 
@@ -138,6 +143,67 @@ def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possi
 def test_the_checks_of_time_are_those_that_a_stall_can_excuse():
     methods = SimpleNamespace(**{name: lambda *_: None for name in vars(delays._Run) if not name.startswith("__")})
     assert set(delays._Run.lateness_of(methods, None, set())) == set(delays.OF_TIME)
+
+
+def test_a_failure_that_only_a_part_of_a_schedule_shows_is_a_finding_too(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    drills.more_checks = lambda plan: {"digests_equal": len(plan.cuts) + len(plan.faults) > 1}
+    result = campaign(tmp_path / "out").run(stop_after=1, repeats=1)
+    (finding,) = [finding for finding in result.findings if finding.check == "digests_equal"]
+    assert (finding.while_shrinking, len(finding.faults), finding.repeats_failed) == (True, 1, 1)
+    assert Path(finding.scenario).is_file()
+
+
+def test_shrinking_begins_no_run_after_its_time_and_says_that_it_has_not_finished(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    done = CliRunner().invoke(explore, ["--stop-after", "1", "--budget", "0", "--repeat", "0", "--out", str(tmp_path / "out")])
+    assert (done.exit_code, [name for name in drills.made if "attempt" in name]) == (1, [])
+    assert "shrinking has not finished" in done.output
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt(), OSError(28, "No space left on device")])
+@pytest.mark.parametrize(("kind", "code"), [("pause", 1), ("partition", 3)])
+def test_a_campaign_that_is_stopped_lists_what_it_has_found(tmp_path, monkeypatch, error, kind, code):
+    drills = Drills(monkeypatch)
+    drills.limit, drills.error = 1, error
+    done = CliRunner().invoke(explore, ["--fault", kind, "--out", str(tmp_path / "out"), "--json"])
+    summary = json.loads(done.stdout)
+    assert (done.exit_code, summary["exit_code"], len(summary["findings"])) == (code, code, int(code == 1))
+    assert "to resume" in summary["error"]
+    assert json.loads((tmp_path / "out/summary.json").read_text())["exit_code"] == code
+
+
+def test_cuts_that_only_kill_are_named_and_prove_nothing_by_themselves(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    drills.more_checks = lambda plan: {"writes_in_log": True}
+    drills.not_made = [{"name": "loss_of_unsynced_data", "reason": "use sudo"}]
+    mixed = campaign(tmp_path / "mixed", ["cut", "partition"]).run()
+    assert (mixed.exit_code, mixed.not_tested) == (0, ["Not tested: what a power cut does to unsynced data (use sudo)."])
+    assert campaign(tmp_path / "cuts", ["cut"]).run().exit_code == 4
+
+
+def test_a_summary_names_the_nodes_that_a_system_without_leads_never_did_without():
+    def run(outcome, away):
+        return runs.Outcome(name="", seed=1, scenario="", outcome=outcome, served_without=[away], longest_fault_s=12)
+
+    result = Exploration(folder=Path(), replicas=["n1", "n2", "n3"], knows_leader=False)
+    result.runs = [run("passed", "n2"), run("void", "n3")]
+    time_outs, failovers = result.not_tested
+    assert "more than 12 s" in time_outs
+    assert "a failover from n1 or n3" in failovers
+
+
+@pytest.mark.parametrize("kinds", [["partition"], ["cut"], list(WEIGHTS)])
+def test_three_seeds_of_another_program_keep_each_node_away_for_long(kinds):
+    base = {"seconds": 1, "cluster": {"nodes": 3, "domains": 3}, "workload": {"machine": "kv"}}
+    away = set()
+    for turn in range(3):
+        drawer = Drawer(base, kinds, Random(turn), lambda values: scenario.from_values(values, Path("s")), own=False)
+        *earlier, last = events_of(drawer.draw(turn))
+        assert last.length_s > 10
+        assert last.at_s > max(event.end_s for event in earlier)
+        away.add({"A": "n1", "B": "n2", "C": "n3"}.get(last.target, last.target))
+    assert away == {"n1", "n2", "n3"}
 
 
 @pytest.mark.simulation

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -110,6 +111,36 @@ def test_linearizability_holds_only_if_a_stale_read_was_possible(during: list[Op
     void: list[str] = []
     assert outcomes(check_reads(run_of([*BEFORE, *during], faults=[N1_CUT_OFF]), void)) == {LINEARIZABLE: outcome}
     assert bool(void) == (outcome is None)
+
+
+def refusal(node: str, at_us: int) -> Operation:
+    return replace(read(node, at_us, None), outcome="refused")
+
+
+KILL = {"kind": "kill", "label": "fault 2", "node": "n1", "pairs": []}
+
+
+@pytest.mark.parametrize(
+    ("before", "faults", "asked", "outcome"),
+    [
+        ([read("n1", 90, None)], [], read("n1", 150, None), None),
+        ([refusal("n1", 90)], [], refusal("n1", 150), None),
+        ([], [{**KILL, "at_us": 50, "until_us": 60}], read("n1", 150, None), None),
+        ([], [{**KILL, "at_us": 110, "until_us": 190}], read("n1", 150, None), None),
+        ([read("n1", 90, "old")], [{**KILL, "at_us": 50, "until_us": 60}], read("n1", 150, None), True),
+        ([], [], refusal("n1", 150), True),
+    ],
+    ids=["down", "recovering", "not back", "killed meanwhile", "back in time", "refuses when cut off"],
+)
+def test_silence_counts_only_if_the_node_was_working(before, faults, asked, outcome) -> None:
+    run = run_of([*BEFORE, *before, *CHANGE, asked], faults=[N1_CUT_OFF, *faults])
+    assert outcomes(check_reads(run, [])) == {LINEARIZABLE: outcome}
+
+
+def test_the_refusal_of_a_standby_counts_if_standbys_never_read() -> None:
+    operations = [write("n2", 10, "old"), read("n2", 20, "old"), refusal("n1", 20), *CHANGE, refusal("n1", 150)]
+    run = run_of(operations, faults=[N1_CUT_OFF], adapter_errors=[{"refusal": True, "nodes": ["n1"]}])
+    assert outcomes(check_reads(run, [])) == {LINEARIZABLE: True}
 
 
 @pytest.mark.parametrize(("value", "holds"), [("old", True), ("invented", False)])
