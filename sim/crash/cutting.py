@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -28,6 +29,8 @@ class Outcome:
     """The `Log.fingerprint` of what the cut has left."""
     differences: tuple[Difference, ...] | None = None
     """Between the folder and what the program saw, one of each kind. None: they are not known."""
+    seconds: float = 0.0
+    """How long the subject took to judge it."""
     second_cuts: int = 0
     """How many cuts of the recovery from it were judged."""
     second_cut: Cut | None = None
@@ -68,10 +71,12 @@ class TryCuts:
             with replay.mounted():
                 with contextlib.suppress(OSError):  # a file that cannot be read is for the program to find
                     differences = one_of_each_kind(Comparison(view, DATA, QUICK_LOOK).differences) if view else None
+                began = time.monotonic()
                 finding = replay.take(self.subject.judge, cut)
+                seconds = time.monotonic() - began
         except Unmountable as error:
             return Outcome(cut, None, str(error))
-        return Outcome(cut, finding, disk=replay.log.fingerprint(cut.cut, cut.rng()), differences=differences)
+        return Outcome(cut, finding, disk=replay.log.fingerprint(cut.cut, cut.rng()), differences=differences, seconds=seconds)
 
     def _cut_recovery(self, outcome: Outcome, replay: Replay, recorder: RecoveryRecorder) -> Outcome:
         """Returns the outcome of a cut that has passed, with that of some cuts of the recovery from it."""

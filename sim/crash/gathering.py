@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from sim.crash import recorded_run
-from sim.crash.causes.inquiry import FindCauses, Suspicion
+from sim.crash.causes.inquiry import FindCauses, Suspicion, patience_s
 from sim.crash.choice import Chooser
 from sim.crash.cutting import TryCuts
 from sim.crash.processes import in_workers
@@ -116,6 +116,7 @@ class CrashTest:
             out=evidence.folder.absolute(),
             failures=failures,
             suspicion=Suspicion(evidence.outcomes()),
+            patience_s=patience_s(evidence.outcomes()),
             earlier=list(evidence.inquiries),
             about=[f"{name}: {evidence.system[name]}" for name in ("name", "version", "settings") if evidence.system.get(name)],
         )

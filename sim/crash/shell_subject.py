@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 import select
@@ -225,6 +226,11 @@ class ShellSubject:
         run.check_is_blind = not sees_damage
         if sees_damage:
             run.notes.append("not checked: lost writes; --check rejects damaged files, but it also accepts an empty folder")
+
+    def with_timeout(self, seconds: float) -> ShellSubject:
+        hasty = copy.copy(self)
+        hasty.timeout = min(self.timeout, seconds)
+        return hasty
 
     def learn(self, run: RecordedRun) -> None:
         self._check_repeats = run.check_repeats

@@ -111,6 +111,9 @@ class Subject(Protocol):
     def judge(self, run: RecordedRun, position: int) -> Finding | None:
         """Recover from a cut, go on as far as the subject allows, and return what is wrong."""
 
+    def with_timeout(self, seconds: float) -> Subject:
+        """Returns the same subject, which waits at most this long for its program after a cut."""
+
     def learn(self, run: RecordedRun) -> None:
         """Called in the caller's process after a recording. A further one need not repeat its trials and controls."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import inspect
 import json
 import shlex
@@ -142,6 +143,11 @@ class SystemSubject:
         run.notes += notes
         run.max_value_bytes, run.max_large_bytes = size.value_bytes, size.total_bytes
         return run
+
+    def with_timeout(self, seconds: float) -> SystemSubject:
+        hasty = copy.copy(self)
+        hasty.timeout, hasty._recovery_s = min(self.timeout, seconds), min(self._recovery_s, seconds)
+        return hasty
 
     def learn(self, run: RecordedRun) -> None:
         self._earlier_size = LoadSize(run.max_value_bytes, run.max_large_bytes)

@@ -41,7 +41,7 @@ def write(
     differences: Sequence[Difference],
     about: Sequence[str],
 ) -> str:
-    """Returns why there is no archive, or why it may not show the failure, or else an empty text."""
+    """Returns why there is no archive, or else an empty text."""
     shutil.rmtree(_FOLDER, ignore_errors=True)
     try:
         replay.build(outcome.cut, outcome.second_cut)
@@ -58,7 +58,7 @@ def write(
         (_FOLDER / "README.txt").write_text(f"{text}\n", errors="backslashreplace")
         with tarfile.open(target, "w:gz", compresslevel=3) as archive:
             archive.add(_FOLDER, target.name.removesuffix(".tar.gz"), filter=_without_owner)
-        return _try(subject)
+        return ""
     except (OSError, Unmountable) as error:
         target.unlink(missing_ok=True)
         return f"the archive could not be made: {error}"
@@ -70,10 +70,11 @@ def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
-def _try(subject: Subject) -> str:
-    """Run the script as its recipient would, with the test's disk gone."""
+def try_script(seconds: float) -> str:
+    """Run the script of the latest archive as its recipient would, with the test's disk gone. Returns why it may not show the
+    failure, or an empty text. A script that hangs shows one."""
     sandbox.give(_FOLDER)
-    code, output = sandbox.run_to_end([_FOLDER / SCRIPT], OUTPUT, 2 * subject.timeout + 10, reach=[PLACE, Path.cwd()])
+    code, output = sandbox.run_to_end([_FOLDER / SCRIPT], OUTPUT, seconds, reach=[PLACE, Path.cwd()])
     if code == 0:
         return f"its {SCRIPT} passes, because the failure needs more than one start on this folder"
     if code in (2, 126, 127):

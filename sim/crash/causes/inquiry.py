@@ -5,6 +5,7 @@ and the check runs once more. A cause is a smallest repair after which the check
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -29,6 +30,12 @@ _SECONDS: Final = 60.0
 _SINGLE_REPAIRS: Final = 3
 _MAX_PARTS: Final = 3
 """A failure that needs more kinds of repair has no cause that a sentence could name."""
+
+
+def patience_s(outcomes: Iterable[Outcome]) -> float:
+    """Returns how long an experiment waits for the program. A repair that does not help often leaves it hanging."""
+    ended = [outcome.seconds for outcome in outcomes if outcome.judged and not (outcome.finding and outcome.finding.hung)]
+    return 2 + 2 * max(ended, default=math.inf)
 
 
 class Suspicion:
@@ -109,6 +116,7 @@ class FindCauses:
     """Where the archives go."""
     failures: Sequence[Outcome]
     suspicion: Suspicion
+    patience_s: float
     earlier: Sequence[Inquiry]
     about: Sequence[str]
     """Lines about the program, for the archives."""
@@ -131,6 +139,7 @@ class FindCauses:
         target = self.out / f"cut-{inquiry.cut}.tar.gz"
         differences = self.suspicion.ranked(outcome.differences or ()) if outcome.second_cut is None else []
         doubt = archive.write(target, self.subject, replay, outcome, inquiry.diagnoses, differences, self.about)
+        doubt = doubt or archive.try_script(min(self.patience_s, 2 * self.subject.timeout) + 3)
         return replace(inquiry, archive=target if target.exists() else None, archive_doubt=doubt)
 
 
@@ -148,6 +157,9 @@ class _Experiments:
         self._outcome = outcome
         self._finding: Finding = outcome.finding
         self._deadline = deadline
+        self._subject = job.subject.with_timeout(job.patience_s)
+        self._last: Finding | None = None
+        """What the latest experiment has found."""
 
     def inquiry(self) -> Inquiry:
         unclear = Inquiry(cut=self._outcome.cut.number, kind=self._finding.kind, keys=_keys(self._outcome))
@@ -174,6 +186,10 @@ class _Experiments:
         suspects = self._job.suspicion.ranked(one_of_each_kind(known))
         guilty = self._smallest_repair(view, known, [one.key for one in suspects])
         if guilty is None:
+            if self._last and self._last.hung:
+                return replace(
+                    unclear, evidence=f"After all repairs, the program did not answer in {self._subject.timeout:.0f} s."
+                )
             is_all_known = not view.is_blind and not any(file.is_opaque for file in view.names.values())
             if is_all_known and self._is_whole_after_repair(view, known):
                 evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
@@ -219,4 +235,5 @@ class _Experiments:
         self._replay.build(self._outcome.cut)
         with self._replay.mounted():
             repair(view, DATA, repaired_names)
-            return self._replay.take(self._job.subject.judge, self._outcome.cut) is None
+            self._last = self._replay.take(self._subject.judge, self._outcome.cut)
+        return self._last is None
