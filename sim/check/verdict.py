@@ -10,11 +10,13 @@ Exit codes:
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
+from sim.check.delay import Delay
 from sim.check.records import AdapterErrorRecord, FaultRecord
 from sim.check.records import SystemJson as SystemJson
 
@@ -41,6 +43,24 @@ class Check:
     needs_count: bool = True
     """If true, the run is void if `counted` is 0. False for a check of things that need not occur in every run, such as refused
     writes."""
+    delays: Sequence[Delay] = field(default=(), repr=False, compare=False)
+    """When the run was late for a check of real time. A failure without delays has another cause than time, so no stall of the
+    machine excuses it. The delays are not stored in `verdict.json`, and neither is `tolerated`."""
+    tolerated: int = field(default=0, repr=False, compare=False)
+    """With this many delays, the check would still pass."""
+
+    @classmethod
+    def of_time(
+        cls, name: str, delays: Sequence[Delay], detail: str, counted: int, needs_count: bool = True, tolerated: int = 0
+    ) -> Check:
+        """Return a check that its delays alone decide."""
+        return cls(name, len(delays) <= tolerated, detail, counted, needs_count, delays, tolerated)
+
+    def as_json(self) -> CheckJson:
+        """Return the check as plain data for verdict.json."""
+        return CheckJson(
+            name=self.name, passed=self.passed, detail=self.detail, counted=self.counted, needs_count=self.needs_count
+        )
 
 
 @dataclass(slots=True, kw_only=True)

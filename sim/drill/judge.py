@@ -7,7 +7,7 @@ import math
 import os
 import platform
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
@@ -23,6 +23,7 @@ from sim.check.audit.bft_leaders import check_leaders
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect_folders
 from sim.check.audit.folders import read_folder
 from sim.check.audit.sources import source_of
+from sim.check.delay import Delay, allowed_misses, delay_of, late_requests
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
@@ -54,8 +55,8 @@ from sim.drill.poison import check_recovery
 from sim.drill.quorum import Quorum
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
-from sim.report.run_folder import read_facts
-from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, ServiceThreshold, plugin_of
+from sim.report.run_folder import iterate_metrics, read_facts
+from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, plugin_of
 from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01
@@ -153,7 +154,7 @@ def judge(
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
     served = goodput_of(run, scenario)
-    more = check_record(run, scenario)
+    more = check_record(run, scenario, iterate_metrics(folder))
     if stream is not None:
         more += check_goodput(served, scenario.require)
     if bft:
@@ -189,7 +190,7 @@ def judge(
     elif facts["machine"] == "kv":
         say("checking linearizability without the log, key by key")
         more.append(check_without_log(operations))
-    verdict = _verdict(run, scenario, checked, more, qualities, void)
+    verdict, checks = _verdict(run, scenario, checked, more, qualities, void)
     verdict["full_hr_at_10"], verdict["full_ndcg_at_10"] = (
         asdict(qualities[name]) if name in qualities else None for name in ("full_hr_at_10", "full_ndcg_at_10")
     )
@@ -200,7 +201,7 @@ def judge(
     has_limits = "max_outage_ms" in scenario.stated or not scenario.require.min_writes_per_s
     if statement := quorum.statement(of_cuts_alone=not (has_limits and "rank_requests_may_fail" in scenario.stated)):
         verdict["beyond_promise"] = statement
-    weigh_stalls(verdict, folder, facts, operations, scenario, served, stopping=_stopping(run, scenario))
+    weigh_stalls(verdict, checks, folder, facts, scenario.require)
     write_verdict(verdict, folder)
     return verdict
 
@@ -217,7 +218,7 @@ def _verdict(
     more: Sequence[Check],
     qualities: Mapping[str, Quality],
     void: Sequence[str],
-) -> RunVerdict:
+) -> tuple[RunVerdict, list[Check]]:
     facts, operations, cuts = run.facts, run.operations, run.cuts
     # Leave out what was written before the load began: the catalogue of items, and the first part of the training data.
     writes = [o for o in operations if o.op == "write" and o.invoke >= facts["load_begin_us"]]
@@ -225,6 +226,7 @@ def _verdict(
     if facts["machine"] != "ranking":
         # With other state machines than the model, the load can end some time after its last write. This time is no outage.
         load_end_us = max((o.returned or o.invoke for o in writes), default=load_end_us)
+    deadline_us = int(scenario.writes.deadline_s * 1e6)
     return assemble(
         facts=facts_of(run, scenario),
         operations=operations,
@@ -245,6 +247,7 @@ def _verdict(
         void_reasons=void,
         stopping=_stopping(run, scenario),
         queries=_has_queries(scenario),
+        failed_updates=[delay_of(o, deadline_us, answered=False) for o in operations if o.op == "write" and o.outcome != "ok"],
     )
 
 
@@ -354,14 +357,16 @@ def _machine() -> dict[str, Any]:
 # Checks of what the drill recorded itself: run.json and the history. They do not read the nodes' logs.
 
 
-def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
-    """Check that the run went as planned: it ended with every node serving, and writes continued during and after faults."""
+def check_record(run: RecordedRun, scenario: Scenario, metrics: Iterable[Mapping[str, Any]] = ()) -> list[Check]:
+    """Check that the run went as planned: it ended with every node serving, and writes continued during and after faults.
+    `metrics`: the rows of metrics.jsonl."""
     facts, required = run.facts, scenario.require
     unsettled, caught_up, surprises = facts["writes_unsettled"], facts["caught_up"], facts["surprises"]
+    end_us, deadline_us = facts["load_end_us"], int(scenario.writes.deadline_s * 1e6)
     checks = [
-        Check(
+        Check.of_time(
             "writes_settled",
-            unsettled == 0,
+            [Delay(end_us, end_us + deadline_us, deadline_us, ended=False)] if unsettled else [],
             f"{unsettled} updates are still waiting for their outcome"
             if unsettled
             else "no update is still waiting for its outcome",
@@ -372,6 +377,7 @@ def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
             caught_up,
             "every node serves and has caught up" if caught_up else f"not caught up: {facts['behind']}",
             len(facts["digests"]),
+            delays=[] if caught_up else wait_for_recovery(facts),
         ),
         Check(
             "no_surprise",
@@ -383,11 +389,20 @@ def check_record(run: RecordedRun, scenario: Scenario) -> list[Check]:
     if "oracles" in facts:  # real clusters have none
         checks.append(_check_oracles(**facts["oracles"]))
     if scenario.stop.in_time:
-        checks.append(check_not_stopped(facts.get("stopped", ""), scenario.stop))
+        checks.append(check_not_stopped(run, scenario))
     if scenario.faults:
         checks += check_progress(run, scenario)
-        checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower)
+        checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower, metrics)
     return checks
+
+
+def wait_for_recovery(facts: RunRecord) -> list[Delay]:
+    """Return the delays of a run whose nodes had not recovered when it ended."""
+    if facts["surprises"]:  # more time would not have helped a node that has ended
+        return []
+    begin_us, end_us = facts["load_end_us"], facts["begin_us"] + int(facts["duration_s"] * 1e6)
+    # A node catches up within a small part of the time that the drill waits. So stalls must have taken nearly all of it.
+    return [Delay(begin_us, end_us, (end_us - begin_us) // 10, ended=False)]
 
 
 def _check_oracles(names: Sequence[str], violation: str) -> Check:
@@ -395,14 +410,22 @@ def _check_oracles(names: Sequence[str], violation: str) -> Check:
     return Check("oracles_silent", not violation, violation or silent, len(names))
 
 
-def check_not_stopped(stopped: str, wanted: ServiceThreshold) -> Check:
+def check_not_stopped(run: RecordedRun, scenario: Scenario) -> Check:
     """Check that [stop] did not end the run."""
+    stopped, at_us, wanted = run.facts.get("stopped", ""), run.facts.get("ended_early_us"), scenario.stop
     detail = (
         f"stopped early, and all power restored: {stopped}"
         if stopped
         else f"in every {wanted.seconds:g} s, at least {wanted.in_time:.1%} of requests were answered in time"
     )
-    return Check("went_to_its_end", not stopped, detail, 1)
+    if not stopped or at_us is None:
+        return Check("went_to_its_end", not stopped, detail, 1)
+    window_us = int(wanted.seconds * 1e6)
+    seen = [o for o in run.operations if o.op == "query" and at_us - window_us <= (o.returned or 0) <= at_us]
+    delays, tolerated = late_requests(seen, scenario.answer_timeout_us), allowed_misses(len(seen), wanted.in_time)
+    if len(delays) <= tolerated:  # the drill was stopped because hardly any request ended
+        delays, tolerated = [Delay(at_us - window_us, at_us, window_us, ended=False)], 0
+    return Check.of_time("went_to_its_end", delays, detail, 1, tolerated=tolerated)
 
 
 def check_progress(run: RecordedRun, scenario: Scenario) -> list[Check]:
@@ -455,9 +478,12 @@ def check_reads(operations: Sequence[Operation], scenario: Scenario) -> Check:
         f"{len(weak_reads) - len(unanswered):,} of {len(weak_reads):,} reads with consistency `any` were answered; of all reads, "
         f"{answered:,} of {len(reads):,}"
     )
-    passed = len(unanswered) <= scenario.require.rank_requests_may_fail
+    delays = late_requests(unanswered, scenario.answer_timeout_us)
     planned = scenario.workload.read * scenario.workload.any > 0
-    return Check("reads_answered", passed, detail if passed else f"{detail}; {unanswered[0].error}", len(weak_reads), planned)
+    check = Check.of_time("reads_answered", delays, detail, len(weak_reads), planned, scenario.require.rank_requests_may_fail)
+    if not check.passed:
+        check.detail += f"; {unanswered[0].error}"
+    return check
 
 
 def check_without_log(operations: Sequence[Operation]) -> Check:

@@ -17,6 +17,7 @@ from node.io.client.client import Client
 from node.io.monitoring.alarms import SURGE
 from node.protocol import Consistency
 from node.ranking import commands, queries
+from sim.check.delay import Delay
 from sim.check.history import Operation
 from sim.check.records import FaultRecord, OpenFaultRecord, PoisonRecord
 from sim.check.verdict import Check, Requirements
@@ -34,6 +35,8 @@ BAIT: Final = 2000
 AFTERWARDS: Final = 2000
 """The quality after the rollback is measured on this many interactions: soon, because an attack also fades by itself."""
 DEADLINE_S: Final = 30.0
+ALARM_US: Final = 1_000_000
+"""The drill learns of an alarm within this time, if it and the nodes can run."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -122,25 +125,30 @@ def check_recovery(
     [possible] = replays.undisturbed(exams()[1], frozen=range(first, last))
     share = required.min_quality_restored
     during = f"{poisoned.ndcg_at_10:.4f} during the attack ({clean.ndcg_at_10:.4f} without it)"
+    # If the drill has not seen the alarm at the end of the attack, it orders no rollback, and all three checks fail.
+    no_alarm = [] if facts["alarm"] else [Delay(fault["until_us"] - ALARM_US, fault["until_us"], ALARM_US, ended=False)]
     checks = [
-        Check("poison_alarm", facts["alarm"], f"{'a' if facts['alarm'] else 'no'} node raised {SURGE} during the attack", 1),
-        _check_answers(facts, operations),
+        Check.of_time("poison_alarm", no_alarm, f"{'a' if facts['alarm'] else 'no'} node raised {SURGE} during the attack", 1),
+        _check_answers(facts, operations, no_alarm),
         Check(
             "quality_restored",
             restored.ndcg_at_10 >= share * possible.ndcg_at_10,
             f"NDCG@10 among all items is {during}, and {restored.ndcg_at_10:.4f} after it ({undisturbed.ndcg_at_10:.4f}); "
             f"required are {share:.0%} of the {possible.ndcg_at_10:.4f} of a model that only stopped learning meanwhile",
             restored.events,
+            delays=no_alarm,
         ),
     ]
     harmless = poisoned.ndcg_at_10 >= share * clean.ndcg_at_10
     return checks, [f"the poison did no harm: NDCG@10 among all items is {during}"] if harmless else []
 
 
-def _check_answers(facts: PoisonRecord, operations: Sequence[Operation]) -> Check:
+def _check_answers(facts: PoisonRecord, operations: Sequence[Operation], no_alarm: Sequence[Delay]) -> Check:
     """Check what clients really received after the rollback."""
     if facts["refused"] or facts["rollback_index"] is None:
-        return Check("poison_gone", False, f"there was no rollback: {'; '.join(facts['refused']) or 'no alarm'}", 1)
+        return Check(
+            "poison_gone", False, f"there was no rollback: {'; '.join(facts['refused']) or 'no alarm'}", 1, delays=no_alarm
+        )
     answers = [facts["popular"]] + [
         queries.decode_ranking(operation.result).items[:DEPTH]
         for operation in operations

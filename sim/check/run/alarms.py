@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from sim.check.delay import is_in_time
 from sim.check.history import Operation
 from sim.check.verdict import AlarmsJson
 
@@ -65,7 +66,7 @@ def warnings(
         for operation in operations
         if operation.op == "query"
         and begin_us <= operation.invoke <= end_us - timeout_us
-        and (operation.outcome != "ok" or (operation.returned or 0) - operation.invoke > timeout_us)
+        and not is_in_time(operation, timeout_us)
     ]
     found.affected = min(gave_up, default=None)
     for what, begin, end in disturbed:

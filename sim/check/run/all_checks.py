@@ -6,17 +6,18 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
 from sim.check.audit.folders import Source
+from sim.check.delay import Delay
 from sim.check.history import Operation
 from sim.check.records import FaultRecord
 from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
 from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
 from sim.check.run.linear import Finding, Positions, check_chains_agree, check_real_time, check_unique_places
-from sim.check.verdict import Check, CheckJson, Cut, Quality, Requirements, RunFacts, RunVerdict
+from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict
 
 
 @dataclass(slots=True)
@@ -165,9 +166,9 @@ def check_digests(final: Mapping[str, tuple[int, bytes]], replayed: Mapping[int,
     return Check("digests_equal", not problems, "; ".join(problems) or detail, counted)
 
 
-def check_quality(name: str, quality: Quality, required: Requirements) -> Check:
+def check_quality(name: str, quality: Quality, required: Requirements, failed_updates: Sequence[Delay] = ()) -> Check:
     """Check that the power cuts hardly changed the model's ranking quality, and that it is not far below the published value, if
-    there is one."""
+    there is one. The quality depends on real time only through `failed_updates`, from which the model learned nothing."""
     change = abs(quality.with_cuts - quality.without_cuts)
     passed = change <= required.max_quality_change
     detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without, among 100 sampled items"
@@ -179,7 +180,7 @@ def check_quality(name: str, quality: Quality, required: Requirements) -> Check:
             name, passed, f"{detail}; no limit on the change applies ([require] max_quality_change)", 0, needs_count=False
         )
     # A model that never ranks the right item, even without cuts, has nothing to lose.
-    return Check(name, passed, detail, int(quality.without_cuts > 0))
+    return Check(name, passed, detail, int(quality.without_cuts > 0), delays=failed_updates)
 
 
 def _unmet_requirements(
@@ -224,13 +225,15 @@ def assemble(
     void_reasons: Sequence[str] = (),
     stopping: Mapping[int, str] | None = None,
     queries: bool = True,
-) -> RunVerdict:
-    """Combine all results into the verdict.
+    failed_updates: Sequence[Delay] = (),
+) -> tuple[RunVerdict, list[Check]]:
+    """Combine all results into the verdict. Also returns its checks, whose delays the verdict does not keep.
 
     `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
     write; None: all in `audit`. `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
     had none. `faults`: network and process faults with their counts. `void_reasons`: further reasons of the caller why the run
-    is void. `stopping`: see `check_outages`. `queries`: whether the load was meant to have any."""
+    is void. `stopping`: see `check_outages`. `queries`: whether the load was meant to have any. `failed_updates`: see
+    `check_quality`."""
     required = required or Requirements()
     qualities = {"hr_at_10": hr_at_10, "ndcg_at_10": ndcg_at_10}
     logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
@@ -240,8 +243,8 @@ def assemble(
         check_replicas_complete(operations, logs),
         check_digests(final_digests, replay.digests),
         *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
-        reads or check_ranking(availability, required),
-        *(check_quality(name, quality, required) for name, quality in qualities.items() if quality),
+        reads or check_ranking(operations, availability, required),
+        *(check_quality(name, quality, required, failed_updates) for name, quality in qualities.items() if quality),
         *more,
     ]
     for check in checks:
@@ -265,7 +268,7 @@ def assemble(
         "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
         "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
     }
-    return verdict
+    return verdict, checks
 
 
 def bare_verdict(
@@ -293,13 +296,13 @@ def bare_verdict(
         "rank_requests_failed": availability.failed,
         "rank_requests_by_tier": availability.by_tier,
         "write_outage_ms": [round(outage.gap_ms, 1) for outage in outages],
-        "write_outages": [asdict(outage) for outage in outages],
+        "write_outages": [outage.as_json() for outage in outages],
         "cuts": [asdict(cut) for cut in cuts],
         "faults": [fault.copy() for fault in faults],
         "unsynced_bytes_dropped": None if None in dropped else sum(filter(None, dropped)),
         "hr_at_10": None,
         "ndcg_at_10": None,
-        "checks": [cast(CheckJson, asdict(check)) for check in checks],
+        "checks": [check.as_json() for check in checks],
         "availability": availability.as_json(),
         "log": {},
         "seed": facts.seed,

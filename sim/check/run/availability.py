@@ -3,15 +3,18 @@ stopped writes, and how many rank requests failed."""
 
 from __future__ import annotations
 
+import math
+import sys
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field, replace
 from itertools import pairwise
 from typing import Any, Final
 
 import numpy as np
 
+from sim.check.delay import Delay, delay_of
 from sim.check.history import SYSTEM, Operation
 from sim.check.records import FaultRecord
 from sim.check.verdict import Check, Cut, Requirements
@@ -55,11 +58,22 @@ class Outage:
     later: Gap | None = None
     """The longest gap from `until_us` to the next cut or the end of the load. The cut did not cause it, but it has the same
     limit. None if no gap begins in that time."""
+    gaps: list[Gap] = field(default_factory=list, repr=False)
+    """All gaps from the cut to the next one or the end of the load, because a stall must explain each one that is too long."""
 
     @property
     def gap_ms(self) -> float:
         """The longest gap in milliseconds."""
         return self.gap_us / 1000
+
+    @property
+    def longest(self) -> Gap:
+        """The longest gap that counts for the cut."""
+        return Gap(self.gap_us, self.begin_us, self.end_us, self.ended)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the outage as plain data for verdict.json, without the list of all gaps."""
+        return {name: value for name, value in asdict(replace(self, gaps=[])).items() if name != "gaps"}
 
 
 def ends_of_effects(cuts: Sequence[Cut], faults: Sequence[FaultRecord]) -> list[int | None]:
@@ -105,6 +119,7 @@ def write_outages(
         effects = effects_end_us[: number + 1] or [None]
         charged_until = min(until, max(until if at is None else at for at in effects))
         begin, own, later_gap = cut, Gap(0, cut, cut), None
+        all_gaps = [own]
         for ack in [*acks[bisect_right(acks, cut) :], None]:  # None: a gap that was still open when the load ended
             if begin >= until:
                 break
@@ -112,6 +127,7 @@ def write_outages(
             # If the gap had only just begun at the next cut, only its part before that cut counts here.
             end_here = until if gap_end > until and until - begin < NEW_GAP_US else gap_end
             gap = Gap(end_here - begin, begin, end_here, ended=ack is not None or end_here < gap_end)
+            all_gaps.append(gap)
             # Likewise, a gap that had only just begun when the effects ended belongs to what came next, such as a fault.
             comes_later = end_here > charged_until and charged_until < until and charged_until - begin < NEW_GAP_US
             if comes_later and gap.gap_us > (later_gap.gap_us if later_gap else 0):
@@ -133,6 +149,7 @@ def write_outages(
                 ended=own.ended,
                 offered_per_s=round(rate, 1),
                 later=later_gap,
+                gaps=all_gaps,
             )
         )
     return outages
@@ -253,12 +270,20 @@ def check_outages(outages: Sequence[Outage], required: Requirements, stopping: M
     """Check that no power cut stopped writes for longer than allowed. `stopping`: number of a cut, from 1 on -> why the protocol
     cannot acknowledge writes during this cut. Such a cut may stop writes for longer, but not until the load ends."""
     stopping = stopping or {}
-    problems = [
-        f"cut {number}: no write was acknowledged for {outage.gap_ms:.0f} ms{'' if outage.ended else ' or more'}"
-        for number, outage in enumerate(outages, 1)
-        if (outage.gap_ms >= required.max_outage_ms and number not in stopping) or not outage.ended
-    ]
-    problems += _later_problems(outages, required, stopping)
+    limit_us = int(required.max_outage_ms * 1000)
+    delays, of_cuts, of_no_cut = [], [], []
+    for number, outage in enumerate(outages, 1):
+        late = _late_gaps(outage, math.inf if number in stopping else required.max_outage_ms)
+        delays += [Delay(gap.begin_us, gap.end_us, min(limit_us, gap.gap_us), gap.ended) for gap in late]
+        # If writes had stopped just before the cut (see `NEW_GAP_US`), stalls must also explain the gap from its true beginning.
+        before = outages[number - 2].gaps[-1] if number > 1 and number - 1 not in stopping else None
+        if before and late and late[0].ended and before.end_us == late[0].begin_us == outage.at_us:
+            delays.append(Delay(before.begin_us, late[0].end_us, limit_us))
+        if outage.longest in late:
+            of_cuts.append(f"cut {number}: {_describe_gap(outage.longest)}")
+        if outage.later is not None and outage.later in late:
+            when = f"beginning {(outage.later.begin_us - outage.at_us) / 1e6:.1f} s after cut {number}"
+            of_no_cut.append(f"not caused by a cut: {_describe_gap(outage.later)}, {when}")
     worst = max((outage.gap_ms for number, outage in enumerate(outages, 1) if number not in stopping), default=0.0)
     detail = f"{len(outages)} cuts; longest write outage {worst:.0f} ms, allowed below {required.max_outage_ms:.0f} ms"
     later_ms = max((outage.later.gap_us / 1000 for outage in outages if outage.later), default=0.0)
@@ -267,36 +292,33 @@ def check_outages(outages: Sequence[Outage], required: Requirements, stopping: M
     for number, reason in stopping.items():
         detail += f"; cut {number} may stop writes, because {reason}: {outages[number - 1].gap_ms:.0f} ms"
     loaded = sum(outage.offered_per_s >= required.min_writes_per_s for outage in outages)
-    return Check("write_outages", not problems, "; ".join(problems) or detail, loaded)
+    return Check.of_time("write_outages", delays, "; ".join([*of_cuts, *of_no_cut]) or detail, loaded)
 
 
-def _later_problems(outages: Sequence[Outage], required: Requirements, stopping: Mapping[int, str]) -> list[str]:
-    """Describe the gaps that were too long, but that no cut caused."""
-    problems = []
-    for number, outage in enumerate(outages, 1):
-        gap = outage.later
-        if gap is None:
-            continue
-        too_long = gap.gap_us / 1000 >= required.max_outage_ms and number not in stopping
-        longer = gap.gap_us > outage.gap_us
-        # The last gap is always open when the load ends. It is an outage only if it is also the longest.
-        if too_long or (longer and not gap.ended):
-            length = f"{gap.gap_us / 1000:.0f} ms{'' if gap.ended else ' or more'}"
-            problems.append(
-                f"not caused by a cut: no write was acknowledged for {length}, "
-                f"beginning {(gap.begin_us - outage.at_us) / 1e6:.1f} s after cut {number}"
-            )
-    return problems
+def _late_gaps(outage: Outage, limit_ms: float) -> list[Gap]:
+    """Return the gaps after a cut that count as outages."""
+    # The last gap is always open when the load ends. Below the limit, it is an outage only if it is also the longest.
+    longest = [outage.longest, outage.later] if outage.later and outage.later.gap_us > outage.gap_us else [outage.longest]
+    return [gap for gap in outage.gaps if gap.gap_us / 1000 >= limit_ms or (not gap.ended and gap in longest)]
 
 
-def check_ranking(availability: Availability, required: Requirements) -> Check:
-    """Check that no more rank requests failed than allowed."""
-    passed = availability.failed <= required.rank_requests_may_fail
+def _describe_gap(gap: Gap) -> str:
+    return f"no write was acknowledged for {gap.gap_us / 1000:.0f} ms{'' if gap.ended else ' or more'}"
+
+
+def check_ranking(operations: Sequence[Operation], availability: Availability, required: Requirements) -> Check:
+    """Check that no more rank requests failed than allowed. `availability`: the statistics of `operations`."""
+    failed = [o for o in operations if o.op == "query" and failure(o)]
+    # An answer from a fallback counts as none: nobody knows when the model would have answered.
+    delays = [delay_of(query, RANK_LIMIT_US, answered=not failure(query, limit_us=sys.maxsize)) for query in failed]
     tiers = ", ".join(f"{count:,} {tier}" for tier, count in availability.by_tier.items())
     detail = f"{availability.failed:,} of {availability.requests:,} rank requests failed (answers: {tiers})"
-    if not passed:
-        detail += "; " + "; ".join(availability.examples)
-    return Check("rank_requests_answered", passed, detail, availability.requests)
+    check = Check.of_time(
+        "rank_requests_answered", delays, detail, availability.requests, tolerated=required.rank_requests_may_fail
+    )
+    if not check.passed:
+        check.detail += "; " + "; ".join(availability.examples)
+    return check
 
 
 @dataclass(slots=True)
@@ -365,11 +387,14 @@ def check_progress_during(
 ) -> Check:
     """Check that writes never stop for longer than `bound_us` while a fault leaves a quorum. See `watched_faults`."""
     acks = acknowledgements(operations)
-    problems, pauses = [], []
+    problems, pauses, delays = [], [], []
     for window in watched_faults(windows, bound_us, others):
         gap = longest_gap(acks, window.begin_us, window.end_us)
         pauses.append(gap)
-        if gap > bound_us:
+        if late := [
+            Delay(begin, end, bound_us) for begin, end in gaps(acks, window.begin_us, window.end_us) if end - begin > bound_us
+        ]:
+            delays += late
             problems.append(f"{window.name}: no write was acknowledged for {gap / 1000:.0f} ms")
     each = f" ({', '.join(f'{gap / 1000:.0f}' for gap in pauses)})" if len(pauses) > 1 else ""
     detail = (
@@ -377,7 +402,7 @@ def check_progress_during(
         f"{max(pauses, default=0) / 1000:.0f} ms{each}, allowed {bound_us / 1000:.0f} ms"
     )
     wanted = any(True for _ in watched_faults(windows, -1, others))
-    return Check("progress_during_faults", not problems, "; ".join(problems) or detail, len(pauses), wanted)
+    return Check.of_time("progress_during_faults", delays, "; ".join(problems) or detail, len(pauses), wanted)
 
 
 def watched_heals(
@@ -410,9 +435,13 @@ def check_progress_after(
     operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]] = ()
 ) -> Check:
     """Check that a write is acknowledged within `bound_us` after each fault ends. See `watched_heals`."""
-    problems, worst, counted = [], 0, 0
+    problems, delays, worst, counted = [], [], 0, 0
     for window, took in watched_heals(acknowledgements(operations), windows, bound_us, end_us, others):
-        if took is None or took > max(bound_us, window.resume_us):
+        limit_us = max(bound_us, window.resume_us)
+        if took is None or took > limit_us:
+            delays.append(
+                Delay(window.end_us, end_us if took is None else window.end_us + took, limit_us, ended=took is not None)
+            )
             message = "ever again" if took is None else f"for {took / 1000:.0f} ms"
             problems.append(f"{window.name}: after it ended, no write was acknowledged {message}")
         else:
@@ -425,4 +454,4 @@ def check_progress_after(
     if longer_us := max((window.resume_us for window in windows), default=0):
         detail += f", or {longer_us / 1000:.0f} ms after a time without a quorum"
     wanted = bool(_last_to_end(windows, others)) or not windows
-    return Check("progress_after_heals", not problems, "; ".join(problems) or detail, counted, wanted)
+    return Check.of_time("progress_after_heals", delays, "; ".join(problems) or detail, counted, wanted)

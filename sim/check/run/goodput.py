@@ -5,8 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Final
 
+from sim.check.delay import Delay, allowed_misses, delay_of, is_in_time
 from sim.check.history import Operation
 from sim.check.verdict import Check, GoodputJson, Requirements
 
@@ -26,13 +28,21 @@ class Second:
     sent: int = 0
     """Requests sent, including retries."""
 
+    @property
+    def is_fresh(self) -> bool:
+        """Whether enough requests got a fresh answer in time (see `WELL`)."""
+        return self.fresh >= WELL * self.asked
+
 
 @dataclass(slots=True, kw_only=True)
 class Goodput:
-    """Goodput of a run. `seconds[0]` begins at the start of the load."""
+    """Goodput of a run. `seconds[0]` begins at `begin_us`, the start of the load."""
 
+    begin_us: int = 0
     asked: int = 0
     in_time: int = 0
+    late: list[Delay] = field(default_factory=list)
+    """A delay for each request that was not answered in time."""
     by_tier: dict[str, int] = field(default_factory=dict)
     """Requests answered in time, by tier: `fresh` and `stale` are rankings by the model, `popularity` and `static` are
     fallbacks."""
@@ -64,7 +74,7 @@ def goodput(
 
     `timeout_us`: how long users wait for an answer. `dark`: (begin, end) of each power cut.
     """
-    found = Goodput(seconds=[Second() for _ in range(max(1, (end_us - begin_us) // MILLION))])
+    found = Goodput(begin_us=begin_us, seconds=[Second() for _ in range(max(1, (end_us - begin_us) // MILLION))])
     seconds = found.seconds
     for operation in operations:
         place = (operation.invoke - begin_us) // MILLION
@@ -73,12 +83,14 @@ def goodput(
         second = seconds[place]
         second.asked += 1
         second.sent += operation.attempts
-        if operation.outcome == "ok" and (operation.returned or 0) - operation.invoke <= timeout_us:
+        if is_in_time(operation, timeout_us):
             second.in_time += 1
             tier = operation.tier or "?"
             second.fresh += tier == "fresh"
             found.by_tier[tier] = found.by_tier.get(tier, 0) + 1
             found.oldest_ms = max(found.oldest_ms, (operation.age_us or 0) // 1000)
+        else:
+            found.late.append(delay_of(operation, timeout_us, answered=operation.outcome == "ok"))
     found.asked = sum(second.asked for second in seconds)
     found.in_time = sum(second.in_time for second in seconds)
     asked = [second for second in seconds if second.asked]
@@ -91,7 +103,7 @@ def goodput(
         found.restored_us = max(until for _, until in dark)
         restored = (found.restored_us - begin_us) / MILLION
         found.well_again_s = _since(restored, [s.in_time >= WELL * s.asked for s in seconds])
-        found.fresh_again_s = _since(restored, [s.fresh >= WELL * s.asked for s in seconds])
+        found.fresh_again_s = _since(restored, [s.is_fresh for s in seconds])
     return found
 
 
@@ -100,7 +112,32 @@ def _since(restored: float, good: Sequence[bool]) -> float | None:
     last_bad = max((place for place, is_good in enumerate(good) if not is_good), default=-1)
     if last_bad == len(good) - 1:
         return None
-    return round(max(0.0, last_bad + 1 - restored), 1)
+    return _recovery_s(restored, last_bad + 1)
+
+
+def _recovery_s(restored_s: float, good_from_s: int) -> float:
+    return round(max(0.0, good_from_s - restored_s), 1)
+
+
+def _stale_times(found: Goodput, limit_s: float) -> list[Delay]:
+    """Return a delay for each row of seconds with too few fresh answers that ends more than `limit_s` after the last return of
+    power, or not at all."""
+    if found.restored_us is None:
+        return []
+    restored_s, limit_us = (found.restored_us - found.begin_us) / MILLION, int(limit_s * MILLION)
+    delays, end_s = [], 0
+    for is_fresh, row in groupby(second.is_fresh for second in found.seconds):
+        begin_s, end_s = end_s, end_s + len(list(row))
+        ended = end_s < len(found.seconds)
+        if is_fresh or (ended and _recovery_s(restored_s, end_s) <= limit_s):
+            continue
+        begin_us, end_us = found.begin_us + begin_s * MILLION, found.begin_us + end_s * MILLION
+        if begin_us <= found.restored_us + limit_us:
+            delays.append(Delay(found.restored_us, end_us, limit_us, ended))
+        else:
+            # The first and the last second of the row may each have been good for the most part.
+            delays.append(Delay(begin_us, end_us, min(2 * MILLION, end_us - begin_us), ended=False))
+    return delays
 
 
 def check_goodput(found: Goodput, required: Requirements) -> list[Check]:
@@ -115,6 +152,8 @@ def check_goodput(found: Goodput, required: Requirements) -> list[Check]:
                 f"{found.share:.2%} of {found.asked:,} rank requests were answered in time ({tiers or 'none'}); at least "
                 f"{required.min_in_time:.2%} are required",
                 found.asked,
+                delays=found.late,
+                tolerated=allowed_misses(found.asked, required.min_in_time),
             )
         )
     if required.max_recovery_s:
@@ -124,14 +163,9 @@ def check_goodput(found: Goodput, required: Requirements) -> list[Check]:
             if again is None
             else f"came from fresh models again {again:g} s after the last restore"
         )
-        checks.append(
-            Check(
-                "fresh_again",
-                again is not None and again <= required.max_recovery_s,
-                f"answers {outcome}; allowed {required.max_recovery_s:g} s",
-                found.asked,
-            )
-        )
+        delays = _stale_times(found, required.max_recovery_s)
+        detail = f"answers {outcome}; allowed {required.max_recovery_s:g} s"
+        checks.append(Check("fresh_again", found.restored_us is not None and not delays, detail, found.asked, delays=delays))
     return checks
 
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import numpy as np
 
+from sim.check.delay import Delay
 from sim.check.history import HistoryError
-from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict
+from sim.check.verdict import BUSY_MACHINE, Check, CheckJson, RunVerdict
 
 STALLS_FILE: Final = "stalls.jsonl"
 SAMPLE_US: Final = 25_000
@@ -76,41 +76,6 @@ _CAUSES: Final = {
 """Field of a `Sample` -> its description, which a duration follows."""
 
 
-@dataclass(slots=True, frozen=True)
-class Delay:
-    """A time in which something was awaited for longer than a check allows."""
-
-    begin_us: int
-    end_us: int
-    limit_us: int
-    ended: bool = True
-    """False if what was awaited never came, as with a request that timed out. Then nobody knows how much time was lacking."""
-
-    @property
-    def since_us(self) -> int:
-        """From when on stalls count. A request that is refused at once has no duration, but suffers from what came before."""
-        return min(self.begin_us, self.end_us - self.limit_us)
-
-    @property
-    def needed_us(self) -> int:
-        """How much time stalls must have taken to explain the delay."""
-        length_us = self.end_us - self.since_us
-        excess_us = length_us - self.limit_us
-        if not self.ended:
-            return max(excess_us, length_us // 2, SAMPLE_US)
-        # Every machine has some short waits. They must not excuse each result that is just above its limit.
-        return max(excess_us, self.limit_us // 10, SAMPLE_US)
-
-
-@dataclass(slots=True, frozen=True)
-class Lateness:
-    """All delays that count against one check."""
-
-    delays: Sequence[Delay]
-    tolerated: int = 0
-    """With this many delays, the check would still pass."""
-
-
 class Stalls:
     """The stalls of a run on a time axis."""
 
@@ -164,7 +129,10 @@ class Stalls:
 
     def explain(self, delay: Delay) -> bool:
         """Return whether the stalls during a delay are long enough to be its cause."""
-        return self.lost_us(delay.since_us, delay.end_us) >= delay.needed_us
+        length_us = delay.end_us - delay.since_us
+        # Every machine has some short waits. They must not excuse each result that is just above its limit.
+        least_us = delay.limit_us // 10 if delay.ended else length_us // 2
+        return self.lost_us(delay.since_us, delay.end_us) >= max(length_us - delay.limit_us, least_us, SAMPLE_US)
 
     def describe(self, begin_us: int, end_us: int, origin_us: int) -> str:
         """Say what was measured in this time. `origin_us`: the beginning of the run."""
@@ -226,14 +194,14 @@ def read_stalls(folder: Path) -> Stalls | None:
     return Stalls(samples) if samples else None
 
 
-def excuse(verdict: RunVerdict, lateness: Mapping[str, Lateness], stalls: Stalls) -> None:
+def excuse(verdict: RunVerdict, of_time: Mapping[str, Check], stalls: Stalls) -> None:
     """Move each failed check that the stalls explain from `checks` to `not_made`, and make the run void.
 
-    `lateness`: name of a check -> its delays. A check that is not in it is never excused."""
+    `of_time`: the checks of real time with their delays, by name. No other check is ever excused."""
     excused: list[CheckJson] = []
     evidence = ""
     for check in verdict["checks"]:
-        late = lateness.get(check["name"])
+        late = of_time.get(check["name"])
         if check["passed"] or late is None or len(late.delays) <= late.tolerated:
             continue
         unexplained = [delay for delay in late.delays if not stalls.explain(delay)]

@@ -3,10 +3,13 @@ time. The harmless program is needed for comparison, because all nodes run on on
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
+from sim.check.delay import Delay, late_requests
 from sim.check.history import Operation
 from sim.check.records import FaultRecord
 from sim.check.verdict import Check
@@ -15,39 +18,51 @@ HOSTILE = "hostile"
 BUSY = "busy"
 MAX_MORE_UNANSWERED = 0.01
 """The share of operations that an attack may leave without an answer: as many as the 99th percentile leaves out."""
+ELECTION_US = 500_000
+"""The cause of an election lies within this time before the first sample with the new term."""
 
 
-def check_under_attack(operations: Sequence[Operation], faults: Sequence[FaultRecord], max_ratio: float) -> list[Check]:
+def check_under_attack(
+    operations: Sequence[Operation], faults: Sequence[FaultRecord], max_ratio: float, metrics: Iterable[Mapping[str, Any]] = ()
+) -> list[Check]:
     """Compare the effects of the faults `hostile` (attacks) with those of the faults `busy` (the harmless program).
 
     Compares latency and elections if the run had both kinds, and checks the nodes' memory use if it was measured.
     `faults`: the records of all faults, as in run.json. `max_ratio`: highest allowed ratio of the 99th percentile latencies.
+    `metrics`: the rows of metrics.jsonl, which tell when the elections were.
     """
     attacks, controls = ([f for f in faults if f["kind"] == kind and "elections" in f] for kind in (HOSTILE, BUSY))
     checks: list[Check] = []
     if attacks and controls:
-        attacked, normal = operations_during(operations, attacks), operations_during(operations, controls)
+        (attacked, lost), (normal, control_lost) = _split_by_outcome(operations, attacks), _split_by_outcome(operations, controls)
         attack_ms, control_ms = percentile_99_ms(attacked), percentile_99_ms(normal)
         attack_terms, control_terms = (sum(fault["elections"] for fault in kind) for kind in (attacks, controls))
         # The percentile knows only answered operations. An attack must not look good because its victims got no answer.
-        attack_lost, control_lost = (_share_unanswered(operations, kind) for kind in (attacks, controls))
-        starved = attack_lost > control_lost + MAX_MORE_UNANSWERED
-        unanswered = f"; {attack_lost:.1%} of the operations got no answer during the attack" if starved else ""
+        sent = [*attacked, *lost]
+        lost_share = len(lost) / max(1, len(sent))
+        starved = lost_share > len(control_lost) / max(1, len(normal) + len(control_lost)) + MAX_MORE_UNANSWERED
+        unanswered = f"; {lost_share:.1%} of the operations got no answer during the attack" if starved else ""
+        limit_ms = max_ratio * control_ms
         # The number of new terms is negative if no node told its term at the end of a fault.
         terms_known = all(fault["elections"] >= 0 for fault in [*attacks, *controls])
         checks = [
             Check(
                 "latency_under_attack",
-                attack_ms <= max_ratio * control_ms and not starved,
+                attack_ms <= limit_ms and not starved,
                 f"99th percentile latency: {attack_ms:.1f} ms during the attack, {control_ms:.1f} ms while a harmless program "
                 f"used as much CPU time; allowed {max_ratio:g} times as much{unanswered}",
                 min(len(attacked), len(normal)),
+                delays=[] if math.isinf(limit_ms) else late_requests(sent, int(limit_ms * 1000)),
+                # The percentile is interpolated, so it may be too high with exactly one slow operation in a hundred.
+                tolerated=max(0, len(sent) - 1) // 100,
             ),
             Check(
                 "leader_under_attack",
                 attack_terms <= control_terms or not terms_known,
                 f"{attack_terms} new terms during the attack, {control_terms} while the harmless program ran",
                 int(terms_known),
+                delays=_elections_during(attacks, metrics),
+                tolerated=control_terms,
             ),
         ]
     memory = [(node, use) for attack in attacks for node, use in attack.get("memory", {}).items()]
@@ -67,23 +82,22 @@ def check_under_attack(operations: Sequence[Operation], faults: Sequence[FaultRe
     return checks
 
 
-def operations_during(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> list[Operation]:
-    """Return the successful operations that began during one of the faults."""
-    return [
-        o
-        for o in operations
-        if o.returned is not None and o.outcome == "ok" and any(f["at_us"] <= o.invoke < f["until_us"] for f in faults)
-    ]
+def _split_by_outcome(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> tuple[list[Operation], list[Operation]]:
+    """Return the operations that began during one of the faults: those that succeeded, and the others."""
+    sent = [o for o in operations if any(fault["at_us"] <= o.invoke < fault["until_us"] for fault in faults)]
+    return [o for o in sent if o.outcome == "ok" and o.returned is not None], [o for o in sent if o.outcome != "ok"]
 
 
-def unanswered_during(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> list[Operation]:
-    """Return the operations that began during one of the faults, and did not succeed."""
-    return [o for o in operations if o.outcome != "ok" and any(f["at_us"] <= o.invoke < f["until_us"] for f in faults)]
-
-
-def _share_unanswered(operations: Sequence[Operation], faults: Sequence[FaultRecord]) -> float:
-    unanswered = len(unanswered_during(operations, faults))
-    return unanswered / max(1, unanswered + len(operations_during(operations, faults)))
+def _elections_during(attacks: Sequence[FaultRecord], metrics: Iterable[Mapping[str, Any]]) -> list[Delay]:
+    """Return a delay for each new term during an attack."""
+    delays, term = [], 0
+    for row in metrics:
+        if "event" in row or row.get("term", 0) <= term:
+            continue
+        if any(attack["at_us"] <= row["t"] <= attack["until_us"] + ELECTION_US for attack in attacks):
+            delays += [Delay(row["t"] - ELECTION_US, row["t"], ELECTION_US, ended=False)] * (row["term"] - term)
+        term = row["term"]
+    return delays
 
 
 def percentile_99_ms(operations: Sequence[Operation]) -> float:

@@ -105,7 +105,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         verdict["served_without"] = away
     if beyond:
         verdict["beyond_promise"] = beyond
-    weigh_stalls(verdict, folder, facts, operations, scenario, served)
+    weigh_stalls(verdict, checks, folder, facts, scenario.require)
     write_verdict(verdict, folder)
     return verdict
 
@@ -155,7 +155,7 @@ def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> 
             if wait_us is not None and wait_us > limit_s * 1e6:
                 late.append(f"writes resumed {wait_us / 1e6:.1f} s after the end of cut {number}")
     if agreement.failures:
-        return Check(name, False, "; ".join([*agreement.failures, *late]), count)
+        return Check(name, False, "; ".join([*agreement.failures, *late]), count, delays=own.wait_for_recovery(run.facts))
     if agreement.adapter_bug:
         return _not_made(name, agreement.adapter_bug)
     if not late:
@@ -164,7 +164,8 @@ def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> 
         but = f", but for {', '.join(silent)}, whose files were damaged" if silent else ""
         return Check(name, True, f"every node serves again{but}", count)
     if limit_s is not None:
-        return Check(name, False, f"not within `recovery_s`, {limit_s:g} s: {'; '.join(late)}", count)
+        detail = f"not within `recovery_s`, {limit_s:g} s: {'; '.join(late)}"
+        return Check(name, False, detail, count, delays=own.wait_for_recovery(run.facts))
     reason = f"the time for the recovery ran out before the nodes agreed: {'; '.join(late)}. {_more_time(run)}"
     void.append(reason)
     return _not_made(name, reason)
@@ -179,7 +180,7 @@ def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement, vo
     yield _check_recovery(run, agreement, void)
     yield _check_surprises(run)
     if scenario.stop.in_time:
-        yield own.check_not_stopped(run.facts.get("stopped", ""), scenario.stop)
+        yield own.check_not_stopped(run, scenario)
 
 
 def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[_Result]:

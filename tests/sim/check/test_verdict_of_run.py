@@ -40,7 +40,7 @@ def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, qual
     checked = check_everything(made.operations, folders, made.fresh_state(), fresh_limit_us=1000, digests_at=[made.index])
     operations = made.operations
     final = dict.fromkeys(("n1", "n2", "n3"), (made.index, digest or made.state.digest()))
-    return assemble(
+    verdict, _ = assemble(
         facts=FACTS,
         operations=operations,
         findings=checked.findings,
@@ -53,6 +53,7 @@ def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, qual
         hr_at_10=quality or Quality(0.66, 0.662, 0.6675),
         required=required,
     )
+    return verdict
 
 
 def failed(verdict) -> list[str]:

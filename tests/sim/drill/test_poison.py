@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from virtual_drills import explained, failed, made, run
 
+from sim.drill import judge
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.workload.synthetic import synthetic
@@ -45,9 +46,14 @@ def test_with_a_plain_rollback_the_poison_comes_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_one_fake_user_does_no_harm_and_raises_no_alarm(tmp_path: Path) -> None:
+def test_one_fake_user_does_no_harm_and_raises_no_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    late: list[str] = []
+    monkeypatch.setattr(
+        judge, "weigh_stalls", lambda _, checks, *rest: late.extend(c.name for c in checks if len(c.delays) > c.tolerated)
+    )
     verdict = verdict_of(tmp_path, {"users = 2000": "users = 1"})
     assert failed(verdict) == ["poison_alarm", "poison_gone"]
+    assert late == ["poison_alarm", "poison_gone", "quality_restored"]
     assert "the poison did no harm" in verdict["void_reasons"][0]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -11,22 +12,25 @@ import pytest
 from virtual_drills import KV, explained, failed, made, run
 
 from node.admin.errors import ClusterError
+from sim.check.delay import Delay, allowed_misses
 from sim.check.history import HistoryError, Operation
-from sim.check.run.all_checks import bare_verdict
+from sim.check.run.all_checks import bare_verdict, check_quality
 from sim.check.run.availability import check_outages, check_ranking, rank_availability, write_outages
 from sim.check.run.goodput import check_goodput, goodput
-from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALLS_FILE, Delay, Sample, Stalls, read_stalls
-from sim.check.verdict import BUSY_MACHINE, FAILED, VOID, Check, Requirements, RunFacts, exit_code, sentence
-from sim.drill.delays import weigh_stalls
+from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALLS_FILE, Sample, Stalls, read_stalls
+from sim.check.verdict import BUSY_MACHINE, FAILED, VOID, Check, Quality, Requirements, RunFacts, exit_code, sentence
+from sim.drill.delays import OF_TIME, weigh_stalls
 from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reasons_for_void
 from sim.drill.program import Drill
 from sim.report.html import render
+from sim.report.run_folder import iterate_metrics
 from sim.scenario import scenario
 from sim.scenario.scenario import ServiceThreshold
 
 MS = 1000
 S = 1_000_000
 END_US = 20 * S
+BRIDGE = scenario.load("bridge")
 
 
 def samples(*standstills: tuple[int, int], cause: str = "harness_us", waiting: float = 0.0) -> list[Sample]:
@@ -110,8 +114,12 @@ def fault(kind: str, at_us: int, until_us: int, **more: Any) -> dict[str, Any]:
     return {"label": kind, "kind": kind, "what": "", **times, "progress": True, "bit": True, "pairs": [], "counts": {}, **more}
 
 
-def verdict_of(folder: Path, history: list[Operation], *more: Check, min_cuts: int = 1, **changed: Any) -> Any:
-    """Judge an invented run with a cut from 1 s to 2 s. `changed`: facts of run.json."""
+def verdict_of(folder: Path, history: list[Operation], *more: Check, **changed: Any) -> Any:
+    return judged(folder, history, *more, **changed)[0]
+
+
+def judged(folder: Path, history: list[Operation], *more: Check, min_cuts: int = 1, **changed: Any) -> tuple[Any, list[Check]]:
+    """Return the verdict and the checks of an invented run with a cut from 1 s to 2 s. `changed`: facts of run.json."""
     facts = {
         "begin_us": 0, "load_begin_us": 0, "load_end_us": END_US, "duration_s": 21, "faults": [], "unsteady": "", "stopped": "",
         "cuts": [{"domain": "a", "at_us": S, "restored_at_us": 2 * S, "leader_domain": True, "between_write_and_fsync": True,
@@ -119,20 +127,20 @@ def verdict_of(folder: Path, history: list[Operation], *more: Check, min_cuts: i
         "writes_unsettled": 0, "writes_begun": 1, "caught_up": True, "behind": [], "surprises": [], "digests": {"n1": []},
     } | changed  # fmt: skip
     required = Requirements(min_cuts=min_cuts, min_writes_per_s=10, max_progress_ms=1000, min_in_time=0.99, max_recovery_s=2)
-    plan = replace(scenario.load("bridge"), require=required, stop=ServiceThreshold(0.9, 2))
+    plan = replace(BRIDGE, require=required, stop=ServiceThreshold(0.9, 2))
     plan = replace(plan, faults=plan.faults[:1] * len(facts["faults"]))
     recorded = RecordedRun(facts, history, {}, {}, {})
     outages, availability = write_outages(history, [S], END_US, [5 * S]), rank_availability(history)
     served = goodput(history, plan.answer_timeout_us, 0, END_US, [(S, 2 * S)])
     checks = [
-        check_outages(outages, required), check_ranking(availability, required), check_reads(history, plan),
-        *check_goodput(served, required), *check_record(recorded, plan), *more,
+        check_outages(outages, required), check_ranking(history, availability, required), check_reads(history, plan),
+        *check_goodput(served, required), *check_record(recorded, plan, iterate_metrics(folder)), *more,
     ]  # fmt: skip
     how = RunFacts(seed=1, command="", scenario="invented", duration_s=21, versions={}, machine={})
     void = reasons_for_void(recorded, plan)
     verdict = bare_verdict(how, checks, availability, outages, recorded.cuts, facts["faults"], required, void)
-    weigh_stalls(verdict, folder, facts, history, plan, served)
-    return verdict
+    weigh_stalls(verdict, checks, folder, facts, required)
+    return verdict, checks
 
 
 SILENCE = (8 * S, 10 * S)
@@ -167,6 +175,40 @@ def test_checks_of_real_time_are_void_only_if_the_machine_stalled_when_they_fail
     assert {check["name"] for check in verdict["not_made"]} == names
     assert BUSY_MACHINE in sentence(verdict)
     assert "the drill stood still for" in sentence(verdict)
+
+
+@pytest.mark.medium
+def test_a_check_of_time_that_fails_has_more_delays_than_it_tolerates(tmp_path: Path) -> None:
+    (tmp_path / "metrics.jsonl").write_text(f'{{"t": 0, "term": 1}}\n{{"t": {10200 * MS}, "term": 2}}\n')
+    rng, have_failed = random.Random(1), set()
+    for _ in range(80):
+        span = rng.choice([(0, END_US), (7 * S, 12 * S)])  # the whole run, or the attack
+        begins = [rng.randrange(*span, 20 * MS) for _ in range(rng.randrange(4))]
+        history = operations(*((at, at + rng.choice([40, 60, 80, 200, 220, 980, 1000, 1020, 3000]) * MS) for at in begins))
+        facts = {
+            "faults": rng.choice([ATTACK, [fault("pause", 3 * S, rng.choice([*begins, 0]) // 2 + 5 * S)]]),
+            "writes_unsettled": rng.randrange(2), "caught_up": rng.random() < 0.5,
+            "stopped": rng.choice(["", "too few"]), "ended_early_us": rng.randrange(END_US),
+        }  # fmt: skip
+        worse = [check_quality(name, Quality(0.1, 0.5), Requirements(), [TIMEOUT]) for name in ("hr_at_10", "ndcg_at_10")]
+        for check in judged(tmp_path, history, *worse, **facts)[1]:
+            assert check.passed or len(check.delays) > check.tolerated, (check, begins)
+            assert check.name in OF_TIME or not check.delays
+            have_failed |= set() if check.passed else {check.name}
+    assert set(OF_TIME) - have_failed == {"poison_alarm", "poison_gone", "quality_restored"}  # see test_poison.py
+
+
+@pytest.mark.parametrize(("count", "share", "misses"), [(100, 0.07, 93), (100, 0.99, 1), (99, 0.99, 0), (5, 1.0, 0), (0, 0.5, 0)])
+def test_the_allowed_misses_agree_with_the_required_share(count: int, share: float, misses: int) -> None:
+    assert allowed_misses(count, share) == misses
+
+
+def test_delays_neither_excuse_a_check_of_safety_nor_appear_in_the_verdict(tmp_path: Path) -> None:
+    record(tmp_path, samples((0, END_US)))
+    verdict = verdict_of(tmp_path, operations(), Check.of_time("writes_in_log", [OUTAGE], "broken", 1))
+    assert failed(verdict) == ["writes_in_log"]
+    assert list(verdict["checks"][-1]) == ["name", "passed", "detail", "counted", "needs_count"]
+    assert "gaps" not in verdict["write_outages"][0]
 
 
 def test_a_long_stall_does_not_hide_a_shorter_outage_of_the_cluster_alone(tmp_path: Path) -> None:

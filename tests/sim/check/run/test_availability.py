@@ -243,3 +243,11 @@ def test_refused_and_unknown_writes_are_no_progress() -> None:
     operations = acks(6)
     operations[0].outcome = "refused"
     assert not check_progress_after(operations, [window(2, 5)], BOUND, 20 * S).passed
+
+
+@pytest.mark.parametrize(("stopping", "delays_ms"), [({}, [(1000, 2500), (990, 2500)]), ({2: "no quorum is left"}, [])])
+def test_a_gap_that_begins_just_before_a_cut_is_a_delay_only_if_that_cut_must_not_stop_writes(stopping, delays_ms) -> None:
+    outages = write_outages(writes([600, 990, 2500, 2600]), [500 * MS, 1000 * MS], 2600 * MS)
+    check = check_outages(outages, Requirements(), stopping)
+    assert [(delay.begin_us // MS, delay.end_us // MS) for delay in check.delays] == delays_ms
+    assert check.passed is not bool(delays_ms)

@@ -14,7 +14,6 @@ from click.testing import CliRunner
 
 from node.admin.errors import ClusterError
 from sim.cli.drill.explore import explore
-from sim.drill import delays
 from sim.drill.explore import runs
 from sim.drill.explore.campaign import Campaign, Progress
 from sim.drill.explore.exploration import Exploration
@@ -138,11 +137,6 @@ def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possi
     assert campaign(tmp_path / "void", ["partition", "kill"]).run().void_reasons == ["no fault of kind kill took effect"]
     drills.limit, drills.error = len(drills.made) + 1, ClusterError("no start")
     assert campaign(tmp_path / "broken", ["partition"]).run().exit_code == 3
-
-
-def test_the_checks_of_time_are_those_that_a_stall_can_excuse():
-    methods = SimpleNamespace(**{name: lambda *_: None for name in vars(delays._Run) if not name.startswith("__")})
-    assert set(delays._Run.lateness_of(methods, None, set())) == set(delays.OF_TIME)
 
 
 def test_a_failure_that_only_a_part_of_a_schedule_shows_is_a_finding_too(tmp_path, monkeypatch):

@@ -155,7 +155,10 @@ def test_allowed_stale_reads_must_still_return_what_was_written(value: str, hold
 )
 def test_only_a_stated_time_makes_a_slow_recovery_a_failure(agreement: Agreement, recovery_s: int, outcome: bool | None) -> None:
     void: list[str] = []
-    assert outcomes([_check_recovery(run_of([], {"recovery_s": recovery_s}), agreement, void)]) == {"all_recovered": outcome}
+    run = run_of([], {"recovery_s": recovery_s}, surprises=[], load_end_us=0, duration_s=9)
+    result = _check_recovery(run, agreement, void)
+    assert outcomes([result]) == {"all_recovered": outcome}
+    assert not isinstance(result, Check) or result.delays
     assert ("set `recovery_s`" in "".join(void)) == (outcome is None)
 
 
