@@ -17,6 +17,7 @@ from markupsafe import Markup
 from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
 from sim.check.verdict import RunVerdict, checks_not_made, is_empty, sentence
+from sim.report.counterexample import counterexample
 from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
 from sim.report.svg import duration
@@ -64,6 +65,7 @@ def page(run: Run) -> str:
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),
         system=verdict.get("system"),
         timeline=Markup(timeline(run)),
+        counterexample=counterexample(run),
         cuts=_cuts(run),
         rejoin=duration(REJOIN_US),
         later=[f"{gap['gap_us'] / 1000:.0f} ms at {(gap['begin_us'] - run.begin_us) / 1e6:.2f} s" for gap in later_gaps(verdict)],

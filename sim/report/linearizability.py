@@ -163,6 +163,8 @@ _SCROLL: Final = "<script>for(const e of document.querySelectorAll('.scroll'))e.
 _LANE: Final = 26
 _STEP: Final = 66
 _LEFT: Final = 110
+_NAME: Final = 28
+"""Maximum number of characters in the name of a lane."""
 
 
 def page(ops: Sequence[Op], verdict: Verdict, title: str) -> str:
@@ -207,13 +209,14 @@ def describe_cell(ops: Sequence[Op], cell: CellVerdict) -> list[str]:
     return lines
 
 
-def drawing(ops: Sequence[Op], cell: CellVerdict) -> str:
-    """Return the SVG of one cell.
+def drawing(ops: Sequence[Op], cell: CellVerdict, most: int = DRAWN, step: int = _STEP) -> str:
+    """Return the SVG of one cell, with at most `most` operations and `step` pixels from one event to the next.
 
     Each process has its own lane, a horizontal row for its bars. The process gets further lanes for operations that
     began before an earlier one had returned.
     """
-    shown = bars(ops, cell, DRAWN)
+    shown = bars(ops, cell, most)
+    left = max([_LEFT, *(round(svg.text_width(client(bar.op)[:_NAME])) + 12 for bar in shown)])
     last = max((max(bar.start, bar.end or 0) for bar in shown), default=0) + 1
     lanes: list[tuple[int, object]] = []
     place_of: list[int] = []
@@ -225,27 +228,30 @@ def drawing(ops: Sequence[Op], cell: CellVerdict) -> str:
             lanes.append((end, bar.op.process))
         lanes[lane] = (end, bar.op.process)
         place_of.append(lane)
-    width, height = _LEFT + (last + 1) * _STEP + 20, len(lanes) * _LANE + 20
+    width, height = left + (last + 1) * step + 20, len(lanes) * _LANE + 20
     parts = []
     named: set[int] = set()
     for bar, lane in zip(shown, place_of, strict=True):
         y = 10 + lane * _LANE
         if lane not in named:
             named.add(lane)
-            parts += [svg.text(6, y + 14, client(bar.op)[:16], "name"), svg.line(_LEFT, y + 22, width, y + 22, "grid")]
-        x = _LEFT + bar.start * _STEP
-        x2 = _LEFT + (last if bar.end is None else bar.end) * _STEP
+            parts += [svg.text(6, y + 14, client(bar.op)[:_NAME], "name"), svg.line(left, y + 22, width, y + 22, "grid")]
+        x = left + bar.start * step
+        x2 = left + (last if bar.end is None else bar.end) * step
         kind = "illegal" if bar.illegal else {READ: "read", CAS: "cas"}.get(bar.op.kind, "change")
         fading = " open" if bar.end is None else ""
         line = f", line {bar.op.line}" if bar.op.line is not None else ""
         order = f"; number {bar.order} in the order" if bar.order is not None else ""
         length = max(x2 - x, 8)
-        drawn = [
-            svg.rect(x, y, length, 20, kind + fading, radius=3),
-            svg.text(x + 5, y + 14, _label(bar.op, length), "white" if bar.illegal else ""),
-        ]
+        drawn = [svg.rect(x, y, length, 20, kind + fading, radius=3)]
+        later = (left + other.start * step for other, at in zip(shown, place_of, strict=True) if at == lane)
+        inside, beside = _label(bar.op, length), _label(bar.op, min((at for at in later if at > x), default=width) - x - length)
+        if len(beside) > len(inside):
+            drawn.append(svg.text(x + length + 4, y + 14, beside))
+        else:
+            drawn.append(svg.text(x + 5, y + 14, inside, "white" if bar.illegal else ""))
         if bar.point is not None:
-            px = _LEFT + round(bar.point * _STEP)
+            px = left + round(bar.point * step)
             drawn += [svg.circle(px, y + 20, 3.5, "point"), svg.text(px + 5, y + 24, str(bar.order), "name order")]
         parts.append(svg.group(drawn, title=f"{client(bar.op)}: {describe(bar.op)}{line}{order}"))
     return svg.picture(parts, width, height, "The operations of each process", sized=True)

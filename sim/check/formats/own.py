@@ -36,6 +36,16 @@ def convert(operations: Iterable[Operation]) -> list[Op]:
     return made
 
 
+def as_texts(operations: Sequence[Operation]) -> list[Op]:
+    """Convert operations for the general checker. Keys and values become texts, as the system knows them."""
+    ops = convert(operations)
+    for op in ops:
+        op.key, op.value, op.expected = (
+            one.decode() if isinstance(one, bytes) else one for one in (op.key, op.value, op.expected)
+        )
+    return ops
+
+
 def _unpacked(data: bytes | None, what: str) -> Any:
     try:
         value = msgpack.unpackb(data or b"", raw=False)

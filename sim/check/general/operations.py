@@ -66,6 +66,13 @@ def return_time(op: Op) -> int:
     return op.returned
 
 
+def without_unseen(ops: Sequence[Op]) -> list[Op]:
+    """Leave out the changes with an unknown outcome whose values nobody saw. Values are unique, so these explain nothing, but
+    each could double the work of the search."""
+    seen = {op.value if op.kind == READ else op.expected for op in ops}
+    return [op for op in ops if op.returned is not None or op.value in seen]
+
+
 def describe(op: Op) -> str:
     """Describe an operation in a few words."""
     if op.name:

@@ -6,9 +6,8 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from sim.check.formats import convert
+from sim.check.formats.own import as_texts
 from sim.check.general import CAS, READ, Op
-from sim.check.history import Operation
 from sim.check.verdict import Check, NotMade
 from sim.drill.judge import RecordedRun
 from sim.drill.systems.load import WRITER, key_of
@@ -151,16 +150,6 @@ class KeptWrites:
             yield Check(
                 "refused_stay_out", not present, detail or f"{self._refused:,} refused writes had no effect", self._refused
             )
-
-
-def as_texts(operations: Sequence[Operation]) -> list[Op]:
-    """Convert operations for the general checker. Keys and values become texts, as the system knows them."""
-    ops = convert(operations)
-    for op in ops:
-        op.key, op.value, op.expected = (
-            one.decode() if isinstance(one, bytes) else one for one in (op.key, op.value, op.expected)
-        )
-    return ops
 
 
 def final_values(changes: Sequence[Op]) -> list[object]:

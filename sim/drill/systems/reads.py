@@ -7,12 +7,14 @@ from bisect import bisect_right
 from collections.abc import Collection, Container, Iterator, Sequence
 from typing import Final
 
+from sim.check.formats.own import as_texts
 from sim.check.general import READ, Op, Outcome, check_history, describe
+from sim.check.general.operations import without_unseen
 from sim.check.history import Operation
 from sim.check.records import nodes_of
 from sim.check.verdict import Check, NotMade
 from sim.drill.judge import GENERAL_S, RecordedRun
-from sim.drill.systems.kept import TRADE_OFF, as_texts
+from sim.drill.systems.kept import TRADE_OFF
 from sim.drill.systems.load import OVERWRITER, WRITER, key_of
 
 LINEARIZABLE: Final = "general_linearizable"
@@ -54,13 +56,6 @@ def check_values_alone(run: RecordedRun) -> Check:
 
 def _on_registers(run: RecordedRun) -> list[Operation]:
     return [o for o in run.operations if not o.client.startswith((WRITER, OVERWRITER))]
-
-
-def without_unseen(ops: Sequence[Op]) -> list[Op]:
-    """Leave out the changes with an unknown outcome whose values nobody saw. Values are unique, so these explain nothing, but
-    each could double the work of the search."""
-    seen = {op.value if op.kind == READ else op.expected for op in ops}
-    return [op for op in ops if op.returned is not None or op.value in seen]
 
 
 def _check_values(ops: Sequence[Op]) -> Check | NotMade:

@@ -12,10 +12,10 @@ from drilled_systems import Memory
 from node.admin.errors import ClusterError
 from sim.bench.system_table import Row, cells, notes
 from sim.check.general import CAS, READ, WRITE, Op
+from sim.check.general.operations import without_unseen
 from sim.drill.run import run_drill
 from sim.drill.systems.connection import CallFailed, NodeConnection
 from sim.drill.systems.plan import Subject, fit
-from sim.drill.systems.reads import without_unseen
 from sim.scenario.scenario import ScenarioError, load
 from sim.systems.system import Node, Refused
 
