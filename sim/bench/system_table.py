@@ -11,8 +11,9 @@ from typing import Final
 from node.admin.errors import ClusterError
 from sim.bench import page
 from sim.bench.machine import Environment
-from sim.check.verdict import RunVerdict
+from sim.check.verdict import FAILED_OVER, UNFLUSHED, RunVerdict
 from sim.drill.run import run_drill
+from sim.drill.untested import UNSYNCED, made_in, never_tested, untested_in
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError, name_of
 from sim.systems import lookup
@@ -30,6 +31,10 @@ LEGEND: Final = (
     "Recovery: from the return of all power to the first acknowledged write, the median of the three cuts.",
     "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
 )
+_LINEARIZABLE: Final = "general_linearizable"
+_LOSSES: Final = ("writes_kept", "overwrites_kept")
+_PROMISES: Final = (*_LOSSES, _LINEARIZABLE, "all_recovered", "refused_stay_out", "reads_were_written")
+"""The checks of what a system promises. How soon it answers is measured, not judged."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -51,25 +56,36 @@ class Row:
     lost: int | None = None
     linearizable: bool | None = None
     """Whether it was under a partition; with one node, across the cuts."""
+    linearizable_across_cuts: bool | None = None
     write_outage_ms: float | None = None
     outage_ended: bool | None = None
     """False if writes had not resumed when the power returned."""
     recovery_ms: float | None = None
     problems: list[str] = field(default_factory=list)
     """Other checks that failed, and drills that were void or not possible."""
+    broken: list[str] = field(default_factory=list)
+    """What the drills have found that the system's documentation rules out, each with its report."""
+    untested: list[str] = field(default_factory=list)
+    """A sentence for each thing that none of its drills has tested."""
+    conclusive: bool = False
+    """Whether one of its drills has passed or failed."""
+    interrupted: bool = False
     reports: dict[str, str] = field(default_factory=dict)
     """Scenario -> the path of its report."""
 
     @property
     def broke_promise(self) -> bool:
         """Whether something was found that the system's documentation rules out."""
+        if self.broken:
+            return True
         if self.lost:
             return bool(self.promises_durability)
         return self.linearizable is False and bool(self.promises_linearizability)
 
 
 def measure(name: str, seed: int, folder: Path, say: Callable[[str], None]) -> Row:
-    """Drill a system. The runs get folders in `folder`. `say` is called before each."""
+    """Drill a system. The runs get folders in `folder`. `say` is called before each. After Ctrl-C, the row has the results
+    of the drills that had ended."""
     try:
         system = lookup.find(name)
     except SystemUnavailable as error:
@@ -83,6 +99,10 @@ def measure(name: str, seed: int, folder: Path, say: Callable[[str], None]) -> R
             result = run_drill(scenario, system=name, seed=seed, out=folder / f"{name_of(name)}-{scenario}")
         except (ScenarioError, ClusterError, LinksError, OSError) as error:
             row.problems.append(f"{scenario}: {error}")
+        except KeyboardInterrupt:
+            row.interrupted = True
+            row.problems.append(f"{scenario}: interrupted")
+            break
         else:
             verdicts[scenario], row.reports[scenario] = result.verdict, str(result.report)
     fill(row, verdicts)
@@ -94,17 +114,21 @@ def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
     for scenario, verdict in verdicts.items():
         row.version = verdict["system"]["version"]
         passed = {check["name"]: check["passed"] for check in verdict["checks"] if not (check["passed"] and verdict["void"])}
+        row.conclusive |= not verdict["void"] or False in passed.values()
+        row.broken += _broken_promises(row, scenario, verdict)
+        if verdict["cuts"] and row.linearizable_across_cuts is not False:
+            row.linearizable_across_cuts = passed.get(_LINEARIZABLE, row.linearizable_across_cuts)
         shown = set()
         if scenario == (ISOLATION if row.nodes != 1 else DURABILITY):
-            row.linearizable = passed.get("general_linearizable")
-            shown.add("general_linearizable")
+            row.linearizable = passed.get(_LINEARIZABLE)
+            shown.add(_LINEARIZABLE)
         if scenario == DURABILITY:
             row.no_loss, waits = verdict["system"]["no_loss"], verdict["recovery_ms"]
             if "writes_kept" in passed:
                 row.acknowledged, row.lost = verdict["acked_updates"], verdict["acked_updates_lost"]
-            if waits and None not in waits:
+            if waits and None not in waits and not verdict["void"]:
                 row.recovery_ms = round(statistics.median(wait or 0 for wait in waits), 1)
-            shown |= {"writes_kept", "overwrites_kept", "general_linearizable"} if row.lost else set()
+            shown |= {*_LOSSES, _LINEARIZABLE} if row.lost else set()
         if scenario == LEADER_DARK and not verdict["void"]:
             outage, cut = verdict["write_outages"][0], verdict["cuts"][0]
             dark_us = cut["restored_at_us"] - cut["at_us"]
@@ -112,6 +136,38 @@ def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
         if failed := [name for name, holds in passed.items() if not holds and name not in shown]:
             row.problems.append(f"{scenario}: failed {', '.join(failed)}")
         row.problems += [f"{scenario}: void, because {reason}" for reason in verdict["void_reasons"]]
+    row.untested = _untested(row, verdicts)
+
+
+def _broken_promises(row: Row, scenario: str, verdict: RunVerdict) -> list[str]:
+    failed = {check["name"]: check["detail"] for check in verdict["checks"] if not check["passed"] and check["name"] in _PROMISES}
+    if not row.promises_durability and (verdict["cuts"] or failed.keys() & _LOSSES):
+        return []  # a loss that the documentation allows may explain all the rest
+    if not row.promises_linearizability:
+        failed.pop(_LINEARIZABLE, None)
+    report = f" ({row.reports[scenario]})" if scenario in row.reports else ""
+    return [f"{scenario}: {'; '.join(failed.values())}{report}"] if failed else []
+
+
+def _untested(row: Row, verdicts: Mapping[str, RunVerdict]) -> list[str]:
+    runs = [untested_in(verdict) for verdict in verdicts.values()]
+    made = {name for verdict in verdicts.values() for name in made_in(verdict)}
+    if any(verdict["cuts"] and not verdict["system"]["no_loss"] and not verdict["void"] for verdict in verdicts.values()):
+        made.add(UNSYNCED)
+    if row.nodes != 1:
+        # Only a partition gives a replica the chance to be stale, whatever the drills with cuts have checked.
+        if row.linearizable is None:
+            made.discard(_LINEARIZABLE)
+        runs.append({_LINEARIZABLE: f"Not tested: whether reads can be stale (the drill {ISOLATION} has no result)."})
+        if row.write_outage_ms is None:
+            runs.append({FAILED_OVER: f"Not tested: a failover (the drill {LEADER_DARK} has no result)."})
+    topics = (*_PROMISES, UNSYNCED, UNFLUSHED, FAILED_OVER)
+    return never_tested(({name: run[name] for name in topics if name in run} for run in runs), made)
+
+
+def is_void(rows: Sequence[Row]) -> bool:
+    """Return whether the table proves nothing, because no drill has passed or failed."""
+    return not any(row.conclusive for row in rows)
 
 
 def cells(row: Row) -> tuple[str, ...]:
@@ -124,7 +180,8 @@ def cells(row: Row) -> tuple[str, ...]:
         lost += " (documented)"
     if row.lost is not None and row.no_loss:
         lost += ", only killed"
-    if row.lost and (row.linearizable is not False or row.nodes == 1):
+    cuts_broke_it = row.lost or row.linearizable_across_cuts is False
+    if (cuts_broke_it and row.linearizable is not False) or (row.lost and row.nodes == 1):
         linearizable = "not across cuts"
     elif row.linearizable is False:
         linearizable = "no" if row.promises_linearizability else "no (documented)"
@@ -141,9 +198,11 @@ def cells(row: Row) -> tuple[str, ...]:
 
 def notes(rows: Sequence[Row]) -> list[str]:
     """Return what the reader of the table must also know."""
-    lines = [f"No unsynced data was dropped: {why}." for why in dict.fromkeys(row.no_loss for row in rows) if why]
+    sentences = dict.fromkeys(sentence for row in rows for sentence in row.untested)
+    lines = [f"{', '.join(row.system for row in rows if sentence in row.untested)}: {sentence}" for sentence in sentences]
     lines += [f"{row.system} was not run: {row.not_run}" for row in rows if row.not_run]
-    return lines + [f"{row.system}, {problem}" for row in rows for problem in row.problems]
+    lines += [f"{row.system}, {problem}" for row in rows for problem in row.problems]
+    return lines + [f"{row.system} has broken its promise in {finding}" for row in rows for finding in row.broken]
 
 
 def render(rows: Sequence[Row], machine: Environment, date: str) -> str:

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,7 @@ import click
 from node.io.terminal import echo
 from sim.bench import page, system_table
 from sim.bench.machine import environment
+from sim.check.verdict import FAILED, PASSED, VOID
 from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
 from sim.drill.run import MAX_SEED, make_folder
 from sim.scenario.scenario import ScenarioError
@@ -23,6 +25,7 @@ from sim.systems.system import SystemUnavailable
 
 SECTION: Final = "ridethrough bench systems"
 """The name in the markers around the part of a page that the command writes."""
+_VOID: Final = "Void: the table proves nothing, because no drill has passed or failed"
 
 
 @click.command("systems")
@@ -36,7 +39,8 @@ SECTION: Final = "ridethrough bench systems"
 def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | None, as_json: bool) -> None:
     """Cut the power and the network of other programs, and compare them in a table.
 
-    Exit code 1 if a system has broken its promise, 3 if nothing was measured."""
+    Exit code 1 if a system has broken its promise, also before Ctrl-C; 3 if no drill could run; 4 if all drills were void;
+    130 if interrupted."""
     for name in names:
         if name not in lookup.SHIPPED:
             try:
@@ -55,22 +59,38 @@ def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | Non
         folder = make_folder(out, "systems", {})
         say(f"{len(chosen)} systems, about a minute for each cluster; the drills go to {folder}")
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
-            rows = [system_table.measure(name, seed, folder, say) for name in chosen]
+            rows = _measure_all(chosen, seed, folder)
     except ScenarioError as error:
         fail(2, str(error), as_json)
-    except KeyboardInterrupt:
-        fail(130, "interrupted", as_json)
     machine, measured = environment(), any(row.reports for row in rows)
-    if to is not None and measured:
+    void, interrupted = system_table.is_void(rows), any(row.interrupted for row in rows)
+    if to is not None and not (void or interrupted):
         to.write_text(
             page.with_section(to, SECTION, system_table.render(rows, machine, time.strftime("%Y-%m-%d"))), encoding="utf-8"
         )
     if as_json:
-        echo(json.dumps({"environment": machine, "systems": [dataclasses.asdict(row) for row in rows]}, indent=2))
+        systems = [{**dataclasses.asdict(row), "broke_promise": row.broke_promise} for row in rows]
+        echo(json.dumps({"environment": machine, "systems": systems, "void": void, "interrupted": interrupted}, indent=2))
     else:
         show_environment(machine)
         show_table(system_table.COLUMNS, [system_table.cells(row) for row in rows], spare=("nodes", "version"))
         promises = [f"{row.system} ({row.settings}): {row.promise}" for row in rows if row.promise]
         for line in ("", *system_table.LEGEND, "", *promises, *system_table.notes(rows)):
             console.print(line, soft_wrap=True)
-    sys.exit(1 if any(row.broke_promise for row in rows) else 0 if measured else 3)
+    if interrupted or void:
+        why = "Interrupted: the table has only the drills that had ended" if interrupted else _VOID
+        echo(f"{why}{f'; {to} was not changed' if to else ''}.", err=as_json)
+    if any(row.broke_promise for row in rows):
+        sys.exit(FAILED)
+    sys.exit(130 if interrupted else 3 if not measured else VOID if void else PASSED)
+
+
+def _measure_all(names: Sequence[str], seed: int, folder: Path) -> list[system_table.Row]:
+    """Returns a row for each system, also after Ctrl-C."""
+    rows: list[system_table.Row] = []
+    with contextlib.suppress(KeyboardInterrupt):
+        for name in names:
+            rows.append(system_table.measure(name, seed, folder, say))
+            if rows[-1].interrupted:
+                break
+    return rows + [system_table.Row(system=name, not_run="interrupted", interrupted=True) for name in names[len(rows) :]]
