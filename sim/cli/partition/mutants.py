@@ -40,7 +40,7 @@ NOT_WITH_RANDOM: Final = (
     "--random works with --protocol raft or bft, and without --only, --show, --list and --markdown; to run a random mutant "
     "again, use --only with its name and without --random"
 )
-EXIT_OK, EXIT_UNCAUGHT = 0, 1
+EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
 
 
 @click.command("mutants")
@@ -119,7 +119,8 @@ def mutants(
     run with its faults. A mutant counts as caught if a check reports a violation. A run without progress counts only if the
     safeguard is for liveness. If no seed shows anything, mutants of the Raft protocol also run in small clusters in which every
     order of events is tried (see the command `exhaust`). If no check notices a mutant, but a node raises an exception or a run
-    does not end, the results say so. As a control, the unchanged source runs the same seeds and must pass all of them.
+    does not end, the results say so. They also say if no run has reached a mutant's changed code. As a control, the unchanged
+    source runs the same seeds and must pass all of them.
 
     Your own mutants are given as FILE.toml, or FILE.toml:NAME for one of them, wherever a NAME is expected.
 
@@ -133,7 +134,8 @@ def mutants(
     restricted to the rare situations in which a mutant matters. `--seeds` has no effect, there is no control, and the exit code
     is 0.
 
-    Exit codes: 0 every mutant was noticed and the control passed, 1 otherwise, 2 bad input."""
+    Exit codes: 0 every mutant was noticed and the control passed; 1 a mutant was missed or the control failed, also before
+    Ctrl-C; 2 bad input; 4 void, because a mutant never ran or was not tested (with `--random`: every mutant); 130 interrupted."""
     if corpus is not None and not guided:
         raise click.UsageError("--corpus needs --guided")
     if out is not None and (guided or count is not None):
@@ -178,7 +180,9 @@ def mutants(
         fail(f"--out {out}: {error}", as_json)
     lines = findings.markdown(table) if markdown else findings.text(table)
     echo(json.dumps(findings.as_json(table)) if as_json else "\n".join(lines))
-    sys.exit(EXIT_OK if table.green else EXIT_UNCAUGHT)
+    if table.failed:
+        sys.exit(EXIT_UNCAUGHT)
+    sys.exit(EXIT_INTERRUPTED if table.interrupted else EXIT_OK if table.green else EXIT_VOID)
 
 
 def show_mutants(names: Sequence[str], protocol: str) -> None:
@@ -225,7 +229,9 @@ def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
     echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
     results = random_changes.campaign(draw, jobs, lambda line: echo(line, err=True))
     echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))
-    sys.exit(EXIT_OK if results.green else EXIT_UNCAUGHT)
+    if results.interrupted and not results.failed:
+        sys.exit(EXIT_INTERRUPTED)
+    sys.exit(EXIT_UNCAUGHT if not results.green else EXIT_VOID if results.void else EXIT_OK)
 
 
 def _progress(what: Finding | Control) -> None:

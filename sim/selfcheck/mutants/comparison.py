@@ -15,7 +15,7 @@ from sim.explore.request import Request
 from sim.explore.swarm import Options, usual_nodes
 from sim.faults.fault import ScheduleError
 from sim.selfcheck.mutants.catalogue import CORE, LOCAL, Mutant, MutantError, load, pick
-from sim.selfcheck.mutants.findings import Terms
+from sim.selfcheck.mutants.findings import NEVER_RAN, NOT_TESTED, Terms
 from sim.selfcheck.mutants.runner import in_parallel
 from sim.selfcheck.mutants.worker import GUIDED, RANDOM, Order, run_order
 
@@ -29,6 +29,8 @@ class Effort:
     runs: int = 0
     catches: int = 0
     plan: str = ""
+    ran: bool = False
+    """Whether any run has reached the changed code."""
 
     @property
     def each_s(self) -> float:
@@ -36,6 +38,8 @@ class Effort:
         return self.cpu_s / max(self.catches, 1)
 
     def __str__(self) -> str:
+        if not (self.catches or self.ran):
+            return f"{NEVER_RAN} in {self.runs} runs" if self.runs else NOT_TESTED
         return f"{'' if self.catches else '> '}{self.each_s:.1f} s ({self.catches} in {self.runs} runs)"
 
 
@@ -53,7 +57,7 @@ class MutantEfforts:
     def as_json(self) -> dict[str, Any]:
         found: dict[str, Any] = {"name": self.mutant.name}
         for name, effort in ((RANDOM, self.random), (GUIDED, self.guided)):
-            found[name] = {"cpu_s": round(effort.cpu_s, 2), "runs": effort.runs, "catches": effort.catches}
+            found[name] = {"cpu_s": round(effort.cpu_s, 2), "runs": effort.runs, "catches": effort.catches, "ran": effort.ran}
         return found
 
 
@@ -85,6 +89,7 @@ def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> MutantEfforts
         for row in run_order(replace(order, search=search, first=terms.first, corpus=folder)):
             effort.cpu_s += row["cpu_s"]
             effort.runs += row["runs"]
+            effort.ran |= row["ran"]
             effort.catches += bool(row["oracle"])
             effort.plan = effort.plan or row["plan"]
     return found

@@ -13,12 +13,14 @@ from node import escape
 from sim import invocation
 from sim.explore.statistics import until_first, wilson
 from sim.selfcheck.mutants.catalogue import CORE, HARNESS, LOCAL, Mutant, focus_of, focuses
-from sim.selfcheck.mutants.worker import HANGS, Row, is_caught
+from sim.selfcheck.mutants.worker import ERROR, HANGS, Row, is_caught
 
 CAUGHT: Final = "caught"
 CRASHES: Final = "crashes"
 TESTED: Final = "only by a test"
 NOT_CAUGHT: Final = "not caught"
+NEVER_RAN: Final = "never ran"
+NOT_TESTED: Final = "not tested"
 
 
 @dataclass(slots=True, frozen=True)
@@ -71,6 +73,12 @@ class Finding:
     """Reason -> number of seeds that the test harness itself could not finish."""
     truncated: bool = False
     """Whether the time ran out before all seeds were run."""
+    tests_truncated: bool = False
+    """Whether the time ran out before the unit tests ended."""
+    ran: bool | None = None
+    """Whether a seed or a scope has reached the changed code. None for mutants that ran as real nodes, where it is not known."""
+    judged: bool = False
+    """Whether a run has ended with a verdict that could have caught the mutant."""
     scope: str = ""
     """If no seed caught the mutant: the scope in which `ridethrough partition exhaust` found a violation."""
     test: str = ""
@@ -92,7 +100,8 @@ class Finding:
     @property
     def verdict(self) -> str:
         """`caught` if some seed or scope caught the mutant. Otherwise `crashes` or `hangs` if that happened in some seed, `only
-        by a test` if a unit test fails, and else `not caught`."""
+        by a test` if a unit test fails, and else `not caught`. But a mutant that no check could have caught is `not tested` if
+        no run came to a verdict, and `never ran` if no run reached its code."""
         if self.caught:
             return CAUGHT
         if self.crashes:
@@ -101,12 +110,14 @@ class Finding:
             return HANGS
         if self.test:
             return TESTED
-        return NOT_CAUGHT
+        if not self.judged:
+            return NOT_TESTED
+        return NEVER_RAN if self.ran is False else NOT_CAUGHT
 
     @property
     def found(self) -> bool:
         """Whether anything shows that the safeguard is missing: a check, a crash, a run that does not end, or a unit test."""
-        return self.verdict != NOT_CAUGHT
+        return self.verdict not in (NOT_CAUGHT, NEVER_RAN, NOT_TESTED)
 
     @property
     def per_1000(self) -> float:
@@ -138,6 +149,9 @@ class Finding:
             "per_1000": round(self.per_1000, 1),
             "interval": [round(low, 1), round(high, 1)],
             "until_caught": until_first(self.detections, self.seeds),
+            "ran": self.ran,
+            "truncated": self.truncated,
+            "tests_truncated": self.tests_truncated,
             "crashes": self.crashes,
             "hangs": self.hangs,
             "stuck": self.stuck,
@@ -149,10 +163,16 @@ class Finding:
             "replay": self.replay,
         }
 
+    def note_reach(self, row: Row) -> None:
+        """Note whether a seed or the search of a scope has reached the changed code."""
+        self.ran = self.ran or row["ran"]
+
     def take(self, row: Row) -> None:
         """Add the result of a seed."""
         self.seeds += 1
         outcome = row["outcome"]
+        self.note_reach(row)
+        self.judged |= outcome != ERROR
         if is_caught(row, self.mutant.purpose):
             self.caught = True
             self.detections += 1
@@ -192,11 +212,19 @@ class Table:
     controls: list[Control]
     seconds: float
     protocol: str = "raft"
+    interrupted: bool = False
+    unfinished: list[str] = field(default_factory=list)
+    """The mutants that have no result because of the interruption."""
+
+    @property
+    def failed(self) -> bool:
+        """Whether the checks have missed a mutant that they could have caught, or the control has failed."""
+        return any(finding.verdict == NOT_CAUGHT for finding in self.findings) or any(control.red for control in self.controls)
 
     @property
     def green(self) -> bool:
         """Whether every mutant was found and the control passed."""
-        return all(finding.found for finding in self.findings) and not any(control.red for control in self.controls)
+        return all(finding.found for finding in self.findings) and not (self.failed or self.interrupted)
 
 
 # ---------------------------------------------------------------------------------------------------------------------- formats
@@ -214,6 +242,8 @@ def line(what: Finding | Control) -> str:
     text = f"{what.mutant.name:34} {verdict:10} {what.detections:4} of {what.seeds:4} seeds"
     if what.mutant.family == HARNESS:
         return f"{text}  {what.message}{_remarks(what)}"
+    if what.verdict in (NEVER_RAN, NOT_TESTED):  # a rate of detections would mean nothing
+        return text + _remarks(what)
     text += f"  {what.per_1000:6.0f} per 1,000 [{low:.0f}, {high:.0f}]"
     if what.first_after is not None:
         mean, least, most = until_first(what.detections, what.seeds)
@@ -235,6 +265,7 @@ def _remarks(finding: Finding) -> str:
         remarks.append(f"{finding.stuck} stuck")
     remarks += [f"{count} {name}" for name, count in finding.odd.items()]
     late = "; its time was up" if finding.truncated and finding.mutant.family == CORE else ""
+    late += "; the unit tests did not end in time" if finding.tests_truncated else ""
     return late + (f"  (not counted: {', '.join(remarks)})" if remarks else "")
 
 
@@ -261,10 +292,16 @@ def summary(table: Table) -> list[str]:
         (CRASHES, "no check reports them, but a node crashes"),
         (HANGS, "no check reports them, but a node hangs"),
         (TESTED, "no run shows them, but a unit test fails"),
+        (NEVER_RAN, "their changed code never ran in the simulator, so no check could catch them (try more --seeds, or a focus)"),
+        (NOT_TESTED, "not tested, because too few runs came to a verdict"),
         (NOT_CAUGHT, "NOT CAUGHT"),
     ):
         if names := [finding.mutant.name for finding in table.findings if finding.verdict == verdict]:
             lines.append(f"{message}: {', '.join(names)}")
+    lines += [f"the control failed, {control.focus or 'general'}: {error}" for control in table.controls for error in control.red]
+    if table.interrupted:
+        left = f", and {len(table.unfinished)} of the mutants have no result" if table.unfinished else ""
+        lines.append(f"Interrupted: the control has not confirmed that the unchanged source passes these runs{left}.")
     return lines
 
 
@@ -274,7 +311,9 @@ def as_json(table: Table) -> dict[str, Any]:
         "control": [{"focus": control.focus, "seeds": control.seeds, "red": control.red} for control in table.controls],
         "oracles": objections(table),
         "seconds": round(table.seconds, 1),
-        "all_caught": all(finding.caught for finding in table.findings),
+        "all_caught": all(finding.caught for finding in table.findings) and not table.unfinished,
+        "interrupted": table.interrupted,
+        "unfinished": table.unfinished,
         "green": table.green,
     }
 
@@ -306,7 +345,7 @@ def markdown(table: Table) -> list[str]:
     lines += ["", "| mutant of the harness | ability that it loses | which check fails |", "|---|---|---|"]
     for finding in table.findings:
         if finding.mutant.family == HARNESS:
-            message = ("" if finding.caught else "**not caught**: ") + _prose(finding.message)
+            message = ("" if finding.caught else f"**{finding.verdict}**: ") + _prose(finding.message)
             lines.append(_row(finding.mutant, message))
     lines += ["", "| focus | what it is | control |", "|---|---|---|"]
     known = focuses(table.protocol)
@@ -323,7 +362,7 @@ def _of_probes(table: Table) -> list[str]:
     lines = ["| mutant | what is removed | stands for | probe | what it says |", "|---|---|---|---|---|"]
     for finding in table.findings:
         mutant = finding.mutant
-        message = (("" if finding.caught else "**not caught** ") + _prose(finding.message)).rstrip()
+        message = (("" if finding.caught else f"**{finding.verdict}** ") + _prose(finding.message)).rstrip()
         lines.append(_row(mutant, _prose(mutant.bug), _code(mutant.probe), message))
     return lines
 

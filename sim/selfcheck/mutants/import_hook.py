@@ -20,6 +20,7 @@ from typing import Any
 
 from consensus.moved import SourceLoader
 from sim.installation import ROOT
+from sim.selfcheck.mutants import reach
 from sim.selfcheck.mutants.catalogue import Mutant, MutantError, mutate, pick, random_change
 from sim.selfcheck.mutants.conditions import watched
 
@@ -32,7 +33,12 @@ class _Loader(SourceLoader):
         self._text = text
 
     def get_code(self, fullname: str) -> CodeType:
-        return compile(self._text, self.path, "exec", dont_inherit=True)
+        original = super().get_data(self.path).decode()
+        return compile(reach.marked(self.path, original, self._text), self.path, "exec", dont_inherit=True)
+
+    def exec_module(self, module: ModuleType) -> None:
+        setattr(module, reach.FLAG, reach.flag)
+        super().exec_module(module)
 
     def get_data(self, path: str) -> bytes:
         """The cache of the model's machine code is keyed by this (`node.ranking.compiler`)."""
@@ -56,6 +62,11 @@ class Finder(importlib.abc.MetaPathFinder):
     def modules(self) -> list[str]:
         """The names of the changed modules."""
         return list(self._texts)
+
+    @property
+    def files(self) -> list[str]:
+        """The paths of the changed modules."""
+        return [path for path, _ in self._texts.values()]
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None

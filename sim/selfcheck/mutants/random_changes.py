@@ -10,18 +10,18 @@ lists the other ways to catch it.
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import chain
 from typing import Any, Final
 
 from sim import invocation
 from sim.selfcheck.mutants import equivalent
 from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
 from sim.selfcheck.mutants.conditions import Change, Span
-from sim.selfcheck.mutants.findings import CAUGHT, TESTED
+from sim.selfcheck.mutants.findings import CAUGHT, NOT_TESTED, TESTED
 from sim.selfcheck.mutants.runner import SCOPE_S, failing_test, in_parallel, pursue, tests_of
 from sim.selfcheck.mutants.worker import HANGS, Order, Row, run_order
 
@@ -29,11 +29,11 @@ Run = tuple[str, int]
 """(focus, seed). An empty focus stands for the general campaign."""
 SURVIVED, EQUIVALENT = "survived", "equivalent"
 SAME, NOT_RUN = "same behaviour", "never evaluated"
-RESULTS: Final = (CAUGHT, TESTED, SURVIVED, EQUIVALENT, SAME, NOT_RUN)
+RESULTS: Final = (CAUGHT, TESTED, SURVIVED, EQUIVALENT, SAME, NOT_RUN, NOT_TESTED)
 """The results of a random mutant. `only by a test`: no run failed, but a unit test did. `survived`: some runs differ from the
 control's, but no check failed. `equivalent`: no run failed, and it is known why the change is no bug
 (`sim.selfcheck.mutants.equivalent`). `same behaviour`: on all seeds, every message and answer was the same as in the control.
-`never evaluated`: no seed evaluated the condition."""
+`never evaluated`: no seed evaluated the condition. `not tested`: no run differed, but the time was up before the last one."""
 LONGEST_S: Final = 6.0
 """Limit on the CPU time of each run of the control, in seconds. Slower runs are left out. After `MAX_HANGS` slower runs
 (`sim.selfcheck.mutants.worker`), a worker process also leaves out the rest of its runs."""
@@ -101,9 +101,10 @@ class Control:
             return
         run = row["focus"], row["seed"]
         self.hashes[run] = row["trace_hash"]
-        self.values[run] = {(file, (start, end), value) for file, (start, end), value in row["values"]}
         self.slowest_s = max(self.slowest_s, row["cpu_s"])
-        if row["outcome"] != "ok":
+        if row["outcome"] == "ok":
+            self.values[run] = {(file, (start, end), value) for file, (start, end), value in row["values"]}
+        else:  # no mutant repeats this run, because it would count as caught whatever it changes
             self.red.append(f"{row['focus']} seed {row['seed']}: {row['outcome']} {row['oracle']}: {row['text'][:200]}")
 
     def relevant(self, change: Change) -> tuple[dict[str, list[int]], int]:
@@ -149,17 +150,18 @@ class Draw:
         return found
 
 
-def run_control(draw: Draw, jobs: int) -> Control:
-    """Run the unchanged source. Returns the results, with the values of the drawn conditions."""
+def run_control(draw: Draw, jobs: int, control: Control) -> None:
+    """Run the unchanged source. Adds the results to `control` as they come, with the values of the drawn conditions."""
+    adding = threading.Lock()
 
-    def run(part: int) -> list[Row]:
+    def run(part: int) -> None:
         runs = {focus: seeds[part::jobs] for focus, seeds in draw.runs.items()}
-        return list(run_order(Order(protocol=draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)))
+        for row in run_order(Order(protocol=draw.protocol, runs=runs, timeout_s=LONGEST_S, watched=draw.names)):
+            with adding:
+                control.take(row)
 
-    control = Control()
-    for row in chain.from_iterable(in_parallel(run, range(jobs), jobs)):
-        control.take(row)
-    return control
+    in_parallel(run, range(jobs), jobs)
+    control.red.sort()
 
 
 def run_mutant(mutant: Mutant, draw: Draw, control: Control) -> Fate:
@@ -200,6 +202,8 @@ def _by_seeds(control: Control, fate: Fate, draw: Draw) -> None:
             fate.different += 1
             fate.replay = fate.replay or replay
     fate.truncated = fate.runs < sum(map(len, relevant.values()))
+    if fate.truncated and fate.result == SAME:
+        fate.result = NOT_TESTED
 
 
 def _by_scopes(fate: Fate, draw: Draw) -> None:
@@ -235,6 +239,18 @@ class Results:
     draw: Draw
     control: Control
     fates: list[Fate] = field(default_factory=list)
+    interrupted: bool = False
+    """Whether Ctrl-C ended the campaign. `fates` then lacks the mutants that had no result yet."""
+
+    @property
+    def failed(self) -> bool:
+        """Whether a mutant has survived, or a run of the control has failed."""
+        return bool(self.control.red) or any(fate.result == SURVIVED for fate in self.fates)
+
+    @property
+    def void(self) -> bool:
+        """Whether no mutant had a chance to be caught."""
+        return all(fate.result in (NOT_RUN, NOT_TESTED) for fate in self.fates)
 
     @property
     def missing(self) -> int:
@@ -245,7 +261,7 @@ class Results:
     def green(self) -> bool:
         """Whether enough runs of the control ended and all of these passed, and no mutant has the result `survived`."""
         enough = self.missing <= MAX_MISSING * len(self.control.hashes)
-        return enough and not self.control.red and all(fate.result != SURVIVED for fate in self.fates)
+        return enough and not (self.failed or self.interrupted)
 
     @property
     def counts(self) -> dict[str, int]:
@@ -254,7 +270,7 @@ class Results:
 
     def as_json(self) -> dict[str, Any]:
         draw = {"protocol": self.draw.protocol, "draw": self.draw.draw, "seeds": self.draw.seeds}
-        control = {"red": self.control.red, "missing": self.missing}
+        control = {"red": self.control.red, "missing": self.missing, "void": self.void, "interrupted": self.interrupted}
         return {**draw, "mutants": [fate.as_json() for fate in self.fates], "counts": self.counts, **control}
 
     def text(self) -> list[str]:
@@ -267,10 +283,15 @@ class Results:
                     lines += show(fate.mutant).splitlines()
         counts = ", ".join(f"{count} {result}" for result, count in self.counts.items())
         seconds = sum(fate.cpu_s for fate in self.fates)
-        red = [f"control: RED: {message}" for message in self.control.red[:3]]
-        if self.missing:
+        red = [f"control: RED: {message}" for message in self.control.red]
+        if self.missing and not self.interrupted:
             red.append(f"control: {self.missing} runs took too long, so no mutant was tested with them")
-        return [*lines, "", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of CPU time"]
+        lines += ["", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of CPU time"]
+        if self.interrupted:
+            lines.append(f"Interrupted: {self.draw.count - len(self.fates)} of the mutants have no result.")
+        elif self.void:
+            lines.append("Void: no run has tested any of these changes. Try more --seeds, a larger --budget or more mutants.")
+        return lines
 
 
 def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results:
@@ -278,10 +299,21 @@ def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results
     MutantError."""
     mutants = pick(draw.names, draw.protocol)
     began = time.monotonic()
-    control = run_control(draw, jobs)
-    on_result(f"control: {len(control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(control.red) or 'none'} red")
-    fates = in_parallel(partial(run_mutant, draw=draw, control=control), mutants, jobs, lambda fate: on_result(line(fate)))
-    return Results(draw, control, fates)
+    control = Control()
+    results = Results(draw, control)
+
+    def keep(fate: Fate) -> None:
+        results.fates.append(fate)
+        on_result(line(fate))
+
+    try:
+        run_control(draw, jobs, control)
+        on_result(f"control: {len(control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(control.red) or 'none'} red")
+        in_parallel(partial(run_mutant, draw=draw, control=control), mutants, jobs, keep)
+    except KeyboardInterrupt:
+        results.interrupted = True
+    results.fates.sort(key=lambda fate: mutants.index(fate.mutant))
+    return results
 
 
 def line(fate: Fate) -> str:

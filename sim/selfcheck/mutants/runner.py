@@ -79,16 +79,54 @@ def campaign(
 ) -> Table:
     """Run mutants and the control on the same seeds, and return the results. Raises MutantError for an unknown or invalid mutant.
 
-    `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`."""
+    `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`. After Ctrl-C, the table
+    has what was known by then."""
     chosen = pick(names, protocol) if names else list(load(protocol).values())
+    for mutant in chosen:
+        _check_source(mutant)
     began = time.monotonic()
-    findings = in_parallel(lambda mutant: pursue(Finding(mutant=mutant), WAYS[mutant.family], terms), chosen, jobs, on_result)
-    if protocol == LOCAL:
-        controls = in_parallel(_probe_control, dict.fromkeys(mutant.probe for mutant in chosen), jobs, on_result)
-    else:
-        counts = _seeds_by_focus(findings)
-        controls = in_parallel(lambda focus: run_control(focus, terms.first, counts[focus], protocol), counts, jobs, on_result)
-    return Table(terms, findings, controls, time.monotonic() - began, protocol)
+    findings = [Finding(mutant=mutant) for mutant in chosen]
+    table = Table(terms, findings, [], 0.0, protocol)
+    finished: set[str] = set()
+
+    def finish(finding: Finding) -> None:
+        finished.add(finding.mutant.name)
+        on_result(finding)
+
+    try:
+        in_parallel(lambda finding: pursue(finding, WAYS[finding.mutant.family], terms), findings, jobs, finish)
+        _run_controls(table, jobs, on_result)
+    except KeyboardInterrupt:
+        table.interrupted = True
+        table.findings = [finding for finding in findings if finding.found or finding.mutant.name in finished]
+        table.unfinished = [finding.mutant.name for finding in findings if finding not in table.findings]
+        table.controls = [control for control in table.controls if control.seeds]
+    table.seconds = time.monotonic() - began
+    return table
+
+
+def _check_source(mutant: Mutant) -> None:
+    """Raises MutantError if a mutant does not fit the source, or is no valid Python. Every test would fail for such a one."""
+    for file, text in mutate([mutant]).items():
+        try:
+            compile(text, file, "exec", dont_inherit=True)
+        except SyntaxError as error:
+            raise MutantError(f"{mutant.name}: with its change, {file} is not valid Python: {error}; correct `new`") from None
+
+
+def _run_controls(table: Table, jobs: int, on_result: Callable[[Control], None]) -> None:
+    """Run the unchanged source. Its results go into the table as they come, so that an interruption loses none."""
+
+    def keep(control: Control) -> None:
+        table.controls.append(control)
+        on_result(control)
+
+    if table.protocol == LOCAL:
+        in_parallel(_probe_control, dict.fromkeys(finding.mutant.probe for finding in table.findings), jobs, keep)
+        return
+    counts = _seeds_by_focus(table.findings)
+    table.controls = [Control(focus) for focus in counts]
+    in_parallel(lambda one: _fill(one, table.terms.first, counts[one.focus], table.protocol), table.controls, jobs, on_result)
 
 
 # ------------------------------------------------------------------------------------------------------------- seeds and scopes
@@ -125,6 +163,7 @@ def by_scopes(finding: Finding, terms: Terms) -> None:
     if not mutant.files[0].startswith(f"consensus/{mutant.protocol}/"):
         return
     for row in run_order(Order(protocol=mutant.protocol, mutants=[mutant.name], scope_s=SCOPE_S)):
+        finding.note_reach(row)
         if row["outcome"] == "violation":
             finding.caught, finding.scope, finding.example = True, row["seed"], row["text"]
             finding.by[row["oracle"]] += 1
@@ -133,8 +172,11 @@ def by_scopes(finding: Finding, terms: Terms) -> None:
 
 def run_control(focus: str, first: int, count: int, protocol: str = "raft") -> Control:
     """Run the unchanged source on the seeds that mutants have run with this focus, and return the results."""
-    control = Control(focus)
-    for row in seeds(protocol, [], focus, first, count):
+    return _fill(Control(focus), first, count, protocol)
+
+
+def _fill(control: Control, first: int, count: int, protocol: str) -> Control:
+    for row in seeds(protocol, [], control.focus, first, count):
         control.seeds += 1
         control.details.update(row["details"])
         if row["outcome"] != "ok":
@@ -164,7 +206,8 @@ def by_unit_tests(finding: Finding, terms: Terms) -> None:
     if (ROOT / nearest).is_dir():
         finding.test = failing_test(mutant.name, terms.budget, [nearest.as_posix()]) or ""
     if not finding.test:
-        finding.test = failing_test(mutant.name, terms.budget) or ""
+        test = failing_test(mutant.name, terms.budget)
+        finding.test, finding.tests_truncated = test or "", test is None
 
 
 def tests_of(protocol: str) -> tuple[str, ...]:
@@ -231,6 +274,7 @@ def by_lost_ability(finding: Finding, terms: Terms) -> None:
     mutated: list[bool] = []
     for place, row in enumerate(seeds(mutant.protocol, [mutant.name, *names], focus, terms.first, len(intact))):
         mutated.append(_shows(mutant, witness, row))
+        finding.note_reach(row)
         if row["outcome"] in (ERROR, HANGS):
             intact[place] = False  # a run without a verdict does not show that the harness has lost an ability
             finding.odd[row["oracle"] or row["outcome"]] += 1
@@ -240,7 +284,8 @@ def by_lost_ability(finding: Finding, terms: Terms) -> None:
     finding.detections = len(lost)
     if lost:
         finding.first, finding.first_after = terms.first + lost[0], lost[0] + 1
-    finding.caught = sum(intact) >= ENOUGH and not any(mutated)
+    finding.judged = sum(intact) >= ENOUGH or any(mutated)
+    finding.caught = finding.judged and not any(mutated)
     what = {
         "bite": f"{mutant.label or 'some fault'} has an effect",
         "caught": f"{mutant.witness} is caught",
@@ -274,7 +319,7 @@ def by_probe(finding: Finding, terms: Terms) -> None:
     mutant, finding.seeds = finding.mutant, 1
     mutate([mutant])  # a mutant that no longer fits the source would look like a node that does not start
     said = attack(mutant.probe, [mutant.name])
-    finding.message = said["objection"] or said["error"]
+    finding.message, finding.judged = said["objection"] or said["error"], not said["error"]
     if said["objection"]:
         finding.caught, finding.detections = True, 1
         finding.by[mutant.probe] += 1

@@ -42,6 +42,7 @@ from sim.selfcheck.mutants.catalogue import (
 )
 from sim.selfcheck.mutants.conditions import noted
 from sim.selfcheck.mutants.import_hook import activate, watch
+from sim.selfcheck.mutants.reach import has_run
 
 if TYPE_CHECKING:
     from sim.explore.lockstep.campaign import FuzzTask, TwinsTask
@@ -75,6 +76,7 @@ Row = dict[str, Any]
 - `oracle`: the check that failed. `text`: the error. `crash`: the exception in a node, if there was one.
 - `details`: counters of the run. `trace_hash`: hash of all messages and answers. `cpu_s`: CPU time in seconds.
 - `values`: `[file, span, value]` for each value of a watched condition.
+- `ran`: whether the code that the mutants change has run in this worker so far (`sim.selfcheck.mutants.reach`).
 
 With `Order.search`, the rows are those of `_explorations`."""
 
@@ -173,15 +175,16 @@ def _read_lines(stream: IO[str], lines: queue.SimpleQueue[str]) -> None:
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
     try:
-        for row in _carry_out(Order(**json.loads(sys.stdin.readline()))):
-            print(json.dumps(row), flush=True)
+        order = Order(**json.loads(sys.stdin.readline()))
+        finder = activate(*order.mutants)
+        for row in _carry_out(order):
+            print(json.dumps({**row, "ran": has_run(finder.files if finder else ())}), flush=True)
     except MutantError as error:
         print(json.dumps({"error": str(error)}), flush=True)
 
 
 def _carry_out(order: Order) -> Iterator[Row]:
-    """Yields a row for each seed, then for each scope. Raises MutantError if a mutant cannot be applied."""
-    activate(*order.mutants)
+    """Yields a row for each seed, then for each scope. Raises MutantError."""
     if order.search:
         yield from _explorations(order)
         return

@@ -207,6 +207,25 @@ def test_survivors_are_told_apart(
     assert Results(draw, rows({0: values}), [fate]).green is (result != "survived")
 
 
+def test_a_draw_in_which_no_change_was_tested_is_void(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(random_changes, "run_order", lambda _order: iter(()))
+    monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
+    monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")
+    monkeypatch.setattr(random_changes, "show", lambda _mutant: "")
+    draw = Draw(protocol="raft", draw=1, count=2, seeds=1, scope_s=0)
+    mutant = pick(["votes-twice"])[0]
+    fates = [random_changes.run_mutant(mutant, draw, rows({0: values})) for values in ([], [True])]
+    assert [fate.result for fate in fates] == ["never evaluated", "not tested"]
+    assert Results(draw, rows({0: []}), fates).text()[-1].startswith("Void: ")
+
+
+def test_a_run_that_fails_without_a_mutant_catches_none() -> None:
+    control = rows({0: [True]})
+    failed = {"focus": "", "seed": 1, "trace_hash": "", "cpu_s": 0.1, "outcome": "crash", "oracle": "", "text": ""}
+    control.take({**failed, "values": [["node/a.py", [10, 11], True]]})
+    assert control.relevant(CHANGE) == ({"": [0]}, 1)
+
+
 def test_a_campaign_whose_control_took_too_long_is_not_green() -> None:
     draw = Draw(protocol="raft", draw=1, count=1, seeds=4)
     slow = {"focus": "", "seed": 3, "outcome": "hangs"}
@@ -259,7 +278,7 @@ def test_the_command_lists_each_mutant_with_its_change(monkeypatch: pytest.Monke
     assert [row["name"] for row in found["mutants"]] == ["random:raft:3:1", "random:raft:3:2"]
     assert all(row["change"].startswith("--- a/") for row in found["mutants"])
     assert sum(found["counts"].values()) == 2
-    assert done.exit_code == (1 if found["counts"]["survived"] else 0)
+    assert done.exit_code == (1 if found["counts"]["survived"] else 4 if found["void"] else 0)
 
 
 def test_random_mutants_cannot_be_combined_with_named_ones() -> None:

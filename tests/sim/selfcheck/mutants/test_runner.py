@@ -120,7 +120,7 @@ def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.Monkey
     """Run the control instead of the mutant. No check fails, and the result must say so."""
 
     def control(_order: Order) -> object:
-        return run_order(Order(protocol="raft", runs={"": range(2)}))
+        return ({**row, "ran": True} for row in run_order(Order(protocol="raft", runs={"": range(2)})))
 
     monkeypatch.setattr("sim.selfcheck.mutants.runner.run_order", control)
     finding = pursue(Finding(mutant=MUTANTS["votes-twice"]), [by_seeds], Terms(seeds=2))
@@ -149,8 +149,8 @@ def test_after_an_interruption_no_other_mutant_begins(monkeypatch: pytest.Monkey
     monkeypatch.setattr("sim.engine.pool.ThreadPoolExecutor", Pool)
     monkeypatch.setitem(mutants_runner.WAYS, "core", (run,))
     monkeypatch.setattr(mutants_runner, "as_completed", interrupted)
-    with pytest.raises(KeyboardInterrupt):
-        mutants_runner.campaign(["votes-twice", "votes-for-any-log", "late-vote-counted"], "raft", Terms(), jobs=1)
+    table = mutants_runner.campaign(["votes-twice", "votes-for-any-log", "late-vote-counted"], "raft", Terms(), jobs=1)
+    assert (len(table.unfinished), table.green) == (3, False)
     assert len(begun) <= 1
 
 
@@ -315,19 +315,19 @@ def test_a_blinded_instrument_is_noticed() -> None:
 def test_a_mutant_that_only_breaks_the_harness_is_not_caught(monkeypatch: pytest.MonkeyPatch, outcome: str, caught: bool) -> None:
     def run(_protocol: str, names: list[str], _focus: str, first: int, count: int, **_: object) -> Iterator[dict[str, Any]]:
         for seed in range(first, first + count):
-            intact = {"seed": seed, "outcome": "ok", "oracle": "", "details": {"partition: dropped": 1}}
+            intact = {"seed": seed, "outcome": "ok", "oracle": "", "details": {"partition: dropped": 1}, "ran": True}
             yield {**intact, "outcome": outcome, "details": {}} if names else intact
 
     monkeypatch.setattr(mutants_runner, "seeds", run)
     finding = run_harness_mutant(load("raft")["partitions-drop-nothing"], Terms(seeds=12))
-    assert (finding.caught, finding.found) == (caught, caught)
+    assert (finding.verdict, finding.found) == ("caught" if caught else "not tested", caught)
     assert (f"(not counted: 10 {outcome})" in line(finding)) is not caught
 
 
 def test_the_table_for_the_docs_has_a_line_for_every_mutant() -> None:
     from sim.selfcheck.mutants.findings import Table
 
-    findings = [Finding(mutant=mutant) for mutant in MUTANTS.values()]
+    findings = [Finding(mutant=mutant, judged=True) for mutant in MUTANTS.values()]
     lines = markdown(Table(Terms(), findings, [], 1.0))
     for name in MUTANTS:
         assert sum(row.startswith(f"| `{name}` |") for row in lines) == 1
