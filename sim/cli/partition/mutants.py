@@ -25,12 +25,13 @@ from sim.cli.partition import options as shared
 from sim.cli.partition.output import fail
 from sim.engine import cores
 from sim.explore.replay import SEEDS_FOLDER
+from sim.explore.summary import EXIT_BAD_INPUT
 from sim.installation import module_command
 from sim.selfcheck.mutants import comparison, findings, random_changes
 from sim.selfcheck.mutants.catalogue import EXPLORE, LOCAL, TABLES, MutantError, focus_of, instrument_of, load, pick, show
-from sim.selfcheck.mutants.findings import Control, Finding, Terms
+from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms
 from sim.selfcheck.mutants.import_hook import without_mutants
-from sim.selfcheck.mutants.random_changes import Draw
+from sim.selfcheck.mutants.random_changes import Draw, Results
 from sim.selfcheck.mutants.runner import SCOPE_S, campaign
 from sim.selfcheck.mutants.worker import lockstep_words, plan_of
 from sim.virtual import plan as plans
@@ -179,10 +180,20 @@ def mutants(
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
     lines = findings.markdown(table) if markdown else findings.text(table)
-    echo(json.dumps(findings.as_json(table)) if as_json else "\n".join(lines))
-    if table.failed:
-        sys.exit(EXIT_UNCAUGHT)
-    sys.exit(EXIT_INTERRUPTED if table.interrupted else EXIT_OK if table.green else EXIT_VOID)
+    _finish(table, findings.as_json(table) if as_json else lines, EXIT_OK if table.green else EXIT_VOID)
+
+
+def _finish(results: Table | Results, output: dict[str, Any] | list[str], code: int) -> NoReturn:
+    """Print the JSON object or the lines of a campaign, and exit. `code`: the exit code if it has ended without a finding."""
+    if results.failed:
+        code = EXIT_UNCAUGHT
+    elif results.interrupted:
+        code = EXIT_BAD_INPUT if results.error else EXIT_INTERRUPTED
+    error = {"error": results.error} if results.error else {}
+    echo(json.dumps({**output, **error, "exit_code": code}) if isinstance(output, dict) else "\n".join(output))
+    if results.error:
+        echo(f"partition: {results.error}", err=True)
+    sys.exit(code)
 
 
 def show_mutants(names: Sequence[str], protocol: str) -> None:
@@ -208,19 +219,33 @@ def compare(
     """Compare random with guided exploration, and print the results. Raises MutantError."""
     ends = f"{terms.stop or 'no'} detections or {terms.budget:g} s of CPU time with each kind of exploration"
     echo(f"mutants of {protocol}: {ends}, {jobs} jobs", err=True)
-    found = comparison.compare(names, protocol, terms, jobs, corpus, lambda line: echo(line, err=markdown or as_json))
+    found: list[comparison.MutantEfforts] = []
+    interrupted = False
+
+    def keep(efforts: comparison.MutantEfforts) -> None:
+        found.append(efforts)
+        echo(str(efforts), err=markdown or as_json)
+
+    try:
+        found = comparison.compare(names, protocol, terms, jobs, corpus, keep)
+    except KeyboardInterrupt:
+        if not found:
+            raise
+        interrupted = True
     folder = Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-mutants"
     try:
         replays = list(comparison.save_plans(folder, found))
     except OSError as error:
         fail(f"cannot write the plans: {error}", as_json)
     if as_json:
-        echo(json.dumps({"mutants": [one.as_json() for one in found], "replays": replays}))
-        return
-    for line in (
-        comparison.markdown(found) if markdown else [*(f"  replay: {line}" for line in replays), comparison.summary(found)]
-    ):
-        echo(line)
+        echo(json.dumps({"mutants": [one.as_json() for one in found], "replays": replays, "interrupted": interrupted}))
+    elif markdown:
+        echo("\n".join(comparison.markdown(found)))
+    else:
+        echo("\n".join([*(f"  replay: {line}" for line in replays), comparison.summary(found)]))
+    if interrupted:
+        echo("Interrupted: the other mutants have no result.", err=True)
+        sys.exit(EXIT_INTERRUPTED)
 
 
 def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
@@ -228,10 +253,8 @@ def _run_random(draw: Draw, jobs: int | None, as_json: bool) -> NoReturn:
     jobs = jobs or cores()
     echo(f"random mutants of {draw.protocol}: draw {draw.draw}, at most {draw.seeds} seeds each, {jobs} jobs", err=True)
     results = random_changes.campaign(draw, jobs, lambda line: echo(line, err=True))
-    echo(json.dumps(results.as_json()) if as_json else "\n".join(results.text()))
-    if results.interrupted and not results.failed:
-        sys.exit(EXIT_INTERRUPTED)
-    sys.exit(EXIT_UNCAUGHT if not results.green else EXIT_VOID if results.void else EXIT_OK)
+    code = EXIT_UNCAUGHT if not results.green else EXIT_VOID if results.void else EXIT_OK
+    _finish(results, results.as_json() if as_json else results.text(), code)
 
 
 def _progress(what: Finding | Control) -> None:

@@ -62,12 +62,12 @@ class MutantEfforts:
 
 
 def compare(
-    names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, on_result: Callable[[str], None]
+    names: Sequence[str], protocol: str, terms: Terms, jobs: int, corpus: Path | None, on_result: Callable[[MutantEfforts], None]
 ) -> list[MutantEfforts]:
     """Search for each mutant with both kinds of exploration. Each kind starts one search after another, until it has caught the
     mutant `terms.stop` times or has used `terms.budget` seconds of CPU time. `names`: if empty, all mutants of the protocol
-    except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with a
-    line for each mutant. Raises MutantError if a mutant or the corpus cannot be used."""
+    except those of the test harness. `corpus`: a folder of plans with which guided searches begin. `on_result` is called with
+    the efforts for each mutant. Raises MutantError if a mutant or the corpus cannot be used."""
     if protocol == LOCAL:
         raise MutantError("mutants that run as real processes have no plans, so --guided cannot be used")
     if corpus is not None:
@@ -76,7 +76,7 @@ def compare(
         except ScheduleError as error:
             raise MutantError(str(error)) from None
     chosen = pick(names, protocol) if names else [mutant for mutant in load(protocol).values() if mutant.family == CORE]
-    return in_parallel(partial(_compare, terms=terms, corpus=corpus), chosen, jobs, lambda found: on_result(str(found)))
+    return in_parallel(partial(_compare, terms=terms, corpus=corpus), chosen, jobs, on_result)
 
 
 def _compare(mutant: Mutant, terms: Terms, corpus: Path | None) -> MutantEfforts:

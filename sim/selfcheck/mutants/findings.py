@@ -213,6 +213,8 @@ class Table:
     seconds: float
     protocol: str = "raft"
     interrupted: bool = False
+    error: str = ""
+    """What has interrupted the campaign, unless it was Ctrl-C."""
     unfinished: list[str] = field(default_factory=list)
     """The mutants that have no result because of the interruption."""
 

@@ -19,7 +19,18 @@ from typing import Any, Final
 
 from sim import invocation
 from sim.selfcheck.mutants import equivalent
-from sim.selfcheck.mutants.catalogue import ANY, EXPLORE, RANDOM, Mutant, focuses, instrument_of, pick, random_change, show
+from sim.selfcheck.mutants.catalogue import (
+    ANY,
+    EXPLORE,
+    RANDOM,
+    Mutant,
+    MutantError,
+    focuses,
+    instrument_of,
+    pick,
+    random_change,
+    show,
+)
 from sim.selfcheck.mutants.conditions import Change, Span
 from sim.selfcheck.mutants.findings import CAUGHT, NOT_TESTED, TESTED
 from sim.selfcheck.mutants.runner import SCOPE_S, failing_test, in_parallel, pursue, tests_of
@@ -240,7 +251,8 @@ class Results:
     control: Control
     fates: list[Fate] = field(default_factory=list)
     interrupted: bool = False
-    """Whether Ctrl-C ended the campaign. `fates` then lacks the mutants that had no result yet."""
+    """Whether Ctrl-C or `error` ended the campaign. `fates` then lacks the mutants that had no result yet."""
+    error: str = ""
 
     @property
     def failed(self) -> bool:
@@ -310,8 +322,8 @@ def campaign(draw: Draw, jobs: int, on_result: Callable[[str], None]) -> Results
         run_control(draw, jobs, control)
         on_result(f"control: {len(control.hashes)} runs in {time.monotonic() - began:.0f} s, {len(control.red) or 'none'} red")
         in_parallel(partial(run_mutant, draw=draw, control=control), mutants, jobs, keep)
-    except KeyboardInterrupt:
-        results.interrupted = True
+    except (KeyboardInterrupt, MutantError) as error:
+        results.interrupted, results.error = True, str(error)
     results.fates.sort(key=lambda fate: mutants.index(fate.mutant))
     return results
 

@@ -79,8 +79,8 @@ def campaign(
 ) -> Table:
     """Run mutants and the control on the same seeds, and return the results. Raises MutantError for an unknown or invalid mutant.
 
-    `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`. After Ctrl-C, the table
-    has what was known by then."""
+    `names`: the mutants to run, or empty for all of the protocol. `jobs`, `on_result`: see `in_parallel`. After Ctrl-C or an
+    error in a run, the table has what was known by then."""
     chosen = pick(names, protocol) if names else list(load(protocol).values())
     for mutant in chosen:
         _check_source(mutant)
@@ -89,15 +89,16 @@ def campaign(
     table = Table(terms, findings, [], 0.0, protocol)
     finished: set[str] = set()
 
-    def finish(finding: Finding) -> None:
+    def run(finding: Finding) -> Finding:
+        pursue(finding, WAYS[finding.mutant.family], terms)
         finished.add(finding.mutant.name)
-        on_result(finding)
+        return finding
 
     try:
-        in_parallel(lambda finding: pursue(finding, WAYS[finding.mutant.family], terms), findings, jobs, finish)
+        in_parallel(run, findings, jobs, on_result)
         _run_controls(table, jobs, on_result)
-    except KeyboardInterrupt:
-        table.interrupted = True
+    except (KeyboardInterrupt, MutantError) as error:
+        table.interrupted, table.error = True, str(error)
         table.findings = [finding for finding in findings if finding.found or finding.mutant.name in finished]
         table.unfinished = [finding.mutant.name for finding in findings if finding not in table.findings]
         table.controls = [control for control in table.controls if control.seeds]

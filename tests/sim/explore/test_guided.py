@@ -227,7 +227,7 @@ def test_plans_of_a_corpus_have_only_the_faults_that_the_options_allow(tmp_path:
 
 @pytest.mark.medium
 def test_both_kinds_of_exploration_are_compared_until_they_catch_a_mutant(tmp_path: Path) -> None:
-    told: list[str] = []
+    told: list[object] = []
     (found,) = compare(["votes-twice"], "raft", Terms(stop=1, budget=20), 1, None, told.append)
     assert found.random.catches == found.guided.catches == 1
     assert found.guided.cpu_s > 0

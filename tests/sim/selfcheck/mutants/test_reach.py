@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from sim.cli.partition.mutants import mutants
 from sim.installation import ROOT
 from sim.selfcheck.mutants import reach, runner
-from sim.selfcheck.mutants.catalogue import TABLES, load, mutate
+from sim.selfcheck.mutants.catalogue import TABLES, MutantError, load, mutate
 from sim.selfcheck.mutants.findings import Finding, Terms
 
 SOURCE = """\
@@ -94,17 +94,25 @@ def test_a_mutant_that_is_no_python_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("caught", "said", "code"), [(False, "NOT CAUGHT: votes-twice", 1), (True, "1 of 1 mutants caught", 130)]
+    ("end", "caught", "code"),
+    [
+        (KeyboardInterrupt(), False, 1),
+        (KeyboardInterrupt(), True, 130),
+        (MutantError("no"), False, 1),
+        (MutantError("no"), True, 2),
+    ],
 )
-def test_the_results_before_ctrl_c_are_kept(monkeypatch: pytest.MonkeyPatch, caught: bool, said: str, code: int) -> None:
+def test_the_results_before_ctrl_c_or_an_error_are_kept(
+    monkeypatch: pytest.MonkeyPatch, end: BaseException, caught: bool, code: int
+) -> None:
     def run(finding: Finding, _terms: Terms) -> None:
         if finding.mutant.name != "votes-twice":
-            raise KeyboardInterrupt
+            raise end
         finding.judged, finding.caught = True, caught
 
     monkeypatch.setitem(runner.WAYS, "core", (run,))
     monkeypatch.setattr(runner, "as_completed", iter)
     done = CliRunner().invoke(mutants, ["--only", "votes-twice", "--only", "votes-for-any-log", "--jobs", "1"])
     assert done.exit_code == code
-    assert said in done.stdout
+    assert ("1 of 1 mutants caught" if caught else "NOT CAUGHT: votes-twice") in done.stdout
     assert "1 of the mutants have no result" in done.stdout

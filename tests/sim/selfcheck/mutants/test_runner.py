@@ -150,7 +150,7 @@ def test_after_an_interruption_no_other_mutant_begins(monkeypatch: pytest.Monkey
     monkeypatch.setitem(mutants_runner.WAYS, "core", (run,))
     monkeypatch.setattr(mutants_runner, "as_completed", interrupted)
     table = mutants_runner.campaign(["votes-twice", "votes-for-any-log", "late-vote-counted"], "raft", Terms(), jobs=1)
-    assert (len(table.unfinished), table.green) == (3, False)
+    assert (len(table.unfinished), table.green) == (3 - len(begun), False)
     assert len(begun) <= 1
 
 
