@@ -54,7 +54,7 @@ class ClusterDrill(Drill[Cluster]):
 
     async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:
         self._show_progress("waiting for a leader")
-        await self._client.wait_connected(leader=True, timeout_s=START_S)
+        await self._client.wait_connected(leader=True, timeout_s=max(START_S, self._election_s))
         if self._stream is None:
             return KvLoad(self.scenario, self.cluster, recorder, self.seed, events)
         self._ranking_load = RankingLoad(self.scenario, self._stream, self._client, recorder, self.seed)

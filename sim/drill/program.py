@@ -45,6 +45,8 @@ LOAD_AFTER_CUT_S: Final = 1.5
 """How long the load continues after the last power cut ended."""
 LOAD_AFTER_FAULT_MS: Final = 500
 """How long the load continues after the last fault ended, in addition to the time allowed for writes to resume."""
+TIMEOUTS_TO_RESUME: Final = 8
+"""An election with a split vote or two is over after this many of the protocol's timeouts."""
 NO_LOAD: Final[LoadRecord] = {"writes_begun": 0, "writes_unsettled": 0, "interactions_sent": 0}
 """`Load.facts` of a run that ended before its load began."""
 CHECK_S: Final = 0.1
@@ -302,12 +304,22 @@ class Drill(ABC, Generic[AnyWorld]):
         return self.cluster.now() > max(until, default=0) and not self._awaits_writes(max([*cuts, *faults], default=0))
 
     def _awaits_writes(self, healed_us: int) -> bool:
-        """Return whether writes have not resumed yet after a time without a quorum, and still may."""
+        """Return whether writes have not resumed yet, and still may: after a time without a quorum, or with long timeouts."""
         assert self._outages is not None
         assert self._faults is not None
-        if self._last_write_us > healed_us or self.cluster.now() > healed_us + RESUME_US + LOAD_AFTER_FAULT_MS * 1000:
+        if self._last_write_us > healed_us:
+            return False
+        if self.cluster.now() < healed_us + self._election_s * 1e6:
+            return True
+        if self.cluster.now() > healed_us + RESUME_US + LOAD_AFTER_FAULT_MS * 1000:
             return False
         return bool(Quorum({"cuts": self._outages.records, "faults": self._faults.final_records()}, self.scenario).beyond)
+
+    @property
+    def _election_s(self) -> float:
+        """How long the nodes may need to find a leader with the scenario's own timeout; 0 if it sets none."""
+        shape = self.scenario.cluster
+        return TIMEOUTS_TO_RESUME * shape.timing.get("round_ms" if shape.protocol == "bft" else "election_ms", 0) / 1000
 
     async def _record_events(self, events: AsyncIterable[dict[str, Any]], write_row: Callable[..., None]) -> None:
         """Write the events of nodes and links to metrics.jsonl, and note processes that end unexpectedly."""

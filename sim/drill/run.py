@@ -27,6 +27,7 @@ from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
 from sim.drill.program import AnyWorld, Drill, DrillOrder
+from sim.drill.settings import check_settings
 from sim.drill.system_drill import SystemDrill
 from sim.drill.systems.judge import judge as judge_system
 from sim.drill.systems.plan import Subject, fit, subject_of
@@ -377,6 +378,8 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
         scenario, warnings = fit(scenario, subject)
         if subject.no_loss and scenario.cuts:
             warnings.append(f"cuts only kill, and drop no unsynced data: {subject.no_loss}")
+    else:
+        warnings = check_settings(scenario, name, virtual=options.world == VIRTUAL)
     if scenario.workload.machine == "ranking" and options.ratings is None and not options.synthetic and not movielens.installed():
         options = replace(options, synthetic=True)
         warnings.append(f"the model learns from synthetic data, because {movielens.NOT_INSTALLED}")

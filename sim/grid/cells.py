@@ -8,20 +8,21 @@ import itertools
 import math
 import re
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from node.io.config import plugins
-from sim.drill.run import VIRTUAL, DrillOptions, prepare
+from node.io.documents import parse_toml
+from sim.drill.run import DrillOptions, PreparedDrill, prepare
 from sim.drill.systems.plan import TIME_LIMITS
 from sim.grid.axes import REPEATED, Axis, is_required, label_of, text_of
+from sim.grid.effects import OF_VERDICT, why_ignored, why_without_effect
 from sim.local.isolation import in_isolation
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.scenario.writing import to_toml, values_of
-from sim.virtual.scenario_plan import plan_of
 
 MAX_RUNS: Final = 2000
 """Cells times seeds. Each run keeps a folder of some megabytes."""
@@ -43,6 +44,8 @@ class Cell:
     numbers: Mapping[str, Sequence[int]]
     """For `cuts` and `faults`: the numbers that those of this cell have in the grid's scenario. They differ from their places if
     one is left out."""
+    stated: tuple[str, ...] = ()
+    """The keys of [require] that the user has stated, in a file or with `--vary`."""
 
     @property
     def label(self) -> str:
@@ -65,18 +68,23 @@ class Checked:
     needs_model: bool
 
 
+def is_shipped(name: str) -> bool:
+    """Whether a scenario comes with the project, so that its limits are not the user's."""
+    return scenarios.path_of(name).resolve().parent == scenarios.FOLDER.resolve()
+
+
 def base_of(name: str, options: DrillOptions) -> dict[str, Any]:
     """Returns the tables of the scenario that a grid varies. Raises ScenarioError."""
     scenario, base = scenarios.load(name), values_of(name)
-    if options.system is not None and scenarios.path_of(name).parent == scenarios.FOLDER:
+    if options.system is not None and is_shipped(name):
         # They are promises of Ridethrough. In a cell's file, they would count as the user's demands on the other system.
         for key in TIME_LIMITS:
             base.get("require", {}).pop(key, None)
     return {"name": scenario.name, "title": scenario.title, **base}
 
 
-def cells_of(base: Mapping[str, Any], axes: Sequence[Axis], seeds: int) -> list[Cell]:
-    """Returns all combinations; the last axis changes fastest. Raises ScenarioError."""
+def cells_of(base: Mapping[str, Any], axes: Sequence[Axis], seeds: int, *, shipped: bool = False) -> list[Cell]:
+    """Returns all combinations; the last axis changes fastest. `shipped`: see `is_shipped`. Raises ScenarioError."""
     if seeds < 1:
         raise ScenarioError(f"a grid needs at least 1 seed, not {seeds}")
     count = math.prod(len(axis.steps) for axis in axes)
@@ -85,10 +93,10 @@ def cells_of(base: Mapping[str, Any], axes: Sequence[Axis], seeds: int) -> list[
             f"{count:,} combinations with {seeds:,} seeds are {count * seeds:,} runs, and a grid may have {MAX_RUNS:,}; "
             "give fewer values or --seeds, or make several grids"
         )
-    return [_cell(base, axes, steps) for steps in itertools.product(*(axis.steps for axis in axes))]
+    return [_cell(base, axes, steps, shipped) for steps in itertools.product(*(axis.steps for axis in axes))]
 
 
-def _cell(base: Mapping[str, Any], axes: Sequence[Axis], steps: tuple[tuple[Any, ...], ...]) -> Cell:
+def _cell(base: Mapping[str, Any], axes: Sequence[Axis], steps: tuple[tuple[Any, ...], ...], shipped: bool) -> Cell:
     values = {key: value for axis, step in zip(axes, steps, strict=True) for key, value in zip(axis.keys, step, strict=True)}
     tables = copy.deepcopy(dict(base))
     # By number, so that a key finds its table also if an earlier one is left out.
@@ -100,6 +108,8 @@ def _cell(base: Mapping[str, Any], axes: Sequence[Axis], steps: tuple[tuple[Any,
         for name in path:
             table = table.setdefault(name, {})
         table[last] = value  # None is not written
+    given = [key for key, value in tables.get("require", {}).items() if value is not None]
+    stated = [key for key in given if not shipped or f"require.{key}" in values]
     for key, value in values.items():
         if value is None and is_required(key):
             name, number, _ = key.split(".")
@@ -109,7 +119,9 @@ def _cell(base: Mapping[str, Any], axes: Sequence[Axis], steps: tuple[tuple[Any,
     for name in REPEATED:
         tables[name] = list(tables[name].values()) or None
     try:
-        return Cell(steps, values, to_toml(tables), numbers)
+        if shipped:
+            _drop_obstacles(tables, [key for key in given if key not in stated])
+        return Cell(steps, values, to_toml(tables), numbers, tuple(key for key in stated if key in tables["require"]))
     except ValueError as error:
         raise ScenarioError(f"with {_describe(values)}: {error}") from None
 
@@ -123,6 +135,19 @@ def _fit_requirements(tables: dict[str, Any], left_out: str, varied: Mapping[str
                 required.pop(key, None)  # its default follows from the remaining cuts
     if not any(tables[name] for name in REPEATED):
         required.setdefault("min_cuts", 0)  # a run without failures, for comparison
+
+
+def _drop_obstacles(tables: dict[str, Any], limits: Collection[str]) -> None:
+    """Remove these keys of [require] if a drill would refuse the cell. A limit that does not apply must not prevent a run."""
+    try:
+        scenario = scenarios.from_values(parse_toml(to_toml(tables)), Path(SCENARIO_FILE))
+        if not scenarios.why_unsatisfiable(scenario):
+            return
+    except ScenarioError:
+        pass  # if the limits are not to blame, `check` reports it
+    for key in limits:
+        if (key, tables["require"].get(key)) != ("min_cuts", 0):  # that one allows a run without failures
+            tables["require"].pop(key, None)
 
 
 def _describe(values: Mapping[str, Any]) -> str:
@@ -139,41 +164,53 @@ def check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
 def _check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
     loaded: list[Scenario] = []
     warned: dict[str, list[Cell]] = {}
+    # A single value is a way to state a limit or a title, and is not meant to change the figures.
+    compared = {key for key in cells[0].values if any(cell.values[key] != cells[0].values[key] for cell in cells)}
     with tempfile.TemporaryDirectory(prefix="ridethrough-grid-") as scratch:
         path = Path(scratch, SCENARIO_FILE)
         for number, cell in enumerate(cells):
             path.write_text(cell.text, encoding="utf-8", errors="replace")
             try:
                 drill = prepare(str(path), options, 1, Path(scratch, str(number)))
-                if options.world == VIRTUAL:
-                    plan_of(drill.scenario, 1, drill.scenario.cluster.domain_of)
             except ScenarioError as error:
                 raise ScenarioError(f"with {cell.label}: {str(error).removeprefix(f'{path}: ')}") from None
             loaded.append(drill.scenario)
-            for warning in drill.warnings:
+            for warning in (*drill.warnings, *_idle_keys(cell, drill, compared)):
                 warned.setdefault(warning, []).append(cell)
     machines = {scenario.workload.machine for scenario in loaded}
     for key in cells[0].values:
-        if reason := _why_without_effect(key, machines, options):
+        if reason := why_ignored(key, machines, options.system is not None):
             raise ScenarioError(f"{key} would have no effect: {reason}")
     warnings = [
         text if len(some) == len(cells) else f"with {' and '.join(cell.label for cell in some)}: {text}"
         for text, some in warned.items()
     ]
+    warnings += _twins(cells, loaded)
     named = {*machines, *(scenario.cluster.protocol for scenario in loaded)}
     modules = sorted({name.partition(":")[0] for name in named if plugins.is_plugin(name)})
     return Checked(tuple(warnings), tuple(modules), "ranking" in machines)
 
 
-def _why_without_effect(key: str, machines: set[str], options: DrillOptions) -> str:
-    """A drill ignores some valid keys. Varying one would give a flat line that looks like a finding."""
-    table = key.partition(".")[0]
-    if options.system is not None and table in ("cluster", "protections") and key != "cluster.domains":
-        return "another system has the nodes and settings of its class"
-    if key == "workload.machine":
-        return "" if options.system is None else "another system always gets a key-value load"
-    if table in ("writes", "rank") and "ranking" not in machines:
-        return f"[{table}] is the load on a ranking model, and these runs have that of [workload]"
-    if table == "workload" and machines == {"ranking"}:
-        return "these runs have a ranking model, whose load is in [writes] and [rank]"
-    return ""
+def _idle_keys(cell: Cell, drill: PreparedDrill, compared: Collection[str]) -> Iterator[str]:
+    """Yield a warning for each key without an effect. That is no reason to refuse the grid: the key may matter in other cells."""
+    for key in cell.values:
+        table, *path = key.split(".")
+        if key not in compared and (table in OF_VERDICT or path[-1:] == ["progress"] or cell.values[key] is None):
+            continue
+        event = None
+        if table in ("cuts", "faults"):
+            if int(path[0]) not in cell.numbers[table]:
+                continue
+            event = getattr(drill.scenario, table)[cell.numbers[table].index(int(path[0]))]
+        if reason := why_without_effect(key, drill, event):
+            yield f"{key} has no effect on the figures: {reason}"
+
+
+def _twins(cells: Sequence[Cell], loaded: Sequence[Scenario]) -> Iterator[str]:
+    """Yield a warning for cells that turn out to be the same scenario, as with a default and `none`."""
+    alike: dict[str, list[str]] = {}
+    for cell, scenario in zip(cells, loaded, strict=True):
+        alike.setdefault(repr(scenario), []).append(cell.label)
+    for labels in alike.values():
+        if len(labels) > 1:
+            yield f"{' and '.join(labels)} give the same scenario, so their difference has no effect"

@@ -8,20 +8,22 @@ import tempfile
 import zipfile
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from node.admin.errors import ClusterError
 from node.storage import journal, snapshot
 from sim import invocation
-from sim.check import verdict as verdicts
 from sim.check.history import HistoryError
+from sim.check.verdict import Requirements
 from sim.drill.run import DrillOptions, prepare
+from sim.drill.untested import made_in, untested_in
 from sim.grid.cells import SCENARIO_FILE, Cell
+from sim.grid.limits import apply_limits
 from sim.grid.phases import DURING, LOAD, Phase, read_phases
 from sim.grid.results import ERROR, FAILED, PASSED, VOID, GridRun
 from sim.local.isolation import in_isolation
 from sim.local.network.links import LinksError
-from sim.report.run_folder import RunFolderError, read_verdict
+from sim.report.run_folder import RunFolderError, read_facts, read_verdict
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ScenarioError
 from sim.systems.system import SystemUnavailable
@@ -105,25 +107,28 @@ def unpack(task: Task, packed: bytes) -> None:
 
 def read_run(task: Task, error: str = "") -> GridRun:
     """Returns the verdict and the figures of a run that has ended. `error`: why it was not possible."""
-    verdict, reason, phases = ERROR, error, [Phase(event=LOAD, what="", phase=DURING)]
-    if not error:
-        try:
-            verdict, reason, phases = _read(task)
-        except (HistoryError, OSError, RunFolderError, ScenarioError) as unreadable:
-            reason = str(unreadable)
-    return GridRun(
-        cell=task.cell, seed=task.seed, verdict=verdict, reason=reason, folder=task.folder, command=task.command, phases=phases
+    phases = [Phase(event=LOAD, what="", phase=DURING)]
+    run = GridRun(
+        cell=task.cell, seed=task.seed, verdict=ERROR, reason=error, folder=task.folder, command=task.command, phases=phases
     )
+    try:
+        return run if error else _read(task, run)
+    except (HistoryError, OSError, RunFolderError, ScenarioError) as unreadable:
+        return replace(run, reason=str(unreadable))
 
 
-def _read(task: Task) -> tuple[str, str, list[Phase]]:
+def _read(task: Task, run: GridRun) -> GridRun:
     scenario = scenarios.load(str(task.folder / SCENARIO_FILE))
     # Another system gets the load of [workload] whatever the scenario's machine is.
     timeout_us = scenario.answer_timeout_us if task.options.system is None else scenario.workload.patience_ms * 1000
     phases = read_phases(task.folder, task.cell.numbers, timeout_us)
-    verdict = read_verdict(task.folder)
+    settings: Any = read_facts(task.folder)["settings"]
+    required = Requirements(**settings["require"])  # for another system, they differ from those of the file
+    judgement = apply_limits(read_verdict(task.folder), scenario, required, task.cell.stated)
+    verdict = judgement.verdict
+    run = replace(run, phases=phases, missed=judgement.missed, untested=untested_in(verdict), made=made_in(verdict))
     if failed := [f"{check['name']}: {check['detail']}" for check in verdict["checks"] if not check["passed"]]:
-        return FAILED, "; ".join(failed), phases
-    if verdicts.exit_code(verdict) == verdicts.VOID:
-        return VOID, "; ".join(verdict["void_reasons"]), phases
-    return PASSED, "", phases
+        return replace(run, verdict=FAILED, reason="; ".join(failed))
+    if verdict["void"]:
+        return replace(run, verdict=VOID, reason="; ".join(verdict["void_reasons"]))
+    return replace(run, verdict=PASSED)

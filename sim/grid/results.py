@@ -11,9 +11,10 @@ from typing import Any, Final, get_type_hints
 from node.admin.tables import table_files
 from node.admin.tables.table_files import TableWriter
 from sim.bench.statistics import mean_interval
+from sim.drill.untested import never_tested
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell
-from sim.grid.phases import FIGURES, PHASES, Phase
+from sim.grid.phases import AFTER, FIGURES, PHASES, Phase
 
 JSON: Final = "json"
 FORMATS: Final = (*table_files.FORMATS, JSON)
@@ -24,6 +25,8 @@ ERROR: Final = "error"
 """The run was not possible, so it has no verdict and no figures."""
 EXIT_CODES: Final = {FAILED: 1, ERROR: 3, VOID: 4}
 """Those of a drill. The first verdict here that any run has decides."""
+MOST: Final = 0.9
+"""The share of an outage that one phase must have. Many begin just before their cut, with a write that is under way."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -40,6 +43,23 @@ class GridRun:
     command: str
     """The shell command that repeats it."""
     phases: Sequence[Phase] = field(repr=False)
+    missed: Sequence[str] = ()
+    """The limits that it has missed, but that were not applied, because the user has not stated them."""
+    untested: Mapping[str, str] = field(default_factory=dict, repr=False)
+    made: Sequence[str] = field(default=(), repr=False)
+    """The checks that it has not made, and those that it has (`sim.drill.untested`)."""
+
+    @property
+    def has_divided_outage(self) -> bool:
+        """Whether its longest outage began in one phase and ended in another, so that no phase has most of it."""
+        whole, *parts = (phase.write_outage_ms or 0.0 for phase in self.phases)
+        return bool(parts) and max(parts) < MOST * whole
+
+    @property
+    def ends_in_outage(self) -> bool:
+        """Whether writes were tried after its last cut, or its last fault, and none was acknowledged any more."""
+        last = {phase.event.split()[0]: phase for phase in self.phases if phase.phase == AFTER}
+        return bool(last) and all(phase.write_outage_ms and not phase.goodput_per_s for phase in last.values())
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -50,6 +70,7 @@ class ResultRow(Phase):
     verdict: str
     reason: str
     folder: str
+    missed: str
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -78,6 +99,8 @@ class GridResult:
     seeds: int
     runs: Sequence[GridRun] = field(repr=False)
     folder: Path
+    warnings: Sequence[str] = field(default=(), repr=False)
+    """What was known before the first run, such as a key without an effect."""
 
     @property
     def missing(self) -> int:
@@ -88,6 +111,14 @@ class GridResult:
     def not_passed(self) -> list[GridRun]:
         """The runs that failed, are void or were not possible. No mean includes them."""
         return [run for run in self.runs if run.verdict != PASSED]
+
+    @property
+    def not_tested(self) -> list[str]:
+        """A sentence for each thing that a reader might take for tested, and that no run has tested."""
+        sentences = never_tested([run.untested for run in self.runs], {name for run in self.runs for name in run.made})
+        if not any(numbers for cell in self.cells for numbers in cell.numbers.values()):
+            sentences.append("Not tested: any failure (no run had a cut, a fault or a Byzantine node).")
+        return sentences
 
     @property
     def passed(self) -> bool:
@@ -175,7 +206,14 @@ def _as(kind: type, value: Any) -> Any:
 
 def _rows(run: GridRun) -> Iterator[ResultRow]:
     for phase in run.phases:
-        yield ResultRow(**asdict(phase), seed=run.seed, verdict=run.verdict, reason=run.reason, folder=str(run.folder))
+        yield ResultRow(
+            **asdict(phase),
+            seed=run.seed,
+            verdict=run.verdict,
+            reason=run.reason,
+            folder=str(run.folder),
+            missed="; ".join(run.missed),
+        )
 
 
 def _mean(event: str, phase: str, figure: str, values: Sequence[float], runs: int) -> Mean:

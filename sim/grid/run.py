@@ -23,6 +23,7 @@ from sim.grid.axes import Axis, axes_of
 from sim.grid.cells import Cell, Checked
 from sim.grid.one_run import Task
 from sim.grid.results import GridResult, GridRun
+from sim.grid.single_plot import Panel, panel_of
 from sim.scenario.scenario import ScenarioError
 from sim.systems import lookup
 from sim.systems.system import System
@@ -48,6 +49,7 @@ def run_grid(
     jobs: int | None = None,
     engine: str | None = None,
     formats: Sequence[str] = ("csv",),
+    plots: Sequence[str] = (),
     out: str | Path | None = None,
     progress: Progress = lambda line: None,
 ) -> GridResult:
@@ -55,14 +57,15 @@ def run_grid(
     arguments are the options of `ridethrough drill grid`.
 
     `vary`: key -> its values, as in `{"cluster.nodes": [4, 7]}`. None leaves a key out. Keys that vary together are joined with
-    `+`, and take one value for all, or a tuple. `progress`, such as `print`, receives a line for each warning and each run.
+    `+`, and take one value for all, or a tuple. `plots`: figures to draw alone, as in `["write_p99_ms:cut-1:during"]`.
+    `progress`, such as `print`, receives a line for each warning and each run.
 
     A run that fails, is void or is not possible is a result, not an exception. Raises ScenarioError, TableError or
     SystemUnavailable for bad input, before any run; EngineError or BrokenProcessPool if the workers fail; OSError. After any
     exception, `out` has the results of the finished runs, and a call with the same `out` makes the others."""
     grid = prepare_grid(
         str(scenario), vary, seeds=seeds, world=world, system=system, allow_stale_reads=allow_stale_reads, jobs=jobs,
-        engine=engine, formats=formats, out=None if out is None else Path(out),
+        engine=engine, formats=formats, plots=plots, out=None if out is None else Path(out),
     )  # fmt: skip
     return grid.run(progress)
 
@@ -81,6 +84,7 @@ class PreparedGrid:
     jobs: int | None
     engine: str | None
     formats: Sequence[str]
+    panels: Sequence[Panel]
     folder: Path
     finished: list[GridRun] = field(default_factory=list)
 
@@ -95,6 +99,7 @@ class PreparedGrid:
             seeds=self.seeds,
             runs=tuple(self.finished),
             folder=self.folder,
+            warnings=self.checked.warnings,
         )
 
     def run(self, progress: Progress) -> GridResult:
@@ -112,17 +117,19 @@ class PreparedGrid:
             try:
                 self._complete(tasks, progress)
             finally:
+                self._take_finished(tasks)  # also those that ended just before an interruption
                 self._write_results()
         return self.result
 
+    def _take_finished(self, tasks: Sequence[Task]) -> None:
+        known = {run.folder for run in self.finished}
+        self.finished.extend(one_run.read_run(task) for task in tasks if task.is_finished and task.folder not in known)
+
     def _complete(self, tasks: Sequence[Task], progress: Progress) -> None:
-        waiting = []
-        for task in tasks:
-            if task.is_finished:
-                self.finished.append(one_run.read_run(task))
-            else:
-                shutil.rmtree(task.folder, ignore_errors=True)  # what an interrupted run has left
-                waiting.append(task)
+        self._take_finished(tasks)
+        waiting = [task for task in tasks if not task.is_finished]
+        for task in waiting:
+            shutil.rmtree(task.folder, ignore_errors=True)  # what an interrupted run has left
         if self.finished:
             progress(f"{len(self.finished)} of them are there already")
         if not waiting:
@@ -133,7 +140,8 @@ class PreparedGrid:
                 self.finished.append(run)
                 left_s = (time.monotonic() - began) / done * (len(waiting) - done)
                 estimate = f"; about {_duration(left_s)} left" if done < len(waiting) else ""
-                progress(f"{len(self.finished)}/{len(tasks)}  {run.cell.label} seed {run.seed}: {run.verdict}{estimate}")
+                verdict = f"{run.verdict} (missed a limit that is not applied)" if run.missed else run.verdict
+                progress(f"{len(self.finished)}/{len(tasks)}  {run.cell.label} seed {run.seed}: {verdict}{estimate}")
 
     def _carry_out(self, tasks: Sequence[Task]) -> Generator[GridRun, None, None]:
         """Yield each run when it has ended."""
@@ -166,6 +174,8 @@ class PreparedGrid:
         with durable_file.new_folder(to) as unfinished:
             results.write_tables(self.result, unfinished, self.formats)
             plot.draw_all(self.result, unfinished)
+            for panel in self.panels:
+                plot.draw_single(self.result, panel, unfinished)
 
 
 def prepare_grid(
@@ -179,6 +189,7 @@ def prepare_grid(
     jobs: int | None,
     engine: str | None,
     formats: Sequence[str],
+    plots: Sequence[str],
     out: Path | None,
 ) -> PreparedGrid:
     """Check the input, and make the folder. For arguments and exceptions, see `run_grid`."""
@@ -192,7 +203,8 @@ def prepare_grid(
     options = DrillOptions(world=world, system=system, allow_stale_reads=allow_stale_reads)
     base = cells.base_of(scenario, options)
     axes = axes_of(vary, base)
-    combinations = cells.cells_of(base, axes, seeds)
+    combinations = cells.cells_of(base, axes, seeds, shipped=cells.is_shipped(scenario))
+    panels = [panel_of(text, combinations) for text in ([plots] if isinstance(plots, str) else plots)]
     checked = cells.check(combinations, options)
     system_name, modules = None, checked.modules
     if system is not None:
@@ -216,6 +228,7 @@ def prepare_grid(
         jobs=jobs,
         engine=engine,
         formats=formats,
+        panels=panels,
         folder=_open_folder(out, f"grid-{base['name']}", settings),
     )
 

@@ -6,6 +6,7 @@ All problems of a file are reported together. Each problem names the key, what i
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
@@ -85,7 +86,7 @@ def _check(config: NodeConfig, reader: Reader) -> None:
             "node", f"{config.node!r} is not among the members ({', '.join(dict.fromkeys(names))}); add it to [[members]]"
         )
     _check_committee(config, names, reader)
-    _check_timing(config.timing, reader.problems)
+    reader.problems.extend(timing_problems(config.timing))
     _check_http(config, reader)
     _check_ranking(config, reader)
     try:
@@ -101,7 +102,8 @@ def _check(config: NodeConfig, reader: Reader) -> None:
     if names:
         for key, text in plugins.problems(protocol, config.machine, names).items():
             reader.problem(key, text)
-    _check_commit_domains(config.storage.commit_domains, protocol, members, reader.problems)
+    domains = [member.domain for member in members]
+    reader.problems.extend(commit_domain_problems(config.storage.commit_domains, protocol, domains))
 
 
 def check_members(members: tuple[Member, ...], protocol: str, reader: Reader) -> tuple[Member, ...]:
@@ -162,7 +164,9 @@ def _check_ranking(config: NodeConfig, reader: Reader) -> None:
             reader.problem("limits.max_command_bytes", f"must be at least {size}, the size of the command that sets [ranking]")
 
 
-def _check_timing(timing: Timing, problems: list[str]) -> None:
+def timing_problems(timing: Timing) -> list[str]:
+    """Returns the contradictions between the keys of [timing]."""
+    problems = []
     if timing.election_ms <= 2 * timing.heartbeat_ms:
         problems.append(
             f"timing.election_ms: {timing.election_ms} leaves no room for a lost heartbeat; it must be more than twice"
@@ -173,6 +177,7 @@ def _check_timing(timing: Timing, problems: list[str]) -> None:
             f"timing.fresh_ms: {timing.fresh_ms} is too short: the age of the state is checked less often; it must be more"
             f" than timing.barrier_ms ({timing.barrier_ms})"
         )
+    return problems
 
 
 def _check_http(config: NodeConfig, reader: Reader) -> None:
@@ -195,12 +200,14 @@ def _collide(one: Address, other: Address) -> bool:
     return one.port == other.port and (one.host == other.host or one.host in every_host or other.host in every_host)
 
 
-def _check_commit_domains(count: int, protocol: str, members: tuple[Member, ...], problems: list[str]) -> None:
-    domains = sorted({member.domain for member in members})
+def commit_domain_problems(count: int, protocol: str, member_domains: Iterable[str]) -> list[str]:
+    """Returns why members in these power domains cannot run with `storage.commit_domains = count`."""
+    domains = sorted(set(member_domains))
     if count > 1 and protocol != RAFT:
-        problems.append(f"storage.commit_domains: only Raft can do this; the protocol here is {protocol}")
-    elif count > len(domains) > 0:
-        problems.append(f"storage.commit_domains: {count} power domains, but the members are only in {', '.join(domains)}")
+        return [f"storage.commit_domains: only Raft can do this; the protocol here is {protocol}"]
+    if count > len(domains) > 0:
+        return [f"storage.commit_domains: {count} power domains, but the members are only in {', '.join(domains)}"]
+    return []
 
 
 # ------------------------------------------------------------------------------------------------ warnings and files

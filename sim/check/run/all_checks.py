@@ -183,9 +183,10 @@ def check_quality(name: str, quality: Quality, required: Requirements, failed_up
     return Check(name, passed, detail, int(quality.without_cuts > 0), delays=failed_updates)
 
 
-def _unmet_requirements(
+def unmet_requirements(
     cuts: Sequence[Cut], outages: Sequence[Outage], checks: Sequence[Check], required: Requirements
 ) -> list[str]:
+    """Return why a run is void by these requirements."""
     reasons = [f"the check {c.name} had nothing to check" for c in checks if c.needs_count and c.counted == 0]
     if len(cuts) < required.min_cuts:
         reasons.append(f"{len(cuts)} power cuts happened, {required.min_cuts} are required")
@@ -282,7 +283,7 @@ def bare_verdict(
     void_reasons: Sequence[str],
 ) -> RunVerdict:
     """Return a verdict that claims nothing yet about writes, logs and ranking quality. `assemble` explains the arguments."""
-    void = [*_unmet_requirements(cuts, outages, checks, required), *void_reasons]
+    void = [*unmet_requirements(cuts, outages, checks, required), *void_reasons]
     dropped = [cut.unsynced_bytes_dropped for cut in cuts]
     return {
         "passed": all(check.passed for check in checks) and not void,

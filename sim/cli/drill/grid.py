@@ -6,6 +6,7 @@ import contextlib
 import json
 import shlex
 import sys
+from collections.abc import Callable, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 from typing import Final
@@ -24,7 +25,7 @@ from sim.grid import axes
 from sim.grid.cells import MAX_RUNS
 from sim.grid.phases import LOAD
 from sim.grid.plot import PANELS
-from sim.grid.results import FORMATS, PASSED, GridResult, Mean
+from sim.grid.results import FAILED, FORMATS, PASSED, GridResult, GridRun, Mean
 from sim.grid.run import RESULTS, SEEDS, prepare_grid
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError
@@ -32,7 +33,7 @@ from sim.systems.system import SystemUnavailable
 from sim.workload.stream import DataError
 
 MAX_LISTED: Final = 10
-"""Of the runs that did not pass, this many are printed."""
+"""Every run that failed is printed. Of the other runs with something to say, this many of each kind are."""
 
 
 @click.command()
@@ -70,6 +71,13 @@ MAX_LISTED: Final = 10
     help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
 )
 @click.option(
+    "--plot",
+    "plots",
+    multiple=True,
+    metavar="FIGURE[:EVENT[:PHASE]]",
+    help="Also draw this figure alone, for a paper, as SVG and PDF; for example write_p99_ms:cut-1:during. May be repeated.",
+)
+@click.option(
     "--out",
     type=click.Path(path_type=Path),
     help="Folder for the results; runs that an earlier grid has finished there are kept.  [default: runs/<time>-grid-<scenario>]",
@@ -86,6 +94,7 @@ def grid(
     jobs: int | None,
     engine: str | None,
     formats: tuple[str, ...],
+    plots: tuple[str, ...],
     out: Path | None,
     as_json: bool,
 ) -> None:
@@ -96,14 +105,14 @@ def grid(
     Keys that go together:   --vary cluster.nodes+cluster.domains=3+3,5+3
     Without a liar or fault: --vary liars.1.strategy=none,equivocate
 
-    Only runs that pass count for the means. Exit code 1 if a run failed, else 3 if one was not possible or the grid was
-    interrupted, else 4 if one is void."""
+    Only runs that pass count for the means, and only safety or a limit that you have stated fails a run. Exit code 1 if a run
+    failed, else 3 if one was not possible or the grid was interrupted, else 4 if one is void."""
     command_line.interrupt_on_sigterm()
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
             prepared = prepare_grid(
                 scenario, axes.parse(vary), seeds=seeds, world=world, system=system, allow_stale_reads=allow_stale_reads,
-                jobs=jobs, engine=engine, formats=formats, out=out,
+                jobs=jobs, engine=engine, formats=formats, plots=plots, out=out,
             )  # fmt: skip
     except (ScenarioError, TableError, DataError, LinksError, ClusterError, SystemUnavailable) as error:
         fail(2, str(error), as_json)
@@ -145,6 +154,8 @@ def _as_json(result: GridResult, exit_code: int) -> dict[str, object]:
         "world": result.world,
         "seeds": result.seeds,
         "runs": {**result.counts, "missing": result.missing},
+        "warnings": list(result.warnings),
+        "not_tested": result.not_tested,
         "folder": str(result.folder),
         "files": [str(path) for path in _files(result)],
         "results": result.rows,
@@ -153,19 +164,44 @@ def _as_json(result: GridResult, exit_code: int) -> dict[str, object]:
 
 
 def _show(result: GridResult) -> None:
-    # The whole load mixes all phases. It matters only for a run that has no others.
-    show_load = any(len(run.phases) == 1 for run in result.runs)
+    # The whole load mixes all phases. It matters only for a run that has no others, or whose outage is in several.
+    divided = [run for run in result.runs if run.has_divided_outage]
+    show_load = bool(divided) or any(len(run.phases) == 1 for run in result.runs)
     for event in result.events:
         if event != LOAD or show_load:
             tables.show(_table(result, event))
-    for run in result.not_passed[:MAX_LISTED]:
-        echo(f"{run.verdict.upper()}  {run.cell.label} seed {run.seed}: {run.reason}\n  {run.command}")
-    if len(result.not_passed) > MAX_LISTED:
-        echo(f"and {len(result.not_passed) - MAX_LISTED} more; see the column `verdict` of the results")
+    if divided:
+        echo(f"In {_runs(divided)}, the longest outage spans several phases. Each has its part; the table `load` has all of it.")
+    if unfinished := [run for run in result.runs if run.ends_in_outage]:
+        echo(f"In {_runs(unfinished)}, the load ended before writes resumed; to measure the whole outage, raise `seconds`.")
+    for line in (*result.warnings, *result.not_tested):
+        echo(line)
+    if missed := [run for run in result.runs if run.missed]:
+        echo(f"{_runs(missed)} missed a limit that was not applied, because you have not stated it:")
+        _list(missed, lambda run: f"  {run.cell.label} seed {run.seed}: {'; '.join(run.missed)}", "missed")
+    _list([run for run in result.not_passed if run.verdict != FAILED], _why_not_passed, "verdict")
+    for run in result.not_passed:
+        if run.verdict == FAILED:
+            echo(_why_not_passed(run))
     counts = {**result.counts, "not made": result.missing}
     left_out = "; only those that passed are in the means" if result.not_passed else ""
     echo(f"runs: {', '.join(f'{count} {verdict}' for verdict, count in counts.items() if count)}{left_out}")
     echo(f"in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
+
+
+def _runs(runs: Sequence[GridRun]) -> str:
+    return "1 run" if len(runs) == 1 else f"{len(runs)} runs"
+
+
+def _list(runs: Sequence[GridRun], describe: Callable[[GridRun], str], column: str) -> None:
+    for run in runs[:MAX_LISTED]:
+        echo(describe(run))
+    if len(runs) > MAX_LISTED:
+        echo(f"and {len(runs) - MAX_LISTED} more; see the column `{column}` of the results")
+
+
+def _why_not_passed(run: GridRun) -> str:
+    return f"{run.verdict.upper()}  {run.cell.label} seed {run.seed}: {run.reason}\n  {run.command}"
 
 
 def _table(result: GridResult, event: str) -> tables.Grid:

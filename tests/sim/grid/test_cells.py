@@ -106,6 +106,8 @@ def test_another_system_is_not_held_to_the_time_limits_of_a_shipped_scenario() -
         ("liars.1.strategy=equivocat", "^with liars.1.strategy=equivocat: .*equivocate"),
         ("seconds=nan", "^with seconds=nan: "),
         ("cluster.storage.reserve_bytes=1000000", "no setting of simulated runs"),
+        ("cluster.protocol+liars.1.node+cluster.timing.election_ms=raft+none+50", "more than twice timing.heartbeat_ms"),
+        ("cluster.protocol+liars.1.node+cluster.storage.commit_domains=raft+none+5", "members are only in A, B, C, D"),
         ("writes.per_s=10,20", "writes.per_s would have no effect"),
         (f"seconds={','.join(map(str, range(700)))}", "are 2,100 runs, and a grid may have 2,000"),
     ],
@@ -116,6 +118,59 @@ def test_bad_input_is_refused_before_anything_is_written(tmp_path: Path, argumen
     with pytest.raises(ScenarioError, match=message):
         run_grid(tmp_path / "mine.toml", axes.parse(arguments.split()), out=tmp_path / "out")
     assert not (tmp_path / "out").exists()
+
+
+def warnings_of(*arguments: str, world: str = "virtual") -> str:
+    return "\n".join(cells.check(cells_of(*arguments), DrillOptions(world=world)).warnings)
+
+
+@pytest.mark.parametrize(
+    "argument", ["cluster.timing.election_ms=90", "cluster.timing.fresh_ms=250", "cluster.storage.commit_domains=2"]
+)
+def test_a_setting_that_real_nodes_refuse_is_refused_for_them_and_a_warning_in_a_simulation(argument: str) -> None:
+    with pytest.raises(ScenarioError, match=argument.removeprefix("cluster.").partition("=")[0]):
+        warnings_of(argument, world="local")
+    assert "real nodes refuse it" in warnings_of(argument)
+
+
+@pytest.mark.parametrize(
+    ("argument", "reason"),
+    [
+        ("cluster.timing.election_ms=200,400", "the protocol bft does not use it"),
+        ("cluster.timing.session_ttl_s=1,2", "sessions do not expire"),
+        ("faults.1.wait_for_failover_s=1,2", "nothing waits for a failover"),
+        ("require.max_outage_ms=100,200", "named or judged"),
+        ("protections.cheaper=true,false", "about rank requests"),
+        ("cluster.cold_s=1,2", "rank_per_s is 0"),
+        ("seconds=1,2", "the load outlasts"),
+        ("workload.clients=none,6", "give the same scenario"),
+    ],
+)
+def test_a_key_without_an_effect_is_reported(argument: str, reason: str) -> None:
+    assert reason in warnings_of(argument)
+
+
+@pytest.mark.parametrize(
+    "argument",
+    ["cluster.timing.round_ms=100,200", "cluster.storage.snapshot_bytes=70000,90000", "require.max_outage_ms=100", "seconds=4,9"],
+)
+def test_a_key_with_an_effect_and_a_stated_limit_are_not_reported(argument: str) -> None:
+    assert not warnings_of(argument)
+
+
+def test_only_the_cells_in_which_a_key_has_no_effect_are_named() -> None:
+    said = warnings_of("cluster.protocol+liars.1.node=raft+none,bft+n1", "cluster.timing.round_ms=100,200")
+    assert "cluster.protocol=raft" in said
+    assert "cluster.protocol=bft" not in said
+
+
+def test_a_limit_of_a_shipped_scenario_is_not_the_users_and_prevents_no_run() -> None:
+    base = cells.base_of("blackout", DrillOptions())
+    varied = axes.axes_of({"cuts.2.dark_s": [2, 9], "require.max_quality_change": [0.5]}, base)
+    short, long = cells.cells_of(base, varied, 1, shipped=cells.is_shipped("blackout"))
+    assert short.stated == long.stated == ("max_quality_change",)
+    assert ("max_outage_ms" in short.text, "max_outage_ms" in long.text) == (True, False)
+    assert "max_outage_ms" in cells.cells_of(base, varied, 1)[1].stated
 
 
 def test_real_processes_never_run_side_by_side(tmp_path: Path) -> None:

@@ -113,11 +113,12 @@ def test_an_interrupted_grid_has_tables_of_its_finished_runs_and_goes_on(grid: G
 
     with pytest.raises(KeyboardInterrupt):
         run_grid(scenario, VARY, seeds=2, jobs=1, formats=["json"], out=copy, progress=interrupt)
-    assert len({row["folder"] for row in json.loads((copy / "results/results.json").read_text())}) == 3
+    finished = len(list(copy.glob("*/seed-*/report.html")))  # the worker may have been quick enough for the fourth
+    assert len({row["folder"] for row in json.loads((copy / "results/results.json").read_text())}) == finished >= 3
     assert not (copy / "results/results.csv").exists()
     lines: list[str] = []
     assert figures(run_grid(scenario, VARY, seeds=2, out=copy, progress=lines.append).rows) == figures(grid.rows)
-    assert "3 of them are there already" in lines
+    assert f"{finished} of them are there already" in lines
 
 
 def test_runs_of_another_world_or_other_code_are_not_mixed_in(
@@ -155,6 +156,45 @@ def test_a_plot_says_that_runs_are_left_out(grid: GridResult, tmp_path: Path) ->
     plot.draw(result, {cell.label: result.means(cell) for cell in result.cells}, "load", tmp_path / "load.svg")
     assert "crosses" in (tmp_path / "load.svg").read_text()
     assert "crosses" not in (grid.folder / "results/load.svg").read_text()
+
+
+def edit_verdicts(folder: Path, pattern: str, **changes: Any) -> None:
+    for path in folder.glob(f"{pattern}/verdict.json"):
+        path.write_text(json.dumps(json.loads(path.read_text()) | changes))
+
+
+@pytest.mark.medium
+def test_what_no_run_has_tested_is_said(scenario: Path, copy: Path) -> None:
+    edit_verdicts(copy, "*/*", not_made=[{"name": "failed_over", "reason": "the fault was too short"}])
+    assert "Not tested: a failover (the fault was too short)." in command(scenario, copy, "--seeds", "2").stdout
+    assert json.loads(command(scenario, copy, "--seeds", "2", "--json").stdout)["not_tested"]
+
+
+@pytest.mark.medium
+def test_a_failure_that_was_not_reported_yet_survives_an_interruption(
+    scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lost = {"name": "writes_in_log", "passed": False, "detail": "a write is gone", "counted": 1, "needs_count": True}
+    edit_verdicts(copy, "20-*/seed-2", checks=[lost])
+
+    def interrupt(*arguments: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("sim.grid.run.PreparedGrid._complete", interrupt)
+    done = command(scenario, copy, "--seeds", "3")
+    assert done.exit_code == 1
+    assert "FAILED  faults.1.delay_ms=20 seed 2: writes_in_log: a write is gone" in done.stdout
+
+
+@pytest.mark.medium
+def test_a_single_figure_of_a_finished_grid_is_only_drawn(scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("sim.grid.run.PreparedGrid._carry_out")
+    assert command(scenario, copy, "--seeds", "2", "--plot", "write_p50_ms").exit_code == 0
+    drawn = copy / "results/write_p50_ms-fault-1-during.svg"
+    assert drawn.read_text().count('<g id="axes_') == 1
+    assert ">Delay (ms)<" in drawn.read_text()
+    assert ">Median write latency (ms)<" in drawn.read_text()
+    assert drawn.with_suffix(".pdf").read_bytes().startswith(b"%PDF")
 
 
 def test_a_run_that_is_not_possible_does_not_end_the_grid(scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,61 @@
+"""What `--plot` asks for: one figure of one phase, to be drawn in a panel of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from node.io.schema import shown, suggest
+from sim.grid.cells import Cell
+from sim.grid.phases import DURING, LOAD, PHASES
+from sim.scenario.scenario import ScenarioError
+
+TITLES: Final = {
+    "goodput_per_s": "Goodput (writes/s)",
+    "writes_acknowledged_share": "Share of writes acknowledged",
+    "write_p50_ms": "Median write latency (ms)",
+    "write_p99_ms": "99th percentile of write latency (ms)",
+    "write_outage_ms": "Longest write outage (ms)",
+    "reads_in_time_share": "Share of reads answered in time",
+    "read_p50_ms": "Median read latency (ms)",
+    "read_p99_ms": "99th percentile of read latency (ms)",
+}
+"""Each of `phases.FIGURES` -> the label of its axis."""
+
+
+@dataclass(slots=True, frozen=True)
+class Panel:
+    """A figure in a phase of an event."""
+
+    event: str
+    phase: str
+    figure: str
+
+    @property
+    def file_stem(self) -> str:
+        return f"{self.figure}-{LOAD}" if self.event == LOAD else f"{self.figure}-{self.event.replace(' ', '-')}-{self.phase}"
+
+
+def panel_of(text: str, cells: Sequence[Cell]) -> Panel:
+    """Read `FIGURE[:EVENT[:PHASE]]`. Raises ScenarioError."""
+    figure, *rest = text.split(":")
+    if len(rest) > 2:
+        raise ScenarioError(f"--plot {shown(text)}: write FIGURE, FIGURE:EVENT or FIGURE:EVENT:PHASE")
+    planned = [f"{table[:-1]}-{number}" for table in ("cuts", "faults") for cell in cells for number in cell.numbers[table]]
+    events = [*dict.fromkeys(planned), LOAD]
+    event = rest[0].replace(" ", "-") if rest else _usual_event(figure, events, cells)
+    phase = rest[1] if len(rest) > 1 else DURING
+    phases = [DURING] if event == LOAD else PHASES
+    for kind, name, known in (("figure", figure, list(TITLES)), ("event", event, events), ("phase", phase, phases)):
+        if name not in known:
+            raise ScenarioError(f"--plot {shown(text)}: there is no {kind} {shown(name)}; {suggest(name, known)}")
+    return Panel(event.replace("-", " "), phase, figure)
+
+
+def _usual_event(figure: str, events: Sequence[str], cells: Sequence[Cell]) -> str:
+    """Returns the cut or fault that the grid varies, or else the first one."""
+    if figure == "write_outage_ms":
+        return LOAD  # an outage may outlast its cut, and a phase has only its own part
+    varied = (key.replace("s.", "-", 1).partition(".")[0] for key in cells[0].values)
+    return next((event for event in varied if event in events), events[0])
