@@ -56,7 +56,7 @@ def apply_limits(verdict: RunVerdict, scenario: Scenario, required: Requirements
     by_drill = unmet_requirements(cuts, outages, every_check, required)
     applied = [check for check in every_check if check.name not in unapplied]
     by_user = unmet_requirements(cuts, outages, applied, _demands(scenario, required, stated))
-    waived = [reason for reason in verdict["void_reasons"] if reason in by_drill and reason not in by_user]
+    waived = [reason for reason in unmet_requirements(cuts, outages, (), required) if reason not in by_user]
     void = [*by_user, *(reason for reason in verdict["void_reasons"] if reason not in by_drill)]
 
     # A busy machine is only the explanation of something else. If that does not count, the explanation does not either.

@@ -169,7 +169,7 @@ def _caption(result: GridResult) -> str:
 def _omissions(result: GridResult) -> str:
     caption = ""
     if result.not_passed:
-        caption += f" {len(result.not_passed)} runs did not pass and are in no mean; crosses show their figures."
+        caption += f" Runs that did not pass ({len(result.not_passed)}) are in no mean; crosses show their figures."
     if result.missing:
-        caption += f" {result.missing} runs were not made."
+        caption += f" Runs that were not made: {result.missing}."
     return caption

@@ -49,9 +49,9 @@ def run_grid(
     jobs: int | None = None,
     engine: str | None = None,
     formats: Sequence[str] = ("csv",),
-    plots: Sequence[str] = (),
     out: str | Path | None = None,
     progress: Progress = lambda line: None,
+    plots: Sequence[str] = (),
 ) -> GridResult:
     """Run a scenario with every combination of some values, each with the seeds 1 to `seeds`, and write tables and plots. The
     arguments are the options of `ridethrough drill grid`.

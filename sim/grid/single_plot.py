@@ -15,11 +15,11 @@ TITLES: Final = {
     "goodput_per_s": "Goodput (writes/s)",
     "writes_acknowledged_share": "Share of writes acknowledged",
     "write_p50_ms": "Median write latency (ms)",
-    "write_p99_ms": "99th percentile of write latency (ms)",
+    "write_p99_ms": "p99 write latency (ms)",
     "write_outage_ms": "Longest write outage (ms)",
     "reads_in_time_share": "Share of reads answered in time",
     "read_p50_ms": "Median read latency (ms)",
-    "read_p99_ms": "99th percentile of read latency (ms)",
+    "read_p99_ms": "p99 read latency (ms)",
 }
 """Each of `phases.FIGURES` -> the label of its axis."""
 

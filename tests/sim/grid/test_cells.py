@@ -166,10 +166,10 @@ def test_only_the_cells_in_which_a_key_has_no_effect_are_named() -> None:
 
 def test_a_limit_of_a_shipped_scenario_is_not_the_users_and_prevents_no_run() -> None:
     base = cells.base_of("blackout", DrillOptions())
-    varied = axes.axes_of({"cuts.2.dark_s": [2, 9], "require.max_quality_change": [0.5]}, base)
-    short, long = cells.cells_of(base, varied, 1, shipped=cells.is_shipped("blackout"))
-    assert short.stated == long.stated == ("max_quality_change",)
-    assert ("max_outage_ms" in short.text, "max_outage_ms" in long.text) == (True, False)
+    varied = axes.axes_of({"writes.per_s": [220, 0.1], "require.max_quality_change": [0.5]}, base)
+    usual, sparse = cells.cells_of(base, varied, 1, shipped=cells.is_shipped("blackout"))
+    assert usual.stated == sparse.stated == ("max_quality_change",)
+    assert ("max_outage_ms" in usual.text, "max_outage_ms" in sparse.text) == (True, False)
     assert "max_outage_ms" in cells.cells_of(base, varied, 1)[1].stated
 
 

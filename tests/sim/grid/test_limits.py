@@ -17,7 +17,7 @@ from sim.scenario import scenario as scenarios
 SCENARIO = """
 cluster = { nodes = 3 }
 workload = { machine = "kv", clients = 2, per_s = 20 }
-cuts = [{ at_s = 0.5, dark_s = 0.3, domain = "leader" }]
+cuts = [{ at_s = 0.5, dark_s = 0.8, domain = "leader" }]
 """
 
 
