@@ -20,6 +20,7 @@ from node.replica.status import is_rejoining
 from sim.check.records import REJOIN, FaultRecord, OpenFaultRecord, close_fault, nodes_of
 from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
+from sim.drill.outages import honest_nodes
 from sim.drill.poison import Poisoner
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
@@ -133,6 +134,9 @@ class Faults:
         world cannot carry it out. If no node or link fits its description, it has no effect, and its record says why."""
         with self._timetable.carrying_out(plan):
             await self._timetable.wait_until(plan.at_s)
+            if plan.after_recovery:
+                with self._timetable.delaying(plan.at_s):
+                    await self._view.wait_for_recovery(honest_nodes(self._world, self._live))
             await self._carry_out(number, plan)
 
     async def _carry_out(self, number: int, plan: ScenarioFault) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import random
 from collections.abc import Sequence
@@ -25,6 +26,11 @@ FIND_LEADER_S: Final = 0.02
 """Longest search for the current leader before a cut that does not wait for recovery (`PowerCut.after_recovery`)."""
 LEADER_ATTEMPTS: Final = 200
 """Maximum number of attempts to find a leader whose domain has no Byzantine node."""
+
+
+def honest_nodes(world: World, live: Live) -> list[str]:
+    """Return the nodes whose recovery a cut or fault may wait for."""
+    return [node.id for node in world.nodes if not node.lies and not live.is_gone(node.id)]
 
 
 class Outages:
@@ -70,7 +76,8 @@ class Outages:
         if plan.after_recovery:
             # One outage at a time: on a slow machine, two cuts may have become due while a domain was recovering.
             async with self._one_outage:
-                await self._await_recovery()
+                with self._timetable.delaying(plan.at_s) if self._view.recovers_slowly else contextlib.nullcontext():
+                    await self._view.wait_for_recovery(honest_nodes(self._world, self._live))
                 await self._cut_and_restore(plan)
         else:
             await self._cut_and_restore(plan)
@@ -150,13 +157,6 @@ class Outages:
             live.note(record["restored_at_us"], f"the network of {', '.join(domains)} is back")
         else:
             live.note(record["restored_at_us"], f"restored {record['domain']}")
-
-    async def _await_recovery(self) -> None:
-        """Wait until all honest nodes run and have caught up with each other, but not for ever."""
-        honest = [node.id for node in self._world.nodes if not node.lies and not self._live.is_gone(node.id)]
-        with trio.move_on_after(self._view.recovery_s):
-            while not await self._view.recovered(honest):
-                await trio.sleep(0.1)
 
     async def _choose(self, plan: PowerCut) -> tuple[str, str | None]:
         """Return two things: the domain to cut, or `ALL`; and the leader, or None if none was found."""

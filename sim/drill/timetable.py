@@ -15,7 +15,7 @@ ROUNDING_S: Final = 1e-6
 
 
 class Timetable:
-    """Keeps to the times of a scenario, counted from now, unless a cut or fault waits for a failover (`wait_for_failover_s`).
+    """Keeps to the times of a scenario, counted from now, unless a cut or fault waits for a failover or a recovery.
 
     Whatever was planned after the end of that one then waits too, and keeps its distance. So nothing overlaps by accident."""
 
@@ -50,6 +50,17 @@ class Timetable:
             self._open_ends_s.remove(plan.end_s)
             if self._failovers is not None:
                 self._postpone(plan.end_s)
+
+    @contextlib.contextmanager
+    def delaying(self, at_s: float) -> Iterator[None]:
+        """Let whatever was planned after this time wait until the block has ended."""
+        self._open_ends_s.append(at_s + 2 * ROUNDING_S)
+        try:
+            yield
+        finally:
+            self._open_ends_s.remove(at_s + 2 * ROUNDING_S)
+            if self._failovers is not None:
+                self._postpone(at_s)
 
     async def wait_until(self, at_s: float) -> None:
         """Wait for a time of the scenario. Call it when the load begins."""

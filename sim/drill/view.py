@@ -27,6 +27,8 @@ class NodeView(ABC):
 
     recovery_s = RECOVERY_S
     """Longest wait for the nodes to catch up before the next cut."""
+    recovers_slowly = False
+    """If true, a cut that waits for that postpones whatever was planned after it."""
 
     @property
     @abstractmethod
@@ -41,6 +43,12 @@ class NodeView(ABC):
     @abstractmethod
     async def recovered(self, nodes: Sequence[str]) -> bool:
         """Return whether these nodes run and have caught up with each other."""
+
+    async def wait_for_recovery(self, nodes: Sequence[str]) -> None:
+        """Wait until these nodes run and have caught up with each other, but not for ever."""
+        with trio.move_on_after(self.recovery_s):
+            while not await self.recovered(nodes):
+                await trio.sleep(0.1)
 
     async def find_leader(self) -> str | None:
         """Return the leader's name, or None if there is none within about five seconds."""
@@ -98,6 +106,8 @@ class ClientView(NodeView):
 class ObserverView(NodeView):
     """The nodes of another program, as its adapter reports them."""
 
+    recovers_slowly = True
+
     def __init__(self, observer: Observer) -> None:
         self.observer = observer
         self.recovery_s = observer.recovery_s
@@ -113,4 +123,4 @@ class ObserverView(NodeView):
 
     async def recovered(self, nodes: Sequence[str]) -> bool:
         """The observer judges all nodes at once."""
-        return self.observer.recovered
+        return self.observer.recovered and self.observer.takes_writes

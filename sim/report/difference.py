@@ -156,8 +156,8 @@ def _settings(scenario: Mapping[str, Any], prefix: str = "") -> dict[str, str]:
         elif isinstance(value, list):
             for number, row in enumerate(value, 1):
                 found |= _settings(row, f"[[{name}]] {number} ")
-        elif name == "wait_for_failover_s" and not value:
-            continue  # runs from before this key would differ from all others
+        elif not value and (name == "wait_for_failover_s" or (name == "after_recovery" and "kind" in scenario)):
+            continue  # runs from before these keys would differ from all others
         elif prefix or name not in _DESCRIPTIONS:
             found[prefix + name] = _text(value)
     return found

@@ -257,6 +257,8 @@ class ScenarioFault:
     """Damage only: `flip` (the default) changes a bit. `truncate` cuts off the end of a file, and needs another program."""
     files: str = ""
     """Damage to another program only: a pattern such as `*.wal` for the paths of the files from which one is chosen."""
+    after_recovery: bool = False
+    """First wait, as a cut does, until the nodes have recovered. Whatever was planned later keeps its distance."""
 
     @property
     def end_s(self) -> float:

@@ -130,7 +130,7 @@ class Drawer:
         if self._rng.random() < 1 / 3:
             self._rng.shuffle(kinds)
         for kind in kinds:
-            event = Event({"at_s": round(at_s, 1), **ways[kind], "wait_for_failover_s": FAILOVER_S})
+            event = Event({"at_s": round(at_s, 1), **ways[kind], "after_recovery": True, "wait_for_failover_s": FAILOVER_S})
             with contextlib.suppress(ScenarioError):
                 self._accept(with_events(self._base, [*self._events, event]))
                 self._events.append(event)
@@ -143,6 +143,8 @@ class Drawer:
             last = episode[-1] if episode else None
             at_s = begin_s if last is None else last.at_s + max(0.2, rng.uniform(0.1, 0.7) * last.length_s)
             keys = self._cut(first=last is None) if kind == CUT else self._fault(kind, first=last is None)
+            if last is None and self._events and not self._own:
+                keys["after_recovery"] = True  # another program may need much longer than the calm lasts
             event = Event({"at_s": round(at_s, 1), **keys})
             if not self._can_do_harm(event, episode):
                 continue

@@ -9,7 +9,8 @@ from typing import Final
 
 from node.io.schema import shown, suggest
 from sim.drill.explore.schedules import WEIGHTS, Drawer, Values
-from sim.drill.run import DrillOptions, check_options, for_own_nodes
+from sim.drill.run import VIRTUAL, DrillOptions, check_options, for_own_nodes
+from sim.drill.settings import check_settings
 from sim.drill.systems.plan import Subject, fit, subject_of
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
@@ -50,6 +51,8 @@ def draw_scenarios(name: str | None, options: DrillOptions, kinds: Sequence[str]
     def accept(values: Values) -> Scenario:
         scenario = scenarios.from_values(values, where)
         scenario = for_own_nodes(scenario, options, str(where)) if subject is None else fit(scenario, subject)[0]
+        if subject is None:
+            check_settings(scenario, str(where), virtual=options.world == VIRTUAL)
         if (scenario.cuts or scenario.faults) and (impossible := scenarios.why_unsatisfiable(scenario)):
             raise ScenarioError(f"{where}: {impossible}")
         return scenario

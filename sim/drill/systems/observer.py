@@ -45,6 +45,7 @@ class Observer:
         self._prepared_us = world.now()
         self._acknowledged: list[int] = []
         """When writes were acknowledged: the first since a node was last started, and the latest."""
+        self._last_write_us = 0
 
     def connect(self, node: Node) -> NodeConnection:
         """Return a new connection whose errors the verdict will show."""
@@ -120,6 +121,7 @@ class Observer:
 
     def acknowledged(self, invoked_us: int) -> None:
         """Note that a write was acknowledged."""
+        self._last_write_us = self.world.now()
         since = max(self.world.started_us.values(), default=0)
         if invoked_us >= since:
             first = self._acknowledged[0] if self._acknowledged and self._acknowledged[0] >= since else invoked_us
@@ -134,6 +136,12 @@ class Observer:
         first, latest = self._acknowledged
         ready = all(self.serves(node.name) for node in self.world.places if node.name not in self.world.damaged)
         return ready and first >= max(self.world.started_us.values()) and latest - first >= SERVED_US
+
+    @property
+    def takes_writes(self) -> bool:
+        """Whether a write was acknowledged just now, or waiting for one is in vain. After a partition, nodes may call themselves
+        ready long before."""
+        return self.world.will_not_recover or not self._acknowledged or self.world.now() - self._last_write_us < SERVED_US
 
     async def prepare(self) -> None:
         """Let a new system create what it needs, wait until all nodes serve, and sync their disks. Raises ClusterError."""

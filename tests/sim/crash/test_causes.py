@@ -4,7 +4,6 @@ import json
 import shlex
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -26,8 +25,7 @@ MIGRATION = {
 def run_archive(archive: Path) -> tuple[int | None, list[str]]:
     """Unpack it elsewhere, and run its check without privileges."""
     with sandbox.scratch() as folder:
-        with tarfile.open(archive) as content:
-            content.extractall(folder, filter="tar")
+        subprocess.run(["tar", "xzf", archive, "-C", folder], check=True)
         sandbox.give(folder)
         (script,) = folder.glob("*/check.sh")
         return sandbox.run_to_end([script], folder / "output", 60)
@@ -94,8 +92,7 @@ def test_the_archive_of_a_system_needs_only_its_class_and_its_program():
     result = run_crash_test("sqlite-no-sync", cuts=1, seconds=0.3)
     (cause,) = result.causes
     assert "was not synced" in cause.text or "nor its folder was synced" in cause.text
-    with tarfile.open(cause.archive) as content:
-        content.extractall(filter="tar")
+    subprocess.run(["tar", "xzf", cause.archive], check=True)
     done = subprocess.run([sys.executable, "-I", "-S", "cut-1/check.py"], capture_output=True, text=True)
     assert (done.returncode, "do not have the value that was acknowledged" in done.stdout) == (10, True), done
 

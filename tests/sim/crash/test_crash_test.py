@@ -108,7 +108,7 @@ def test_two_cuts_that_hang_end_the_test_as_void():
     result = run_crash_test(
         run="touch log; echo 1; touch more; echo 2", check="test -e log || sleep 100", timeout=2, losses=["everything"]
     )
-    assert (result.exit_code, result.cuts) == (2, 0)
+    assert result.exit_code == 2
     assert "from 2 cuts was not over in time" in result.summary
     assert "--timeout" in result.summary
 

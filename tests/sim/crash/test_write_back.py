@@ -28,8 +28,7 @@ def test_a_name_is_committed_before_its_data_after_the_program_has_ended():
     result = run_crash_test(**commands, cuts="all", losses=["everything"], write_back=False, file_system="xfs")
     (failure,) = [failure for failure in result.failures if failure.aim == "some seconds after the run had ended"]
     assert "tried on xfs" in str(result)
-    if recorded_run.load(result.folder)[0].kernel.shows_dirty_pages:
-        assert failure.unsynced == ("new: 4 KiB only in memory",)
+    assert failure.differences[0].startswith("new: it is empty instead of having 8 bytes")
 
     with pytest.raises(CrashTestError, match="the recording is of xfs"):
         run_crash_test(**commands, recording=result.folder, file_system="ext4")

@@ -46,7 +46,7 @@ class Store:
     own: ClusterShape | None = None
     """If it is given, the nodes are Ridethrough's."""
     spans: list[tuple[float, float]] = field(default_factory=list)
-    recovered = True
+    recovered = takes_writes = True
     recovery_s = 60.0
 
     def __post_init__(self) -> None:
@@ -248,3 +248,16 @@ async def test_it_is_said_if_the_others_never_serve(autojump_clock: MockClock) -
     store = await WithoutLeads().drill(N1_ALONE)
     assert "no other node acknowledged a write within 32." in store.verdict()[0]
     assert served_without(store.failovers) == []
+
+
+class SlowToRecover(WithoutLeads):
+    @property
+    def takes_writes(self) -> bool:
+        return not 2e6 <= self.now() < 12e6
+
+
+@pytest.mark.parametrize("second", [PowerCut(4, 2, "A"), ScenarioFault(4, 2, "pause", node="n1", after_recovery=True)])
+async def test_what_follows_a_wait_for_the_recovery_keeps_its_distance(autojump_clock: MockClock, second: Plan) -> None:
+    kill = ScenarioFault(1, 1, "kill", node="n2")
+    store = await SlowToRecover().drill(kill, second, replace(kill, at_s=4.5), replace(kill, at_s=9))
+    assert store.lasted((1, 2), (12, 14), (12.5, 13.5), (17, 18))
