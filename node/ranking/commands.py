@@ -199,7 +199,10 @@ _HOW_TO_SWITCH: Final = (
 def observe(interactions: Sequence[tuple[Id, Id] | tuple[Id, Id, int]]) -> bytes:
     """Return an OBSERVE command for 1 .. 256 interactions (user, item) or (user, item, value). Like all functions in this
     section, it raises CommandError for values that cannot be encoded. Everything else is checked by `RankingMachine.check`."""
-    if all(len(interaction) == 2 for interaction in interactions):
+    lengths = set(map(len, interactions))
+    if not lengths <= {2, 3} or not {str, bytes, dict}.isdisjoint(map(type, interactions)):
+        raise CommandError("each interaction has 2 or 3 fields; write observe([(user, item), (user, item, value), ...])")
+    if 3 not in lengths:
         return observe_columns([row[0] for row in interactions], [row[1] for row in interactions])
     values = [row[2] if len(row) == 3 else 1 for row in interactions]
     return observe_columns([row[0] for row in interactions], [row[1] for row in interactions], values)
@@ -274,22 +277,22 @@ def configure(settings: ModelSettings | None = None, expected: int | None = None
 
 def hide(items: Sequence[Id]) -> bytes:
     """Return a HIDE command for 1 .. 256 items."""
-    return _pack(Kind.HIDE, list(items), True)
+    return _pack(Kind.HIDE, _listed(items), True)
 
 
 def unhide(items: Sequence[Id]) -> bytes:
     """Return a HIDE command that lets 1 .. 256 items be ranked again."""
-    return _pack(Kind.HIDE, list(items), False)
+    return _pack(Kind.HIDE, _listed(items), False)
 
 
 def delete_items(items: Sequence[Id]) -> bytes:
     """Return a DELETE command for 1 .. 256 items."""
-    return _pack(Kind.DELETE, list(items))
+    return _pack(Kind.DELETE, _listed(items))
 
 
 def forget_users(users: Sequence[Id]) -> bytes:
     """Return a FORGET command for 1 .. 256 users."""
-    return _pack(Kind.FORGET, list(users))
+    return _pack(Kind.FORGET, _listed(users))
 
 
 def set_factors(table: str, rows: Sequence[Id], values: Sequence[Sequence[int]], *, add: bool = False) -> bytes:
@@ -298,6 +301,11 @@ def set_factors(table: str, rows: Sequence[Id], values: Sequence[Sequence[int]],
     if len(set(map(len, values))) > 1 or len(values) != len(rows):
         raise CommandError("SET needs one row of values for each id, all of the same length")
     return _pack(Kind.SET, table, list(rows), [value for row in values for value in row], add)
+
+
+def _listed(ids: Sequence[Id]) -> list[Id]:
+    """Return ids as a list. A text is one id, not a sequence of letters."""
+    return [ids] if isinstance(ids, str) else list(ids)
 
 
 def _pack(kind: Kind, *fields: Any) -> bytes:

@@ -141,7 +141,7 @@ def similar(
 
 
 def _listed(ids: Sequence[Id] | None) -> Any:
-    return None if ids is None else large_as_text(list(ids))
+    return None if ids is None else large_as_text([ids] if isinstance(ids, str) else list(ids))
 
 
 def _pack(fields: tuple[Any, ...]) -> bytes:

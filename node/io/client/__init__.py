@@ -2,6 +2,7 @@
 
 Start with `client.py`. It sends commands through `raft_writes.py` or `bft_writes.py`, and queries through `queries.py`, all over
 the connections of `link.py`. `feed.py` adds a method for each command and query of the ranking model.
+`arguments.py` and `feed_arguments.py` check what a caller passes to them.
 """
 
 from typing import TYPE_CHECKING

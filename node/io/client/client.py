@@ -24,7 +24,8 @@ from typing import Any, Final, cast
 import trio
 
 from node.io import fork
-from node.io.client import forked_loop
+from node.io.client import arguments, forked_loop
+from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
 from node.io.client.bft_writes import BftWrites
 from node.io.client.commands import PendingCommand
 from node.io.client.link import Channel, Dial, Link, Links, Sender, outdated_members
@@ -179,6 +180,12 @@ class Client:
         nothing else while the callback runs, so it must return quickly and must not raise an exception. Commands that are started
         without an `await` in between are sent together, or in a few parts if there are many. Raises Overloaded if too many
         commands wait already, BadCommand if the command is too long, and NotDone if the client was closed."""
+        if type(command) is not bytes:
+            command = arguments.encoded(command, "command", WrongWriteArgument)
+        if type(deadline_s) is not float or deadline_s != deadline_s:  # load generators are spared the call
+            arguments.check_duration(deadline_s, "deadline_s", WrongWriteArgument)
+        if callback is not None and not callable(callback):
+            raise WrongWriteArgument(f"callback must be a function of one argument, not {arguments.shown(callback)}")
         return self.writes.begin(command, deadline_s, callback)
 
     async def submit(self, command: bytes, *, deadline_s: float = 30.0) -> Result:
@@ -188,13 +195,15 @@ class Client:
         command was not applied and never will be; BadCommand, NoDiskSpace and Overloaded are special cases. Raises
         OutcomeUnknown (or its special case SessionLost) if it may have been applied, or may be applied later. Without an outcome,
         one of these errors is raised after `deadline_s`. Cancelling the call does not cancel the command."""
-        return await self.writes.begin(command, deadline_s).wait()
+        return await self.begin(command, deadline_s=deadline_s).wait()
 
     async def submit_many(self, commands: Sequence[bytes], *, deadline_s: float = 30.0) -> list[Result]:
         """Submit commands in order, without waiting between them. Waits until all have an outcome, and returns their results. If
         any command failed, raises the error of the first one that did. Raises Overloaded at once if too many commands wait
-        already, and BadCommand if a command is too long; only the commands before that one are sent."""
-        pendings = [self.writes.begin(command, deadline_s) for command in commands]
+        already, and BadCommand if a command is too long; only the commands before that one are sent. If one is not bytes, none
+        is sent."""
+        arguments.check_duration(deadline_s, "deadline_s", WrongWriteArgument)
+        pendings = [self.writes.begin(command, deadline_s) for command in arguments.command_list(commands)]
         for pending in pendings:
             if not pending.done:
                 try:
@@ -231,7 +240,10 @@ class Client:
         Raises BadQuery if the query is malformed, and QueryFailed, with a reason for each node, if there is no answer within
         `patience_ms`."""
         self._refuse_in_child()
+        if prefer is not None and not isinstance(prefer, str):
+            raise WrongQueryArgument(f'prefer must name one node or domain, as in prefer="n1", not {arguments.shown(prefer)}')
         options = QueryOptions(query, consistency, max_age_ms, patience_ms, hedge_ms, fallback, fallback_after_ms, min_index)
+        arguments.check_query(options)
         return await self.queries.query(options, prefer)
 
     async def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
@@ -247,6 +259,8 @@ class Client:
 
         Raises NotDone if the cluster refuses, and NodeUnavailable if the leader is not known or does not answer. After
         NodeUnavailable, the change may have begun."""
+        if isinstance(members, str) or isinstance(seen, str):
+            raise WrongWriteArgument("members and seen must be lists with one text for each member, not single texts")
         await self.wait_connected(1, leader=True, timeout_s=timeout_s)
         answer: MembersAnswer = await self._request(
             self.leader or "", lambda number: ChangeMembers(number, list(members), list(seen)), timeout_s
@@ -437,6 +451,7 @@ async def open_client(
 
     When the block ends, unsettled commands fail with NotDone or OutcomeUnknown. Raises CertificateError if the files cannot be
     used, and ValueError if `members` is empty or has duplicate ids, or if neither `tls` nor `dial` is given."""
+    arguments.check_connection(members, tls, settings)
     names = [member.id for member in members]
     if not names or len({*names}) != len(names):
         raise ValueError(f"`members` must have at least one node, and different ids; got {names}")

@@ -17,20 +17,23 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from os import PathLike
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
 import trio
 
+from node.io.client import arguments, feed_arguments
 from node.io.client import file as client_file
+from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.sync import SyncClient
 from node.io.client.types import BadCommand, ClientError
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
-from node.ranking.batches import batches, factor_batches, observe_batches
+from node.ranking.batches import batches
 from node.ranking.commands import SERVING, Status
 from node.ranking.ids import Id
 
@@ -93,6 +96,8 @@ class Feed:
     Every write waits until a majority of the nodes has it on disk, and returns the index of its log entry. It raises Declined if
     the model does not carry it out. The other errors are those of `Client.submit`.
 
+    An argument of the wrong shape or type raises BadCommand or BadQuery. A write checks all of its rows before it sends any.
+
     Negative values, `hide`, `delete_items`, `forget_users`, `set_factors` and `reset` need model 2 or 3. New clusters have
     model 3; `configure` switches older ones."""
 
@@ -106,18 +111,17 @@ class Feed:
     async def observe(self, user: Id, item: Id, value: int = 1) -> int:
         """Record that a user took an item, and learn from it. `value` is its weight, from 1 to 1,000,000. A negative one
         says that the user dislikes the item."""
-        return await self._write([commands.observe([(user, item, value)])])
+        return await self._write([feed_arguments.observe_command(user, item, value)])
 
     async def observe_many(self, interactions: Iterable[tuple[Id, Id] | tuple[Id, Id, int]]) -> int:
         """Record any number of interactions (user, item) or (user, item, value), in order. If there are many, they are split into
-        several commands, which are sent without waiting between them. If one command fails, the others may still be recorded."""
-        return await self._write(observe_batches(list(interactions)))
+        several commands, which are sent without waiting between them. If a row is malformed, nothing is recorded. If the
+        cluster fails or declines one command, the others may still be recorded."""
+        return await self._write(feed_arguments.observe_commands(interactions))
 
     async def set_titles(self, titles: Mapping[Id, str]) -> int:
         """Set the titles of items. Unknown items are created."""
-        rows = [(item, None, title) for item, title in titles.items()]
-        made = batches(len(rows), lambda start, stop: commands.upsert_items(rows[start:stop]))
-        return await self._write([command for _, command in made])
+        return await self._write(feed_arguments.title_commands(titles))
 
     async def publish(self, version: str, *, expected: str | None = None) -> int:
         """Copy the learning model to a new version that never changes, and let it serve. `expected`: the command is declined
@@ -128,35 +132,36 @@ class Feed:
         """Let an existing version serve. `version`: a published version, or `live`, the one that learns. `expected`: see
         `publish`. `reset`: also set the model that learns, and popularity, back to this published version. Rows that
         were imported since can then be imported again."""
+        reset = feed_arguments.flag(reset, "reset", WrongWriteArgument)
         return await self._write([commands.rollback(version, expected, reset=reset)])
 
     async def hide(self, items: Ids) -> Changed:
         """Keep items out of all rankings, until `unhide`. In model 3, an id can be hidden before its first use."""
-        return await self._change(commands.hide, items)
+        return await self._change(commands.hide, items, "items")
 
     async def unhide(self, items: Ids) -> Changed:
         """Let hidden items be ranked again."""
-        return await self._change(commands.unhide, items)
+        return await self._change(commands.unhide, items, "items")
 
     async def delete_items(self, items: Ids) -> Changed:
         """Remove items from all versions. A later interaction with such an id creates a new item."""
-        return await self._change(commands.delete_items, items)
+        return await self._change(commands.delete_items, items, "items")
 
     async def forget_users(self, users: Ids) -> Changed:
         """Remove users from all versions. Copies stay on the disks for some time (docs/how-to/manage-the-model.md)."""
-        return await self._change(commands.forget_users, users)
+        return await self._change(commands.forget_users, users, "users")
 
     async def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
         """Replace rows of the model that learns by factors that were trained elsewhere. `table`: `user`, `item`, `history` or
         `bias` (one number in each row). Unknown users and items are created."""
-        return await self._write(factor_batches(table, rows))
+        return await self._write(feed_arguments.factor_commands(table, rows))
 
     async def configure(self, **changes: int) -> int:
         """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3` switches a cluster of an earlier
         release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is wrong, or unless all
         members are upgraded and running."""
         try:
-            command = switching.change_command(await self.stats(), changes)
+            command = switching.change_command(await self.stats(), feed_arguments.settings(changes))
         except ValueError as error:
             raise BadCommand(str(error)) from None
         give_up_at = trio.current_time() + _CONNECTING_S
@@ -211,9 +216,12 @@ class Feed:
         `min_index`: the ranking must include this log entry, for example a write of another client. `prefer`: the node or power
         domain to ask first. `consistency`: see docs/how-to/use-the-client.md. Raises QueryFailed if no node answers within
         `patience_ms`."""
-        query = queries.rank(
-            user, k, candidates, exclude_seen=exclude_seen, version=version, exclude=_listed(exclude), session=_listed(session)
-        )
+        feed_arguments.check_ranking(user, k, "user", "rank(user, k=10, candidates=[item, ...])")
+        exclude_seen = feed_arguments.flag(exclude_seen, "exclude_seen", WrongQueryArgument)
+        query = _encoded(
+            lambda lists: queries.rank(user, k, exclude_seen=exclude_seen, version=version, **lists),
+            version, candidates=candidates, exclude=exclude, session=session,
+        )  # fmt: skip
         return await self._ranking(query, consistency, min_index, prefer, patience_ms)
 
     async def similar(
@@ -223,14 +231,17 @@ class Feed:
     ) -> Ranking:  # fmt: skip
         """Return the `k` other items that are most like `item`, judged by who takes them. The arguments are those of `rank`.
         Raises BadQuery if the item is unknown."""
-        query = queries.similar(item, k, candidates, exclude=_listed(exclude), version=version)
+        feed_arguments.check_ranking(item, k, "item", "similar(item, k=10, candidates=[item, ...])")
+        query = _encoded(
+            lambda lists: queries.similar(item, k, version=version, **lists), version, candidates=candidates, exclude=exclude
+        )
         return await self._ranking(query, consistency, min_index, prefer, patience_ms)
 
     async def _ranking(
         self, query: bytes, consistency: Consistency, min_index: int, prefer: str | None, patience_ms: int
     ) -> Ranking:
         if self._read_own_writes:
-            min_index = max(min_index, self.written)
+            min_index = max(arguments.log_index(min_index), self.written)
         answer = await self.client.query(query, consistency, min_index=min_index, prefer=prefer, patience_ms=patience_ms)
         found = queries.decode_ranking(answer.result)
         age = None if answer.age_us is None else answer.age_us / 1000
@@ -242,8 +253,8 @@ class Feed:
         """Submit commands and return the highest index of their entries, or 0 without commands."""
         return (await self._submit(batch))[0]
 
-    async def _change(self, encode: Callable[[Sequence[Id]], bytes], given: Ids) -> Changed:
-        ids = _listed(given)
+    async def _change(self, encode: Callable[[Sequence[Id]], bytes], given: Ids, name: str) -> Changed:
+        ids = feed_arguments.write_ids(given, name)
         index, done = await self._submit([made for _, made in batches(len(ids), lambda start, stop: encode(ids[start:stop]))])
         return Changed(sum(one.fields[0] for one in done), sum(one.fields[1] for one in done), index)
 
@@ -261,14 +272,18 @@ class Feed:
         return index, decoded
 
 
-def _listed(ids: Ids | None) -> list[Id]:
-    """Return ids as a list. A text is one id, not a sequence of letters."""
-    if ids is None:
-        return []
-    given: object = ids
-    if isinstance(given, bytes | bytearray):  # each byte would be taken as an id
-        raise TypeError("ids are integers or texts, not bytes; decode them first")
-    return [ids] if isinstance(ids, str) or not isinstance(ids, Iterable) else list(ids)
+def _encoded(encode: Callable[[dict[str, Any]], bytes], version: object, **given: Ids | None) -> bytes:
+    """Return the query that `encode` makes from lists of ids. The node checks these ids, so they are looked at here only if they
+    cannot be encoded."""
+    if not isinstance(version, str):
+        raise WrongQueryArgument(f'version must be a name, as in version="live", not {arguments.shown(version)}')
+    lists = {name: feed_arguments.listed(ids, name, WrongQueryArgument) for name, ids in given.items() if ids is not None}
+    try:
+        return encode(lists)
+    except (TypeError, UnicodeEncodeError):
+        for name, ids in lists.items():
+            feed_arguments.check_ids(ids, name + "[{}]", WrongQueryArgument)
+        raise
 
 
 @asynccontextmanager
@@ -284,7 +299,8 @@ class SyncFeed:
     """The methods of `Feed` as blocking calls, which several threads may use. Use it in a `with` block, or call `close` at the
     end. The arguments and errors are those of `open_feed`.
 
-    It keeps working in a forked child, like `SyncClient`. The child's rankings include the parent's writes before the fork."""
+    It keeps working in a forked child, like `SyncClient`. The child's rankings include the parent's writes before the fork. Like
+    `SyncClient`, it raises ClientError under gevent or eventlet."""
 
     def __init__(self, cluster: ClusterAddress | Path | str, *, read_own_writes: bool = True) -> None:
         where = _address(cluster)
@@ -311,18 +327,22 @@ class SyncFeed:
 
         return self.client.run(with_own_client)
 
+    def _write(self, batch: Sequence[bytes]) -> int:
+        """Submit commands that were made in the caller's thread. Reading an argument may take long, which would hold up the
+        heartbeats, and a database cursor may work only in the thread that opened it."""
+        return self._run(lambda feed: feed._write(batch))
+
     def observe(self, user: Id, item: Id, value: int = 1) -> int:
         """See `Feed.observe`."""
         return self._run(lambda feed: feed.observe(user, item, value))
 
     def observe_many(self, interactions: Iterable[tuple[Id, Id] | tuple[Id, Id, int]]) -> int:
         """See `Feed.observe_many`."""
-        rows = list(interactions)  # in the caller's thread, because it may take long
-        return self._run(lambda feed: feed.observe_many(rows))
+        return self._write(feed_arguments.observe_commands(interactions))
 
     def set_titles(self, titles: Mapping[Id, str]) -> int:
         """See `Feed.set_titles`."""
-        return self._run(lambda feed: feed.set_titles(titles))
+        return self._write(feed_arguments.title_commands(titles))
 
     def publish(self, version: str, *, expected: str | None = None) -> int:
         """See `Feed.publish`."""
@@ -334,23 +354,27 @@ class SyncFeed:
 
     def hide(self, items: Ids) -> Changed:
         """See `Feed.hide`."""
-        return self._run(lambda feed: feed.hide(items))
+        ids = feed_arguments.listed(items, "items", WrongWriteArgument)
+        return self._run(lambda feed: feed.hide(ids))
 
     def unhide(self, items: Ids) -> Changed:
         """See `Feed.unhide`."""
-        return self._run(lambda feed: feed.unhide(items))
+        ids = feed_arguments.listed(items, "items", WrongWriteArgument)
+        return self._run(lambda feed: feed.unhide(ids))
 
     def delete_items(self, items: Ids) -> Changed:
         """See `Feed.delete_items`."""
-        return self._run(lambda feed: feed.delete_items(items))
+        ids = feed_arguments.listed(items, "items", WrongWriteArgument)
+        return self._run(lambda feed: feed.delete_items(ids))
 
     def forget_users(self, users: Ids) -> Changed:
         """See `Feed.forget_users`."""
-        return self._run(lambda feed: feed.forget_users(users))
+        ids = feed_arguments.listed(users, "users", WrongWriteArgument)
+        return self._run(lambda feed: feed.forget_users(ids))
 
     def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
         """See `Feed.set_factors`."""
-        return self._run(lambda feed: feed.set_factors(table, rows))
+        return self._write(feed_arguments.factor_commands(table, rows))
 
     def configure(self, **changes: int) -> int:
         """See `Feed.configure`."""
@@ -384,6 +408,7 @@ class SyncFeed:
         patience_ms: int = 2000,
     ) -> Ranking:
         """See `Feed.rank`."""
+        candidates, exclude, session = _read(candidates, "candidates"), _read(exclude, "exclude"), _read(session, "session")
         return self._run(
             lambda feed: feed.rank(
                 user, k, candidates, exclude_seen=exclude_seen, version=version, consistency=consistency, min_index=min_index,
@@ -397,6 +422,7 @@ class SyncFeed:
         patience_ms: int = 2000,
     ) -> Ranking:  # fmt: skip
         """See `Feed.similar`."""
+        candidates, exclude = _read(candidates, "candidates"), _read(exclude, "exclude")
         return self._run(
             lambda feed: feed.similar(
                 item, k, candidates, exclude=exclude, version=version, consistency=consistency, min_index=min_index,
@@ -405,5 +431,15 @@ class SyncFeed:
         )  # fmt: skip
 
 
+def _read(ids: Ids | None, name: str) -> list[Id] | None:
+    """Read the ids for a query in the caller's thread (see `SyncFeed._write`)."""
+    return None if ids is None else feed_arguments.listed(ids, name, WrongQueryArgument)
+
+
 def _address(cluster: ClusterAddress | Path | str) -> ClusterAddress:
+    if not isinstance(cluster, ClusterAddress | PathLike | str):
+        raise TypeError(
+            f'cluster must be a folder or a client.toml, as in SyncFeed("clusters/default"), not {arguments.shown(cluster)};'
+            " for a LocalCluster, call its method feed()"
+        )
     return cluster if isinstance(cluster, ClusterAddress) else client_file.load(Path(cluster))

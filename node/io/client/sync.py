@@ -9,12 +9,14 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
+from os import PathLike
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
 import trio
 
 from node.io import fork
+from node.io.client import arguments, green_threads
 from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError, EventHook, QueryResult, Result, Settings, Signing
 from node.io.config.config import Member, TlsFiles
@@ -41,10 +43,12 @@ class _ClientThread:
     """A `Client` in a background thread. The constructor returns when the client is running, or raises its error."""
 
     def __init__(self, name: str, opened: AbstractAsyncContextManager[Client]) -> None:
+        green_threads.refuse()
         self.client: Client
         self._stop: trio.Event
         self._token: trio.lowlevel.TrioToken | None = None
         self._failure: BaseException | None = None
+        self._closing = False
         self._ready = threading.Event()
         self._thread = threading.Thread(target=self._work, args=(opened,), name=f"ridethrough-client-{name}", daemon=True)
         self._thread.start()
@@ -73,14 +77,19 @@ class _ClientThread:
         """See `SyncClient.run`."""
         token = self._token
         if token is None:
-            raise ClientError(_CLOSED) from self._failure
+            raise ClientError(_CLOSED + self._cause()) from self._failure
         try:
             return trio.from_thread.run(ask, self.client, trio_token=token)
         except (trio.RunFinishedError, trio.Cancelled):
-            raise ClientError("this client was closed during the call") from None
+            raise ClientError("this client was closed during the call" + self._cause()) from None
+
+    def _cause(self) -> str:
+        """Returns why the thread has ended, if that was not `close` and the reason is known."""
+        return "" if self._closing else green_threads.likely_cause()
 
     def close(self) -> None:
         """See `SyncClient.close`."""
+        self._closing = True
         token = self._token
         if token is not None:
             with contextlib.suppress(trio.RunFinishedError):
@@ -98,7 +107,7 @@ class SyncClient:
     Commands that were under way at the fork remain the parent's, and `close` affects only the process that calls it.
 
     The arguments are those of `open_client`. The constructor returns when the client is running. It raises the same errors as
-    `open_client`."""
+    `open_client`, and ClientError if gevent or eventlet has patched the standard library."""
 
     def __init__(
         self,
@@ -112,12 +121,13 @@ class SyncClient:
         events: EventHook | None = None,
         signing: Signing | None = None,
     ) -> None:
+        members = members if isinstance(members, str | PathLike) else tuple(members)  # `open_client` refuses the former
         self._open = partial(open_client, tls=tls, cluster=cluster, name=name, settings=settings, events=events)
         self._name = name
         self._signing = signing
         self._closed = False
         self._locks = fork.ProcessLocks()
-        self._threads = {fork.this_process(): _ClientThread(name, self._open(tuple(members), seed=seed, signing=signing))}
+        self._threads = {fork.this_process(): _ClientThread(name, self._open(members, seed=seed, signing=signing))}
         """Process -> its thread. Those of ancestors do not run here, and are never touched."""
 
     def __enter__(self) -> Self:
@@ -140,7 +150,8 @@ class SyncClient:
 
     def submit_many(self, commands: Sequence[bytes], *, deadline_s: float = 30.0) -> list[Result]:
         """See `Client.submit_many`."""
-        return self.run(lambda client: client.submit_many(commands, deadline_s=deadline_s))
+        batch = arguments.command_list(commands)  # a generator runs in the caller's thread
+        return self.run(lambda client: client.submit_many(batch, deadline_s=deadline_s))
 
     def query(
         self,
