@@ -1,4 +1,4 @@
-"""Imports tables with the code of release 31bbd3b0, and then again with today's: no row may be recorded twice."""
+"""Imports tables with the code of earlier releases, and then again with today's: no row may be recorded twice."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 from cluster_cli import ROOT, Cli
+from exported_tables import EXPORTS
 
 from node.admin.model.importing import model_stats
 from sim.local import LocalCluster, operate
@@ -32,7 +33,7 @@ for words, rows in json.loads(sys.argv[1]):
 """
 TABLES = {
     "events": ("user,item,event_type\n1,1,view\n1,2,remove_from_cart\n2,1,dislike\n2,2,purchase\n", []),
-    "unknown types": ("user,item,action\n3,1,zip\n3,2,zap\n4,1,zip\n4,3,zip\n", []),
+    "unknown types": ("user,item,action_type\n3,1,zip\n3,2,zap\n4,1,zip\n4,3,zip\n", []),
     "labels": ("user,item,label\n5,1,0\n5,2,1\n6,1,0\n6,2,1\n", []),
     "order lines": ("item_id,customer_id,product_id\n1,7,1\n2,7,1\n3,8,1\n4,8,2\n", []),
     "negative ids": ("".join(f'{{"user": {user}, "item": 1}}\n' for user in (9, -5, 10, 11, 12)), ["--skip-invalid"]),
@@ -53,11 +54,7 @@ def cluster(tmp_path_factory):
 @pytest.fixture(scope="module")
 def files(cluster, tmp_path_factory):
     """A folder with `TABLES`, of which the release has imported the first 2 rows; and with `finished`, which it has imported."""
-    done = subprocess.run(["git", "archive", "31bbd3b0", "consensus", "node", "sim"], cwd=ROOT, capture_output=True, check=False)
-    if done.returncode:
-        pytest.skip("needs a clone with the commit of the release")
-    released, folder = tmp_path_factory.mktemp("released"), tmp_path_factory.mktemp("tables")
-    subprocess.run(["tar", "-x"], input=done.stdout, cwd=released, check=True)
+    folder = tmp_path_factory.mktemp("tables")
     (folder / "parts").mkdir()
     (folder / "parts/1.csv").write_text("user,item,event\n30,1,view\n")
     finished = dict.fromkeys(("finished", "parts/2.csv"), ("user,item,event\n20,1,view\n20,2,dislike\n", []))
@@ -65,9 +62,18 @@ def files(cluster, tmp_path_factory):
     for name, (content, options) in (TABLES | finished).items():
         (folder / name).write_text(content)
         imports.append(([str(folder / name), *options, "--folder", str(cluster.folder)], 2))
-    program = [sys.executable, "-c", RELEASED_IMPORTS, json.dumps(imports)]
-    subprocess.run(program, cwd=released, env=os.environ | {"PYTHONPATH": str(released)}, check=True, timeout=120)
+    import_with("31bbd3b0", RELEASED_IMPORTS, imports, tmp_path_factory.mktemp("released"))
     return folder
+
+
+def import_with(commit: str, program: str, imports: list[tuple[list[str], int]], released: Path) -> None:
+    """Imports the first rows of files with the code of a release, which is unpacked in the folder `released`."""
+    done = subprocess.run(["git", "archive", commit, "consensus", "node", "sim"], cwd=ROOT, capture_output=True, check=False)
+    if done.returncode:
+        pytest.skip("needs a clone with the commit of the release")
+    subprocess.run(["tar", "-x"], input=done.stdout, cwd=released, check=True)
+    command = [sys.executable, "-c", program, json.dumps(imports)]
+    subprocess.run(command, cwd=released, env=os.environ | {"PYTHONPATH": str(released)}, check=True, timeout=120)
 
 
 def imported(cluster, file: Path | str, *options: str, code: int = 0):
@@ -99,6 +105,53 @@ def test_an_import_that_the_release_finished_is_not_repeated(cluster, files, mon
     for file, options in (("finished", ["--weights", "view=3"]), ("finished", ["--ignore", "dislike"]), ("parts", [])):
         result, grown = imported(cluster, files / file, *options, code=2)
         assert ("2 of 2 rows were imported before" in result["error"], grown) == (True, 0)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("has_notes", [True, False])
+def test_an_import_of_release_0_4_0_keeps_its_reading(tmp_path, has_notes):
+    cases = {"Yelp's tips": (100, 2, []), "Snowplow": (300, 2, []), "coordinates": (200, 200, ["--again"])}
+    """Name -> its rows as the release read it, how many of them it has recorded, and the options."""
+    with LocalCluster(tmp_path / "c", nodes=1) as cluster:
+        for name in cases:
+            (tmp_path / name).write_text(EXPORTS[name].text)
+        folder = ["--folder", str(cluster.folder)]
+        imports = [([str(tmp_path / name), *options, *folder], begun) for name, (_, begun, options) in cases.items()]
+        import_with("1f3032a7", RELEASED_IMPORTS.replace("sim.cli.cluster", "sim.cli.model"), imports, tmp_path)
+        if not has_notes:
+            (cluster.folder / "imports.jsonl").unlink()
+        for name, (rows, begun, options) in cases.items():
+            for before in (begun, rows):
+                result, grown = imported(cluster, tmp_path / name, *options)
+                assert (result["before"], grown, "an earlier release" in result["warnings"][0]) == (before, rows - before, True)
+
+
+@pytest.mark.medium
+def test_again_repeats_once_what_a_reset_has_undone_or_a_frozen_model_has_not_learned(tmp_path):
+    file, other = tmp_path / "log.csv", tmp_path / "other.csv"
+    file.write_text("user,item\n1,1\n1,2\n2,1\n")
+    other.write_text("user,item\n3,1\n3,2\n")
+    with LocalCluster(tmp_path / "c", nodes=1, settings={"ranking": {"model": 2}}) as cluster, cluster.feed() as feed:
+        feed.publish("monday")
+        assert imported(cluster, file)[1] == 3
+        feed.configure(model=3)
+        feed.rollback("monday", reset=True)
+        result, grown = imported(cluster, file)
+        assert ("--again repeats" in result["warnings"][0], grown) == (True, 0)
+        assert [imported(cluster, file, "--again")[1] for _ in "12"] == [3, 0]
+        feed.freeze()
+        assert "frozen" in imported(cluster, other)[0]["warnings"][0]
+        assert imported(cluster, other, "--again")[1] == 0
+        feed.unfreeze()
+        assert imported(cluster, other, "--again")[1] == 2
+        result, grown = imported(cluster, other, "--again")
+        assert ("--again records nothing" in result["warnings"][0], grown) == (True, 0)
+
+
+def test_the_reading_is_shown_also_with_json(cluster, tmp_path):
+    (tmp_path / "log.csv").write_text("user,item\n70,1\n70,2\n71,3\n")
+    shown = Cli(cluster.folder).inside("import", str(tmp_path / "log.csv"), "--json").stderr
+    assert ("user: user, item: item" in shown, "2 users, 3 items" in shown) == (True, True)
 
 
 def test_other_options_record_a_table_again_only_if_that_is_asked_for(cluster, tmp_path):

@@ -143,6 +143,7 @@ NEEDS: Final[dict[str, Callable[[], str]]] = {
     r"--links namespaces": lambda: _refusal(namespaces.check, LinksError),
     r"--peer \S*etcd": lambda: "" if shutil.which("etcd") else "etcd is not installed; on Debian: apt-get install etcd-server",
     r"--peer \S*pysyncobj": lambda: "" if importlib.util.find_spec("pysyncobj") else "the package pysyncobj is not installed",
+    r"import duckdb": lambda: "" if importlib.util.find_spec("duckdb") else "the package duckdb is not installed",
     r"^curl ": lambda: "" if shutil.which("curl") else "curl is not installed",
 }
 """Commands that not every machine can run -> a function that returns what this machine lacks. Their whole step is left out."""

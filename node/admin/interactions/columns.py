@@ -43,12 +43,18 @@ _MORE_NAMES: Final[dict[str, tuple[str, ...]]] = {
     ),
     "title": ("lineitemname", "productname"),
 }  # fmt: skip
-"""Role -> names that count if a table has none of `NAMES`."""
+"""Role -> names that count if a table has none of `NAMES`. Imports of release 0.4.0 are recognised with these, in this order."""
+OF_SOFTWARE: Final = ("clientid", "deviceid", "appid", "adid", "variantid")
+"""These name users or items in some tables. In others, they say which program, phone or experiment a row comes from."""
+DOUBTFUL: Final = (*OF_SOFTWARE, "uid", "accountid", "email", "title")
+"""Names of users or items that often mean something else."""
 EVENTS: Final = (
     "eventtype", "event", "eventname", "action", "actiontype", "behavior", "behaviortype", "behaviour", "behaviourtype", "btag",
     "interactiontype", "activitytype", "feedbacktype", "reaction",
 )  # fmt: skip
 """Names of columns of event types."""
+CLEAR_EVENTS: Final = tuple(name for name in EVENTS if name.endswith(("type", "tag")))
+"""The others may be a concert (`event`) or a genre (`action`)."""
 STATES: Final = (
     "type", "kind", "status", "state", "orderstatus", "financialstatus", "paymentstatus", "transactiontype", "interaction",
     "activity", "feedback", "verb",
@@ -65,14 +71,26 @@ SCOPES: Final = {
 ROLES: Final = (*NAMES, "event", "label")
 NONE: Final = "none"
 """Given instead of a column, this says that no column has the role."""
-_LABEL: Final = re.compile(
-    r"(is|has|was|did)?(label|target|y|clk|click|clicked|like|liked|purchase|purchased|buy|bought|conversion|converted|watched|"
-    r"viewed|read|booked|booking|relevant|relevance|recommended|votedup|positive|interacted|engaged|outcome|response|reward|"
-    r"feedback|vote|thumb|thumbsup)(s|flag|label|bool)?"
+LABEL: Final = "(is|has|was|did)?(label|clk|click|clicked)(flag|label|bool)?"
+"""Names that leave no doubt that a column has labels."""
+DEED: Final = (
+    "(is|has|was|did)?(label|clk|click|clicked|purchase|purchased|buy|bought|conversion|converted|watched|viewed|read|booked|"
+    "booking|relevant|relevance|interacted|engaged)(s|flag|label|bool)?"
 )
-_OBJECTION: Final = re.compile(
-    r"(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed)(flag)?"
+"""Names of labels that may also count what the user did."""
+OPINION: Final = (
+    "(is|has|was|did)?(target|y|like|liked|recommended|votedup|positive|outcome|response|reward|feedback|vote|thumb|thumbsup)"
+    "(s|flag|label|bool)?"
 )
+"""Names that are labels only with yes or no in them. A number may count the votes of other people."""
+COUNTER: Final = "likes|votes|responses|rewards"
+"""These count something even if they never get beyond 1."""
+SUCCESS: Final = "(is|has|was)?(success|successful|completed|paid|delivered|confirmed)"
+"""Names of columns in which a 0 may say that nothing happened. They are never taken as labels."""
+OBJECTION: Final = (
+    "(is|has|was)?(dislike|disliked|hate|return|returned|refund|refunded|cancell?ed|skip|skipped|removed|deleted|failed)(flag)?"
+)
+"""Names of columns in which a 1 speaks against the item."""
 _OF_DEVICES: Final = frozenset({"visitorid", "clientid", "userpseudoid", "anonymousid", "fullvisitorid", "cookieid", "deviceid"})
 _NO_IDS: Final = frozenset({
     "title", "movie", "film", "book", "song", "track", "trackname", "artistid", "artist", "artistname", "lineitemname",
@@ -125,14 +143,9 @@ def named(table: Table, names: Sequence[str]) -> list[int]:
     return list(dict.fromkeys(place for name in names for place, plain in enumerate(spellings) if name in plain))
 
 
-def labels(table: Table) -> list[int]:
-    """Return the positions of the columns with names such as `label` and `is_click`."""
-    return [place for place, name in enumerate(table.columns) if _LABEL.fullmatch(_plain(name.rpartition(".")[2]))]
-
-
-def objections(table: Table) -> list[int]:
-    """Return the positions of the columns with names such as `returned`, in which a 1 speaks against the item."""
-    return [place for place, name in enumerate(table.columns) if _OBJECTION.fullmatch(_plain(name))]
+def matching(table: Table, pattern: str) -> list[int]:
+    """Return the positions of the columns whose names, or the last parts of whose paths, match a regular expression."""
+    return [place for place, name in enumerate(table.columns) if re.fullmatch(pattern, _plain(name.rpartition(".")[2]))]
 
 
 def order_of(table: Table, event: int) -> int | None:
@@ -140,6 +153,11 @@ def order_of(table: Table, event: int) -> int | None:
     if event not in named(table, ("financialstatus", "orderstatus", "paymentstatus")):
         return None
     return next(iter(named(table, ("orderid", "ordernumber", "name"))), None)
+
+
+def is_main_name(name: str, role: str) -> bool:
+    """Whether a column of this name is as good a choice for users or items as any other."""
+    return _plain(name) in NAMES[role] and _plain(name) not in DOUBTFUL and not is_device(name)
 
 
 def is_device(name: str) -> bool:

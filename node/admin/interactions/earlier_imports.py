@@ -3,7 +3,8 @@
 The cluster knows an import by the hash of its rows. Where today's reader understands a file in another way (`401.0` is user 401,
 `NULL` is no user), the hash differs, and the rows that are recorded already would be recorded again. No reading here may change.
 
-Release 360b5e8b has a reader of its own. Release 31bbd3b0 is today's reader with `Format.earlier`.
+Release 360b5e8b has a reader of its own. Release 31bbd3b0 is today's reader with `Format.earlier`, and release 0.4.0
+is today's reader with `ReadOptions.trusting`.
 """
 
 from __future__ import annotations
@@ -47,6 +48,15 @@ def earlier_readings(path: Path, reading: ReadOptions, stack: ExitStack, step: S
             yield Survey(InteractionFile(path, replace(released, negative=False), stack), stack, step).rows
     if (rows := earlier_rows(path, reading, stack)) is not None:
         yield rows
+
+
+def trusting_survey(path: Path, reading: ReadOptions, stack: ExitStack, step: Step = unwatched) -> Survey | None:
+    """Return the file as release 0.4.0 read it with these options, or None if it cannot be read like that. Raises OSError if
+    there is no room for temporary files."""
+    trusting = replace(reading, trusting=True, max_users=MAX_IDS, max_items=MAX_IDS)
+    with suppress(UnreadableTable):
+        return Survey(InteractionFile(path, trusting, stack), stack, step)
+    return None
 
 
 def plainer_options(reading: ReadOptions) -> list[ReadOptions]:

@@ -23,7 +23,7 @@ from node.admin.interactions import columns
 from node.admin.interactions.columns import Chosen, find_columns, joined_columns, knows_header, missing
 from node.admin.interactions.events import EventType, Weigher, Weights, is_empty
 from node.admin.interactions.joined_cells import joined_id, joined_time
-from node.admin.interactions.rivals import Judge
+from node.admin.interactions.rivals import FEW_IDS, Judge
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
 from node.admin.tables.dates import ORDERS
 from node.admin.tables.readers import SAMPLE, Format, Row, open_table
@@ -47,7 +47,7 @@ MAX_IDS: Final = 1 << 24
 EXAMPLES: Final = 3
 """How many line numbers are shown for each reason to skip rows."""
 MANY_ROWS: Final = 100
-"""From this number of rows on, it is suspicious if no item occurs twice."""
+"""From this number of rows on, it is suspicious if no item occurs twice, or if there are very few users or items."""
 
 
 def unwatched(what: str) -> AbstractContextManager[Watch]:
@@ -73,6 +73,8 @@ class ReadOptions:
     """Whether the model takes negative values."""
     max_users: int = MAX_IDS
     max_items: int = MAX_IDS
+    trusting: bool = False
+    """Use doubtful columns as release 0.4.0 did, so that an import that it began or finished has the same rows."""
     for_prediction: bool = False
     """The order must not give away what comes next. So a column of times is used even if it was only recognised, and rows with
     the same time are shuffled if the file has them in the order of their items."""
@@ -247,7 +249,13 @@ class InteractionFile:
 
     def notes(self) -> list[str]:
         """Return what was assumed or corrected in the rows that were read."""
-        return [*self.table.notes, *(note for ids in self._ids for note in ids.notes.values())]
+        doubtful = columns.named(self.table, columns.DOUBTFUL)
+        guesses = [
+            f"the {role}s are taken from {self.column(role)}, which may mean something else; --{role} confirms or changes that"
+            for role in ("user", "item")
+            if self.places[role] in doubtful and self.reading.columns.get(role) is None
+        ]
+        return [*self.table.notes, *(note for ids in self._ids for note in ids.notes.values()), *guesses]
 
 
 def title_of(cell: Any) -> str:
@@ -364,6 +372,8 @@ class Survey:
         self.dislikes = 0
         """Number of negative values."""
         self.warnings: list[str] = []
+        self.has_passed_over = False
+        """Whether a column was not used because it is doubtful."""
         wanted = file.reading
         needed = {
             "user": True,
@@ -397,9 +407,14 @@ class Survey:
 
     def _judge_columns(self, watch: Watch) -> None:
         file = self.file
-        judge = Judge(file.table, file.places, file.reading.columns, watch)
+        wanted = file.reading
+        judge = Judge(file.table, file.places, wanted.columns, watch, weights=wanted.weights, trusting=wanted.trusting)
         judge.check_ids("user")
         judge.check_ids("item")
+        if "value" in self.roles and wanted.columns.get("value") is None and wanted.scale == 1 and wanted.least is None:
+            judge.pass_over_prices(partial(file.reader_at, "rating"))
+            if "value" not in file.places:
+                self.roles.remove("value")
         for role in ("value", "rating"):
             if role in self.roles:
                 judge.check_numbers(role)
@@ -410,6 +425,7 @@ class Survey:
         judge.warn_of_nameless_labels()
         judge.warn_of_objections()
         self.warnings += judge.warnings
+        self.has_passed_over = judge.has_passed_over
 
     def _judge_time(self, judge: Judge) -> None:
         file = self.file
@@ -448,6 +464,10 @@ class Survey:
             self.warnings += [warning for column in self.weigher.columns for warning in column.warnings()]
         if file.reading.columns.get("item") is None and len(self.items) == self.rows.count >= MANY_ROWS:
             self.warnings.append(f"no {file.column('item')} occurs twice; if it numbers the rows, name the items with --item")
+        for role, ids in (("user", self.users), ("item", self.items)):
+            if file.reading.columns.get(role) is None and len(ids) <= FEW_IDS and self.rows.count >= MANY_ROWS:
+                advice = f"if another column has the {role}s, name it with --{role}"
+                self.warnings.append(f"{file.column(role)} has only {listed(sorted(map(str, ids)))}; {advice}")
 
     @property
     def ignored(self) -> list[str]:

@@ -1,14 +1,15 @@
-"""Judges by the whole file between columns that could have the same role, or that have it only together.
+"""Judges by the whole file whether a recognised column has the role that its name suggests.
 
-A name is a weak sign: `item_id` is the product in one export, and the line of an order in the next. So where a column was only
-recognised and has a rival, the cells decide. If they cannot, the user is asked.
+A name is a weak sign: `app_id` is the game in one export, and `web` or `ios` in the next. A column with a doubtful name or with
+values that do not fit never drops a row, and gets a warning. The user is asked only if the users or the items are uncertain, or if
+two clear columns of types or labels disagree.
 """
 
 from __future__ import annotations
 
 import shlex
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any, Final
@@ -27,6 +28,8 @@ MAX_STATES: Final = 100
 """A column with more different values is no column of types."""
 MAX_CODES: Final = 12
 """The same for a column whose name says nothing, or whose values are numbers."""
+FEW_IDS: Final = 5
+"""A column with no more different values than this looks like a category."""
 _WATCHED_ROWS: Final = 4096
 _YEAR_1980_US: Final = 315_532_800_000_000
 
@@ -94,6 +97,16 @@ class _Order:
         self.opposite += first_step * second_step < 0
 
 
+@dataclass(slots=True)
+class _Values:
+    """The different values of a column, up to one more than a column of events may have."""
+
+    names: list[str]
+    """Without that of empty cells."""
+    beside_items: list[str]
+    """Those in rows that have an item, also that of empty cells."""
+
+
 def _text(cell: Any) -> str | None:
     name = events.type_of(cell)
     return None if name == events.EMPTY else name
@@ -102,13 +115,26 @@ def _text(cell: Any) -> str | None:
 class Judge:
     """Completes and checks the recognised columns of a table. All methods raise UnreadableTable."""
 
-    def __init__(self, table: Table, places: dict[str, int], chosen: Chosen, watch: Callable[[float], None]) -> None:
-        """`places`: role -> position; it is changed where the cells show a better column."""
+    def __init__(
+        self,
+        table: Table,
+        places: dict[str, int],
+        chosen: Chosen,
+        watch: Callable[[float], None],
+        *,
+        weights: events.Weights,
+        trusting: bool,
+    ) -> None:
+        """`places`: role -> position; it is changed where the cells show a better column. `trusting`: see `ReadOptions`."""
         self.warnings: list[str] = []
+        self.has_passed_over = False
+        """Whether a column was not used because it is doubtful."""
         self._table = table
         self._places = places
         self._chosen = chosen
         self._watch = watch
+        self._weighed = {events.key_of(name) for name in weights}
+        self._trusting = trusting
 
     def _rows(self, places: Sequence[int]) -> Iterator[Sequence[Any]]:
         for count, (_, cells) in enumerate(self._table.rows([self._places["user"], *places])):
@@ -138,63 +164,109 @@ class Judge:
 
     def check_ids(self, role: str) -> None:
         """Compare the column of users or items with its rivals, and with columns such as `shop`."""
-        if self._chosen.get(role) is not None:
+        if self._chosen.get(role) is not None or self._trusting:
             return
+        self._replace_misfit(role)
         place = self._places[role]
         rivals = columns.rivals(self._table, role, place)
         # A view may have its product beside the user, and an order its products in a list.
         in_lists = [rival for rival in rivals if role == "item" and _list_of(self._name(rival))]
         rivals = self._free(rivals) + ([] if _list_of(self._name(place)) else in_lists[:1])
         scopes = self._free(columns.named(self._table, columns.SCOPES[role]))
-        others = rivals + scopes
-        if not others:
-            return
-        title = self._places.get("title", place) if role == "item" else place
-        pairs = {other: _Pair() for other in others}
-        titles = {other: _Pair() for other in (place, *scopes)} if scopes and title != place else {}
-        for cells in self._rows([place, title, *others]):
-            texts = dict(zip((place, title, *others), map(_text, cells), strict=True))
-            for other, pair in pairs.items():
-                pair.add(texts[place], texts[other])
-            for other, pair in titles.items():
-                pair.add((texts[place], texts[other]), texts[title])
+        pairs = {other: _Pair() for other in rivals + scopes}
+        for own, *cells in self._rows([place, *pairs]) if pairs else ():
+            for pair, cell in zip(pairs.values(), cells, strict=True):
+                pair.add(_text(own), _text(cell))
         for rival in rivals:
             self._compare_ids(role, rival, pairs[rival])
         for scope in scopes:
-            if pairs[scope].first_decides:
-                continue
-            cause = f"the same {self._name(place)} occurs with several values of {self._name(scope)}"
-            advice = f"{self._flag(role, scope, place)} keeps those apart, and {self._flag(role, place)} takes them as one {role}"
-            if titles and titles[scope].first_decides and not titles[place].first_decides:
-                raise UnreadableTable(f"{self._table.name}: {cause}, and has another {self._name(title)} with each", advice)
-            self.warnings.append(f"{cause}; {advice}")
+            if not pairs[scope].first_decides:
+                self.warnings.append(
+                    f"the same {self._name(place)} occurs with several values of {self._name(scope)}; "
+                    f"{self._flag(role, scope, place)} keeps those apart, and {self._flag(role, place)} takes them as one {role}"
+                )
+
+    def _replace_misfit(self, role: str) -> None:
+        """If a column such as `app_id` has no ids of users or items, take the next one with a usual name, or ask."""
+        place = self._places[role]
+        why = self._misfit(role, place)
+        if why is None:
+            return
+        rivals = self._free(columns.rivals(self._table, role, place))
+        better = next((rival for rival in rivals if self._misfit(role, rival) is None), None)
+        if better is None:
+            raise UnreadableTable(
+                f"{self._table.name}: which column holds the {role}s? {why}; the columns are {listed(self._table.columns)}",
+                f"name it with --{role}",
+            )
+        self._places[role] = better
+        self.has_passed_over = True
+
+    def _misfit(self, role: str, place: int) -> str | None:
+        """Return why a column such as `app_id` cannot have the role, or None."""
+        if place not in columns.named(self._table, columns.OF_SOFTWARE):
+            return None
+        pair, has_digits = _Pair(), False
+        for other, cell in self._rows([self._places["user" if role == "item" else "item"], place]):
+            pair.add(_text(other), text := _text(cell))
+            has_digits = has_digits or any(map(str.isdigit, text or ""))
+        count = pair.second.count
+        repeats = 2 * pair.both.count <= pair.rows
+        if pair.rows >= 10 * count and ((count <= FEW_IDS and not has_digits) or (count <= 2 and repeats)):
+            return f"{self._name(place)} has only {count} different values in {pair.rows:,} rows"
+        if role == "item" and pair.rows >= SAMPLE and _is_attribute(pair):
+            return f"each user always has the same {self._name(place)}"
+        return None
 
     def _compare_ids(self, role: str, rival: int, pair: _Pair) -> None:
         place = self._places[role]
         name, other = self._name(place), self._name(rival)
+        advice = f"the {role}s are taken from {name}, unless you give {self._flag(role, rival)}"
+        doubtful = columns.named(self._table, columns.DOUBTFUL)
         if pair.only_second:
-            why = f"{pair.only_second:,} rows have no {name}, but have {other}"
-            raise self._question(role, (place, rival), why)
+            self.warnings.append(f"{pair.only_second:,} rows have no {name}, but have {other}; {advice}")
         if pair.first_decides and pair.second_decides:
             return
         counts = f"{name} has {pair.first.count:,} different values in {pair.rows:,} rows, and {other} has {pair.second.count:,}"
-        if pair.first.count >= pair.rows * (1 - NOISE):
+        if pair.first.count >= pair.rows * (1 - NOISE) and rival not in doubtful and not columns.is_device(other):
             raise self._question(role, (rival, place), f"{counts}, so {name} may only number the rows")
-        if pair.second.count >= pair.rows * (1 - NOISE) and pair.rows >= SAMPLE:
-            return  # the rival numbers the rows
+        numbers_rows = pair.second.count >= pair.rows * (1 - NOISE) and pair.rows >= SAMPLE
+        if numbers_rows or pair.second.count <= FEW_IDS < pair.first.count:
+            return
         # A product has variants, and a user has devices: both readings make sense.
-        if not (pair.first_decides or pair.second_decides or columns.is_device(other)):
+        is_related = pair.first_decides or pair.second_decides or columns.is_device(other)
+        if not is_related and (columns.is_main_name(other, role) or place in doubtful):
             raise self._question(role, (place, rival), counts)
-        self.warnings.append(f"{counts}; the {role}s are taken from {name}, unless you give {self._flag(role, rival)}")
+        self.warnings.append(f"{counts}; {advice}")
 
     def check_numbers(self, role: str) -> None:
-        """Compare the column of values or ratings with its rivals."""
+        """Warn if the column of values or ratings differs from a rival."""
         if self._chosen.get(role) is not None or role not in self._places:
             return
         place = self._places[role]
         for rival in self._free(columns.rivals(self._table, role, place)):
             if any(_text(one) != _text(other) for one, other in self._rows([place, rival])):
-                raise self._question(role, (place, rival), f"{self._name(place)} and {self._name(rival)} differ")
+                advice = f"the {role}s are taken from {self._name(place)}, unless you give {self._flag(role, rival)}"
+                self.warnings.append(f"{self._name(place)} and {self._name(rival)} differ; {advice}")
+
+    def pass_over_prices(self, reader: Callable[[int], Callable[[Any], float]]) -> None:
+        """Do not use a recognised `value` that has mostly no integers. Among other columns, it may be a price or a text."""
+        place = self._places.get("value")
+        if self._trusting or len(self._table.columns) <= 3 or place is None or place not in columns.named(self._table, ["value"]):
+            return
+        number = reader(place)
+
+        def is_whole(name: str) -> bool:
+            try:
+                return number(name).is_integer()
+            except BadCell:
+                return False
+
+        if (names := self._sample_of([place]).get(place)) and not _mostly(names, is_whole):
+            del self._places["value"]
+            self.has_passed_over = True
+            advice = f"if it has weights, give {self._flag('value', place)} with --scale"
+            self.warnings.append(f"{self._name(place)} has mostly no integers, so it is not used; {advice}")
 
     def choose_time(self, reader: Callable[[int], Callable[[Any], int]]) -> None:
         """Take the column that says best when a row happened. `reader` returns the function that reads a column's times."""
@@ -235,7 +307,9 @@ class Judge:
         for (one, other), order in orders.items():
             if one in fitting and other in fitting and order.opposite > NOISE * (order.alike + order.opposite):
                 why = f"{self._name(one)} and {self._name(other)} put the rows in different orders"
-                raise self._question("time", fitting, why)
+                self.warnings.append(f"{why}; they are sorted by {self._name(fitting[0])}, unless --time names another column")
+                self._places["time"] = fitting[0]
+                return
         finest = max(owners[one][0].second.count for one in fitting)
         best = next(one for one in fitting if owners[one][0].second.count >= finest * (1 - NOISE))
         self._places["time"] = best
@@ -248,46 +322,97 @@ class Judge:
         named = self._free(columns.named(table, columns.EVENTS))
         vague = self._free(columns.named(table, columns.STATES))
         # A column such as `rating` may hold `like` and `dislike`.
-        taken = [place for role, place in self._places.items() if role != "rating"] + named + vague
-        samples = self._samples(taken)
+        samples = self._samples([place for role, place in self._places.items() if role != "rating"] + named + vague)
         if not named:  # a column may be empty until the first dislike
-            samples |= self._types([place for place, names in samples.items() if not names])
-        named += [place for place, names in samples.items() if _has_actions(names)]
-        if len(named) == 1 and not vague:
-            self._places["event"] = named[0]
+            samples |= {place: one.names for place, one in self._values([at for at in samples if not samples[at]]).items()}
+        by_words = [place for place, names in samples.items() if _has_actions(names)]
+        states = [place for place in columns.matching(table, ".*(status|result|outcome)") if place in samples]
+        if len(named) == 1 and not (by_words or vague or states) and named[0] in columns.named(table, columns.CLEAR_EVENTS):
+            self._places["event"] = named[0]  # this spares a pass over the file
             return
-        types = self._types(named + vague)
-        coded = [place for place in vague if 1 < len(types[place]) <= MAX_CODES and all(map(_is_number, types[place]))]
-        vague = [place for place in vague if len(types[place]) <= MAX_STATES and any(map(events.is_action, types[place]))]
-        found = [place for place in named if len(types[place]) <= events.MAX_TYPES] + vague
+        values = self._values(list(dict.fromkeys(named + by_words + vague + states)))
+        weights = {place: set(map(events.event_weight, one.names)) for place, one in values.items()}
+        possible = [place for place in named + by_words if len(values[place].names) <= events.MAX_TYPES]
+        possible += [at for at in vague if len(values[at].names) <= MAX_STATES and any(map(events.is_action, values[at].names))]
+        found = self._clear(possible, lambda place: self._has_events(place, values[place]))
         # An `event` beside an `event_type` may be a number or a text, and a column of likes alone says nothing against a row.
-        found = [place for place in found if any(events.event_weight(name) is not None for name in types[place])] or found
-        found = [place for place in found if any(events.event_weight(name) != 1 for name in types[place])] or found[:1]
-        if len(found) > 1:
-            why = "; ".join(f"{self._name(place)} has {listed(types[place][:5])}" for place in found)
-            raise self._question("event", found, why)
+        found = [place for place in found if weights[place] - {None}] or found
+        found = [place for place in found if weights[place] - {1}] or found[:1]
+        if len(disagreeing := [place for place in found if place in named]) > 1:
+            why = "; ".join(f"{self._name(place)} has {listed(values[place].names[:5])}" for place in disagreeing)
+            raise self._question("event", disagreeing, why)
         if found:
             self._places["event"] = found[0]
-            return
-        for place in coded:
-            advice = f"if they are types of events, give {self._flag('event', place)} with --weights or --ignore"
-            self.warnings.append(f"{self._name(place)} has {listed(sorted(types[place]))}, which is not used; {advice}")
+        for place, one in values.items():
+            is_coded = place in vague and 1 < len(one.names) <= MAX_CODES and all(map(_is_number, one.names))
+            is_unknown = is_coded or (place in possible and None in weights[place])
+            denials = [name for name in one.beside_items if events.event_weight(name) == 0]
+            if place not in found[:1] and (denials or (is_unknown and not found)):
+                advice = f"if it has types of events, give {self._flag('event', place)} with --weights or --ignore"
+                self.warnings.append(f"{self._name(place)} is not used, but has {listed((denials or one.names)[:5])}; {advice}")
+
+    def _has_events(self, place: int, values: _Values) -> bool:
+        """Whether a column that may have event types leaves no doubt."""
+        table = self._table
+        if place in columns.named(table, columns.CLEAR_EVENTS) or self._is_weighed([*values.beside_items, events.OTHERS]):
+            return True
+        if place in columns.named(table, [name for name in columns.EVENTS if name != "reaction"]):
+            return any(events.event_weight(name) is not None for name in values.names)
+        has_orders = columns.order_of(table, place) is not None  # their later lines are empty
+        names = [name for name in values.beside_items if name != events.EMPTY or not has_orders]
+        weights = set(map(events.event_weight, names))
+        if 1 not in weights or events.EMPTY in names:
+            return False
+        if any(map(events.is_against, names)):
+            return None not in weights or _mostly(names, events.is_action)
+        # `search` and `cart` may also say from which page the user came.
+        return None not in weights and (0 not in weights or place in columns.named(table, columns.STATES))
 
     def find_label(self) -> None:
         """Find the column that says whether the user took the item."""
         if self._chosen.get("label") is not None:
             return
         table = self._table
+        named = self._free(columns.matching(table, f"{columns.DEED}|{columns.OPINION}"))
         # The `label` of a record or of a button is a text.
-        found = [place for place in self._free(columns.labels(table)) if _mostly(self._first_values(place), _is_number)]
+        values = self._values([place for place in named if _mostly(self._first_values(place), _is_number)])
+        clear = found = self._clear(list(values), lambda place: self._has_labels(place, values[place]))
         if len(found) > 1:
-            types = self._types(found)
-            found = [place for place in found if any(events.label_weight(name) != 1 for name in types[place])]
+            found = [place for place in found if any(events.label_weight(name) != 1 for name in values[place].names)]
             found = [place for place in found if place in columns.named(table, ("label",))] or found
         if len(found) > 1:
             raise self._question("label", found, f"{listed([self._name(place) for place in found])} all look like labels")
         if found:
             self._places["label"] = found[0]
+        for place in self._free(columns.matching(table, columns.SUCCESS)):
+            values |= self._values([place])
+        for place, one in values.items():
+            denials = [name for name in one.beside_items if events.label_weight(name) == 0 or name == events.EMPTY]
+            if place not in clear and denials and any(map(_is_number, one.names)):
+                advice = f"if that means that the user did not take the item, give {self._flag('label', place)}"
+                self.warnings.append(f"rows are used even if their {self._name(place)} is {listed(denials[:3])}; {advice}")
+
+    def _has_labels(self, place: int, values: _Values) -> bool:
+        """Whether a column that may have labels leaves no doubt."""
+        table, names = self._table, values.beside_items
+        if place in columns.matching(table, columns.LABEL) or self._is_weighed(names):
+            return True
+        if any(events.label_weight(name) is None for name in names):
+            return False
+        if place in columns.matching(table, columns.DEED):
+            # A row with a rating has happened, whatever a counter such as `purchases` says.
+            return "rating" not in self._places or place not in columns.matching(table, ".*s")
+        answers = () if place in columns.matching(table, columns.COUNTER) else ("-1", "0", "1")
+        return all(name.isalpha() or name in answers for name in names)
+
+    def _is_weighed(self, names: Collection[str]) -> bool:
+        """Whether --weights or --ignore names one of these values, which shows that the user means their column."""
+        return not self._weighed.isdisjoint(map(events.key_of, names))
+
+    def _clear(self, places: list[int], is_clear: Callable[[int], bool]) -> list[int]:
+        found = [place for place in places if self._trusting or is_clear(place)]
+        self.has_passed_over |= found != places
+        return found
 
     def warn_of_nameless_labels(self) -> None:
         """Warn of columns of zeros and ones in a table without a header."""
@@ -300,7 +425,7 @@ class Judge:
 
     def warn_of_objections(self) -> None:
         """Warn of columns such as `returned`."""
-        for place in self._free(columns.objections(self._table)):
+        for place in self._free(columns.matching(self._table, columns.OBJECTION)):
             names = (name for (cell,) in self._rows([place]) if (name := _text(cell)) is not None)
             if marked := next((name for name in names if events.label_weight(name) == 1), None):
                 flags = f"{self._flag('event', place)} --ignore {marked} --weights '{events.OTHERS}=1'"
@@ -322,14 +447,17 @@ class Judge:
     def _first_values(self, place: int) -> list[str]:
         return list(islice((name for (cell,) in self._rows([place]) if (name := _text(cell)) is not None), SAMPLE))
 
-    def _types(self, places: Sequence[int]) -> dict[int, list[str]]:
-        """Return the different values of columns, up to one more than a column of events may have."""
-        found: dict[int, dict[str, None]] = {place: {} for place in places}
-        for cells in self._rows(places) if places else ():
+    def _values(self, places: Sequence[int]) -> dict[int, _Values]:
+        found: dict[int, dict[str, bool]] = {place: {} for place in places}  # value -> whether it occurs beside an item
+        for item, *cells in self._rows([self._places["item"], *places]) if places else ():
             for names, cell in zip(found.values(), cells, strict=True):
-                if len(names) <= events.MAX_TYPES and not (type(cell) is str and cell in names):
-                    names[events.type_of(cell)] = None
-        return {place: [name for name in names if name != events.EMPTY] for place, names in found.items()}
+                if len(names) <= events.MAX_TYPES + 1 and not (type(cell) is str and names.get(cell)):
+                    name = events.type_of(cell)
+                    names[name] = names.get(name) or not events.is_empty(item)
+        return {
+            place: _Values([name for name in names if name != events.EMPTY], [name for name in names if names[name]])
+            for place, names in found.items()
+        }
 
 
 def _list_of(name: str) -> str | None:

@@ -69,6 +69,9 @@ class FactorFile:
         others = [name for name in ("bias", "title") if name in names and table == ITEMS]
         self._used = ["id", *self._vector, *self._history, *others]
         self.ignored = [name for name in names if name not in self._used]
+        # `export` writes the model's own ids, among which `NULL` or `401.0` may be. All others are read as `import` reads them.
+        sample = [row[0] for row in source.sample([names.index("id"), names.index(self._vector[0])])]
+        self._identity_of = Ids("id", sample, exact=path.with_name("model.json").is_file())
         with step(f"reading {table}") as watch:
             pack = msgpack.Packer().pack
             for count, row in enumerate(self._rows()):
@@ -86,16 +89,15 @@ class FactorFile:
     def _rows(self) -> Iterator[tuple[Id, list[float], list[float], float, str]]:
         """Yield (id, factors, history factors, bias, title)."""
         source = self._source
-        identity_of = Ids("id", (), exact=True)
         for number, cells in source.rows([source.columns.index(name) for name in self._used]):
             try:
                 if isinstance(cells, str):
                     raise BadCell(source.malformed)
                 row = dict(zip(self._used, cells, strict=True))
                 try:
-                    identity = identity_of(self._unguarded(row["id"]))
+                    identity = self._identity_of(self._unguarded(row["id"]))
                 except BadCell as error:
-                    raise BadCell(f"the id {error}") from None
+                    raise BadCell(f"the id {_without_option(str(error))}") from None
                 if identity in self.ids:
                     raise BadCell(f"the id {identity!r} has an earlier row, too")
                 vector = self._factors(row)
@@ -124,6 +126,11 @@ class FactorFile:
         return vector
 
     @property
+    def warnings(self) -> list[str]:
+        """Which ids were corrected or look damaged."""
+        return [f"{self.name}, {_without_option(note)}" for note in self._identity_of.notes.values()]
+
+    @property
     def widest(self) -> int:
         """How many factors the model must have."""
         return max(self.width, len(self._history))
@@ -141,6 +148,11 @@ class FactorFile:
                 await feed.set_titles({row[0]: row[4] for row in chunk if row[4]})
             done += len(chunk)
             watch(done, "")
+
+
+def _without_option(text: str) -> str:
+    """Replace advice that is only for `import`."""
+    return text.replace("--exact-ids takes ids as they are", "ids are taken as they are beside the model.json of an export")
 
 
 def _number(column: str, cell: Any) -> float:

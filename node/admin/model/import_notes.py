@@ -35,6 +35,8 @@ class ImportNote:
     file: str
     options: str
     """As on the command line."""
+    unlearned: int = 0
+    """How many recorded interactions the model lacked when the import began, because it had been frozen or reset."""
 
 
 def hash_of(file: Path, form: Format) -> str:
@@ -93,8 +95,11 @@ def _related(path: Path, note: ImportNote) -> list[ImportNote]:
 
 
 def _append(path: Path, note: ImportNote) -> None:
+    fields = asdict(note)
+    if not note.unlearned:
+        del fields["unlearned"]  # release 0.4.0 skips lines with this key
     with path.open("a", encoding="ascii") as file:
-        file.write("\n" + json.dumps(asdict(note)))  # the line end comes first, because the last line may be torn
+        file.write("\n" + json.dumps(fields))  # the line end comes first, because the last line may be torn
         file.flush()
         os.fsync(file.fileno())
     directory = os.open(path.parent, os.O_RDONLY)

@@ -59,6 +59,16 @@ async def model_stats(client: Client) -> dict[str, Any]:
     return switching.model_of(queries.decode_stats((await _query(client, queries.stats())).result))
 
 
+def unlearned(stats: Mapping[str, Any]) -> int:
+    """Return how many recorded interactions the live model lacks, because it was frozen when they came, or was reset later."""
+    return int(stats["recorded"] - stats["learned"])
+
+
+def source_of_round(source: str, number: int) -> str:
+    """Return the name under which the same rows are recorded for the first, second or a later time."""
+    return source if number == 1 else f"{source}/{number}"
+
+
 async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
     """Raise NoRoom if the model would pass a limit with these ids. Raises QueryFailed."""
     stats = await model_stats(client)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from itertools import product
 from pathlib import Path
 from typing import Any, Final
@@ -15,10 +17,10 @@ import trio
 from node.admin import progress
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
-from node.admin.interactions.earlier_imports import earlier_readings, plainer_options
-from node.admin.interactions.reader import ReadOptions, Rows, Survey
+from node.admin.interactions.earlier_imports import earlier_readings, plainer_options, trusting_survey
+from node.admin.interactions.reader import ReadOptions, Rows, Survey, Watch
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
-from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats
+from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats, source_of_round, unlearned
 from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
@@ -29,12 +31,13 @@ from node.ranking.commands import SERVING
 from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
-from sim.cli.cluster.options import common, say
-from sim.cli.model.reading import given_options, no_room, read, reading_of, reading_options, rereadable, step
+from sim.cli.cluster.options import common, say, wants_json
+from sim.cli.model.reading import given_options, name_of, no_room, read, reading_of, reading_options, rereadable, step
 from sim.local import operate
 from sim.local.folder.access import Access
 
 SHOWN_ROWS: Final = 10
+_EARLIER: Final = "an earlier release has begun this import, so its rows are taken as that release understood them"
 _AGAIN: Final = "give --again to record these rows in addition"
 
 
@@ -44,7 +47,9 @@ _AGAIN: Final = "give --again to record these rows in addition"
 )
 @click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
 @click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
-@click.option("--again", is_flag=True, help="Record the rows even if the table was imported before in another way.")
+@click.option(
+    "--again", is_flag=True, help="Record rows that were imported in another way, or that a frozen or reset model has not kept."
+)
 @reading_options
 @common
 def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, again: bool, **options: Any) -> dict[str, Any]:
@@ -110,7 +115,7 @@ class _Import:
         survey = self._survey
         if survey is None:
             raise self._refusal or AssertionError
-        facts = self._describe(survey)
+        facts = self._describe(survey, say)
         first = [
             {"user": user, "item": item, "value": value, "title": survey.titles.get(item)}
             for user, item, value in next(survey.rows.chunks(), [])[:SHOWN_ROWS]
@@ -128,42 +133,80 @@ class _Import:
 
     async def run(self, cluster: Access, again: bool) -> dict[str, Any]:
         """`again`: see --again."""
-        survey, began = self._survey, time.monotonic()
+        began = time.monotonic()
+        notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
+        may_differ = self._survey is None or self._survey.has_passed_over
+        if (may_differ or self._refusal is not None) and await _has_interactions(cluster):
+            async with operate.connected_to_model(cluster) as client:
+                if may_differ:
+                    await self._keep_trusting_reading(client, notes)
+                is_refused = self._refusal is not None and not again
+                if is_refused and (rows := await self._begun_earlier(client, self._copy, self._reading, self._stack)):
+                    return await self._finish_earlier(client, rows, began)
+        survey = self._survey
         if survey is None or self._refusal is not None:
-            if not again and await _has_interactions(cluster):
-                async with operate.connected_to_model(cluster) as client:
-                    if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
-                        return await self._finish_earlier(client, rows, began)
+            for warning in survey.warnings if survey else ():  # they may say why rows are invalid
+                echo(f"warning: {warning}", err=True)
             raise self._refusal or AssertionError
-        facts = self._describe(survey)
+        async with operate.connected_to_model(cluster) as client:
+            return await self._record(client, survey, notes, again=again, began=began)
+
+    async def _record(self, client: Client, survey: Survey, notes: Notebook, *, again: bool, began: float) -> dict[str, Any]:
         files = self._hashed_files(survey)
-        note = ImportNote(
+        note = self._note(survey, files)
+        before = await Importer(client, note.source).begin()
+        stats = await model_stats(client)
+        if not before and not again and stats["recorded"]:
+            if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
+                return await self._finish_earlier(client, rows, began)
+            await self._check_notes(client, notes, note, files, survey)
+            await self._check_plainer_options(client, survey)
+        if before == survey.rows.count:
+            note = replace(note, source=await _next_round(client, survey, _related(notes, note), stats, again=again))
+        importer = Importer(client, note.source)
+        if await importer.begin() < survey.rows.count:
+            await check_room(client, survey.users, survey.items)
+            if stats["frozen"]:
+                survey.warnings.append("the model is frozen, so it does not learn these rows; --again repeats them afterwards")
+        if survey.dislikes and stats["model"] == 1:
+            raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
+        facts = self._describe(survey, _announce)
+        _announce(f"{len(survey.users):,} users, {len(survey.items):,} items")
+        _keep_note(notes, note if importer.recorded else replace(note, unlearned=unlearned(stats)), survey)
+        # Titles are set before the first row. Setting them again would bring back items that were deleted since.
+        if survey.titles and before:
+            say("titles are left as they are, because these rows were imported before")
+        elif survey.titles:
+            await importer.set_titles(survey.titles)
+        return facts | await _send(importer, survey.rows, began)
+
+    def _note(self, survey: Survey, files: dict[str, str]) -> ImportNote:
+        return ImportNote(
             table=survey.file.fingerprint(),
             parts=list(files),
             source=survey.rows.source,
             file=str(self._file),
             options=self._options,
         )
-        notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
-        async with operate.connected_to_model(cluster) as client:
-            importer = Importer(client, survey.rows.source)
-            before = await importer.begin()
-            if not before and not again and (await model_stats(client))["recorded"]:
-                if rows := await self._begun_earlier(client, self._copy, self._reading, self._stack):
-                    return await self._finish_earlier(client, rows, began)
-                await self._check_notes(client, notes, note, files, survey)
-                await self._check_plainer_options(client, survey)
-            if before < survey.rows.count:
-                await check_room(client, survey.users, survey.items)
-            if survey.dislikes and (await model_stats(client))["model"] == 1:
-                raise ClusterError(f"the file has negative values: {NEEDS_MODEL_2}")
-            _keep_note(notes, note, survey)
-            # Titles are set before the first row. Setting them again would bring back items that were deleted since.
-            if survey.titles and before:
-                say("titles are left as they are, because these rows were imported before")
-            elif survey.titles:
-                await importer.set_titles(survey.titles)
-            return facts | await _send(importer, survey.rows, began)
+
+    async def _keep_trusting_reading(self, client: Client, notes: Notebook) -> None:
+        """Read the file as release 0.4.0 did, if the cluster has rows of that reading and none of today's."""
+        if self._survey is not None and await Importer(client, self._survey.rows.source).begin():
+            return
+        reread = partial(trusting_survey, self._copy, self._reading, self._stack, _earlier_step)
+        try:
+            survey = await trio.to_thread.run_sync(reread, abandon_on_cancel=True)
+        except OSError as error:
+            raise no_room(self._file, error) from None
+        if survey is None or not await Importer(client, survey.rows.source).begin():
+            return
+        # Today, an option such as `--label likes` gives the same rows.
+        note = self._note(survey, self._hashed_files(survey))
+        options = {other.options for other in _related(notes, note) if other.source == note.source}
+        if not options or self._options in options:
+            survey.file.table.name = survey.file.table.name.replace(str(self._copy), name_of(self._file))
+            survey.warnings.insert(0, _EARLIER)
+            self._survey, self._refusal = survey, None
 
     def _hashed_files(self, survey: Survey) -> dict[str, str]:
         """Return hash -> name, for the files of the table."""
@@ -176,7 +219,7 @@ class _Import:
 
     async def _begun_earlier(self, client: Client, path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | None:
         """Return the rows of a file as an earlier release read them with these options, if the cluster has some of them."""
-        readings = earlier_readings(path, reading, stack, lambda what: step(f"{what} as earlier releases did"))
+        readings = earlier_readings(path, reading, stack, _earlier_step)
         try:
             # In another thread, so that the client's connections stay served meanwhile.
             while rows := await trio.to_thread.run_sync(next, readings, None, abandon_on_cancel=True):
@@ -212,7 +255,7 @@ class _Import:
                 f"Nothing was imported now. That command finishes its import; name only new files, or {_AGAIN}"
             )
         if changed is not None:
-            _warn(survey, f"the table begins like {changed}, which was imported before; rows that both have count twice")
+            survey.warnings.append(f"the table begins like {changed}, which was imported before; rows that both have count twice")
 
     async def _check_plainer_options(self, client: Client, survey: Survey) -> None:
         """Refuse a table that an earlier release imported with other options, or file by file. Those releases left no notes."""
@@ -234,15 +277,17 @@ class _Import:
                 )
 
     async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:
-        warning = "an earlier release has begun this import, so its rows are taken as that release understood them"
-        echo(f"warning: {warning}", err=True)
+        echo(f"warning: {_EARLIER}", err=True)
+        users, items = ({row[place] for chunk in rows.chunks() for row in chunk} for place in (0, 1))
+        _announce(f"{name_of(self._file)}: {rows.count:,} rows; {len(users):,} users, {len(items):,} items")
         importer = Importer(client, rows.source)
         await importer.begin()
-        return self._facts(rows) | {"warnings": [warning], "types": {}} | await _send(importer, rows, began)
+        facts = {"warnings": [_EARLIER], "types": {}, "users": len(users), "items": len(items)}
+        return self._facts(rows) | facts | await _send(importer, rows, began)
 
-    def _describe(self, survey: Survey) -> dict[str, Any]:
+    def _describe(self, survey: Survey, show: Callable[[str], None]) -> dict[str, Any]:
         for line in survey.describe():
-            say(line)
+            show(line)
         for warning in survey.warnings:  # also with --json, because programs' logs are read by people
             echo(f"warning: {warning}", err=True)
         return self._facts(survey.rows)
@@ -276,16 +321,54 @@ async def _has_interactions(cluster: Access) -> bool:
     return False
 
 
+def _earlier_step(what: str) -> AbstractContextManager[Watch]:
+    return step(f"{what} as earlier releases did")
+
+
+def _announce(line: str) -> None:
+    """Print what is about to be recorded. The JSON result comes only afterwards, so with --json this goes to standard error."""
+    echo(line, err=wants_json())
+
+
+def _related(notes: Notebook, note: ImportNote) -> list[ImportNote]:
+    with suppress(OSError):
+        return notes.related(note)
+    return []
+
+
+async def _next_round(client: Client, survey: Survey, notes: list[ImportNote], stats: dict[str, Any], *, again: bool) -> str:
+    """Return the source under which to record rows that the cluster has counted completely.
+
+    The count includes rows that a frozen model has not learned, and before model 3 also those that a reset has undone. So --again
+    records them under a new name. It does so only if the model has lost that many interactions since, because repeating a command
+    that has finished must do no harm."""
+    rows, number = survey.rows, 1
+    while recorded := await Importer(client, source_of_round(rows.source, number + 1)).begin():
+        number += 1
+        if recorded < rows.count and again:
+            return source_of_round(rows.source, number)
+    last = source_of_round(rows.source, number)
+    unlearned_then = max([(number - 1) * rows.count, *(note.unlearned for note in notes if note.source == last)])
+    may_be_lost = unlearned(stats) - unlearned_then >= rows.count
+    if may_be_lost and again and not stats["frozen"]:
+        return source_of_round(rows.source, number + 1)
+    if may_be_lost:
+        when = "once the model is no longer frozen, " if stats["frozen"] else ""
+        survey.warnings.append(
+            f"these rows were imported before, but the model may lack them after a freeze or a reset; {when}--again repeats them"
+        )
+    elif again:
+        survey.warnings.append("--again records nothing, because the model has learned these rows, or a part of them, already")
+    return rows.source
+
+
 def _keep_note(notes: Notebook, note: ImportNote, survey: Survey) -> None:
     try:
         notes.add(note)
     except OSError as error:
-        _warn(survey, f"this import cannot be noted ({error}), so one of the same file with other options will not be refused")
-
-
-def _warn(survey: Survey, warning: str) -> None:
-    survey.warnings.append(warning)
-    echo(f"warning: {warning}", err=True)
+        warning = f"this import cannot be noted ({error}), so one of the same file with other options will not be refused"
+        survey.warnings.append(warning)
+        echo(f"warning: {warning}", err=True)
 
 
 async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:

@@ -13,6 +13,7 @@ import click
 from node.admin import progress
 from node.admin.errors import FAILED, ClusterError
 from node.io.client.feed import Changed, Declined, Feed
+from node.io.terminal import echo
 from node.ranking.ids import Id
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli.cluster.model_settings import parse
@@ -172,6 +173,8 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
         with ExitStack() as stack:
             paths = named if source is None else factors.files_in(source)
             files = [factors.FactorFile(table, path, stack, step) for table, path in paths.items()]
+            for warning in (warning for file in files for warning in file.warnings):
+                echo(f"warning: {warning}", err=True)
             factors.check_fit(files, stats["settings"]["factors"])
             index = _with_feed(folder, send)
     except (UnreadableTable, NoRoom) as error:

@@ -183,7 +183,7 @@ def rereadable(file: Path, stack: ExitStack) -> Path:
 def read(file: Path, reading: ReadOptions, stack: ExitStack, copy: Path | None = None) -> Survey:
     """Read a whole file, and show the progress. `copy`: from `rereadable`. Raises UnreadableTable and ClusterError."""
     path = copy or file
-    name = "standard input" if file == STANDARD_INPUT else str(file)
+    name = name_of(file)
     try:
         with step("checking the encoding") as watch:
             source = InteractionFile(path, reading, stack, watch)
@@ -196,6 +196,10 @@ def read(file: Path, reading: ReadOptions, stack: ExitStack, copy: Path | None =
         raise UnreadableTable(error.cause.replace(str(path), name), error.flag) from None
     except OSError as error:
         raise no_room(file, error) from None
+
+
+def name_of(file: Path) -> str:
+    return "standard input" if file == STANDARD_INPUT else str(file)
 
 
 def no_room(file: Path, error: OSError) -> ClusterError:

@@ -116,21 +116,13 @@ LATE = [(n % 9, n % 7) for n in range(300)]
         ("user,item,label\n1,1,1\n1,2,\n", {}, r"\(empty\)", {"weights": {"(empty)": 0}}),
         ("user,item,label\n1,1,0.3\n", {}, "0.3.*--label none", {"label": "none"}),
         ("user,item,event,label\n1,1,view,0.3\n", {}, "--event none and then", {"event": "none", "weights": {"0.3": 1}}),
-        ("user,item,type\n1,1,view\n1,2,zip\n1,3,zap\n", {}, "zip.*zap", {"weights": {"*": 1}}),
-        (table("user,item,note", [*((*row, "") for row in LATE), (1, 1, "dislike")]), {}, r"note.*\(empty\) \(300\)",
-         {"weights": {"(empty)": 1}}),
+        ("user,item,type\n1,1,view\n1,2,skip\n1,3,zap\n", {}, "zap", {"weights": {"*": 1}}),
         ("user,item,what\n1,1,a\n", {"weights": {"a": 2}}, "--event", {"event": "what"}),
         ("user,item,click,conversion\n1,1,1,0\n1,2,0,0\n", {}, "--label click or --label conversion", {"label": "click"}),
-        ("user,item,event,status\n1,1,buy,cancelled\n1,2,skip,paid\n", {}, "--event event or --event status", {"event": "event"}),
+        ("user,item,event,action\n1,1,buy,cancelled\n1,2,skip,paid\n", {}, "--event event or --event action", {"event": "event"}),
         (ORDER_LINES, {}, "only number the rows.*--item product_id", {"item": "product_id"}),
         (table("user,item_id,product_id", ((n, n % 3, n % 7) for n in range(50))), {}, "--item item_id or", {"item": "item_id"}),
-        (table("item,user_id,customer_id", [*((i, u, u) for u, i in LATE), (1, "", 5)]), {}, "1 rows have no user_id",
-         {"user": "customer_id"}),
-        (TWO_SHOPS, {}, r"--item shop_id\+item_id", {"item": "shop_id+item_id"}),
-        ("user,item,value,quantity\n1,1,20,2\n", {}, "--value value or --value quantity", {"value": "quantity"}),
         ("user,item,date,time\n1,1,2020-01-01,10:00\n", {"time": "time"}, r"--time date\+time", {"time": "date+time"}),
-        (table("user,item,created_at,order_date", ((n, n, f"2020-01-0{n}", f"2021-01-0{9 - n}") for n in range(1, 9))),
-         {"for_prediction": True}, "different orders.*--time created_at or --time order_date", {"time": "order_date"}),
     ],
     ids=lambda value: value[:30] if isinstance(value, str) else "",
 )  # fmt: skip
@@ -149,11 +141,24 @@ def test_what_the_cells_do_not_settle_is_asked(read, content, options, said, set
         ("user,item,returned\n1,1,0\n1,2,1\n", "--event returned --ignore 1"),
         ("user,item,type\n1,1,1\n1,2,4\n", "--event type"),
         (SHOP, "purchase=5"),
+        ("user,item,type\n1,1,view\n1,2,zip\n1,3,zap\n", "--event type"),
+        (table("user,item,note", [*((*row, "") for row in LATE), (1, 1, "dislike")]), "--event note"),
+        ("user,item,event,status\n1,1,buy,cancelled\n1,2,skip,paid\n", "--event status"),
+        (table("item,user_id,customer_id", [*((i, u, u) for u, i in LATE), (1, "", 5)]), "1 rows have no user_id"),
+        (TWO_SHOPS, "--item shop_id+item_id"),
+        ("user,item,value,quantity\n1,1,20,2\n", "--value quantity"),
+        (table("user,item", (("web", n % 7) for n in range(100))), "user has only web"),
     ],
     ids=lambda value: value[:30],
 )
 def test_a_reading_that_may_not_be_meant_has_a_warning(read, content, said):
     assert said in " ".join(read(content)[0].warnings)
+
+
+def test_of_two_times_that_disagree_the_first_is_taken_with_a_warning(read):
+    text = table("user,item,created_at,order_date", ((n, n, f"2020-01-0{n}", f"2021-01-0{9 - n}") for n in range(1, 9)))
+    found, rows = read(text, for_prediction=True)
+    assert (items(rows), "different orders" in found.warnings[0]) == (list(range(1, 9)), True)
 
 
 def test_columns_that_say_the_same_need_no_choice(read):
