@@ -22,8 +22,8 @@ class Export:
 
 
 def export(columns: dict[str, Any], *, used="+", says="", as_json=False, **options: Any) -> Export:
-    """A column is a pattern with {u}, {i} and {n} for user, item and row, or a list of cells that repeats. `used` repeats, too: it
-    has + for a row that is learned and - for one that is not. None stands for a question."""
+    """A column is a pattern with {u}, {i} and {n} for user, item and row, or a list of cells that repeats. `used` repeats, too:
+    it has + for a row that is learned and - for one that is not. None stands for a question."""
     records = [
         {name: one.format(u=u, i=i, n=n) if isinstance(one, str) else one[n % len(one)] for name, one in columns.items()}
         for n, (u, i) in enumerate(PAIRS)
@@ -54,7 +54,9 @@ EXPORTS = {
         {"event_name": ["view_item", "remove_from_cart"], "user_pseudo_id": "{u}", "item_id": "{i}"}, used="+-", as_json=True
     ),
     "prices as values": export({"user_id": "{u}", "item_id": "{i}", "value": [19.99, 4.5], "currency": ["EUR"]}, says="--value"),
-    "Segment": export({"type": ["track"], "event": ["Product Viewed", "Product Removed"], "userId": "{u}", "sku": "{i}"}, used="+-"),
+    "Segment": export(
+        {"type": ["track"], "event": ["Product Viewed", "Product Removed"], "userId": "{u}", "sku": "{i}"}, used="+-"
+    ),
     "Shopify": export(
         {"Name": "#{n}", "Email": "{u}", "Financial Status": ["paid", "refunded"], "Lineitem sku": "{i}"}, used="+-"
     ),
@@ -67,7 +69,7 @@ EXPORTS = {
         {"rating": [5.0], "title": ["Good"], "asin": "{i}", "parent_asin": "p{i}", "user_id": "{u}", "helpful_vote": [0, 2]},
         as_json=True,
     ),
-    "Steam": export({"app_id": "{i}", "funny": [0], "is_recommended": ["true", "false"], "user_id": "{u}"}, used="+-", says="--item"),
+    "Steam": export({"app_id": "{i}", "is_recommended": ["true", "false"], "user_id": "{u}"}, used="+-", says="--item"),
     "Steam in an experiment": export({"user_id": "{u}", "app_id": "{i}", "variant_id": ["A", "B"]}, says="--item"),
     "Yelp's tips": export({"user_id": "{u}", "business_id": "{i}", "likes": [0, 0, 1]}, says="--label likes", as_json=True),
     "Yelp's reviews": export({"review_id": "r{n}", "user_id": "{u}", "business_id": "{i}", "stars": [4], "useful": [0, 1]}),
@@ -93,6 +95,8 @@ EXPORTS = {
     "payments": beside("delivery_status", ["delivered", "failed"], says="--event delivery_status"),
     "successes": beside("success", ["true", "false"], says="--label success"),
     "votes of others": beside("votes", [0, 0, 7], says="--label votes"),
+    "totals of items": beside("purchases", [item % 3 for _, item in PAIRS], says="--label purchases"),
+    "no types": beside("event_type", [""]),
     "coordinates": beside("y", [0, 340, 12], says="--label y"),
     "own votes": beside("vote", [1, -1], used="+-"),
     "own likes": beside("likes", ["true", "false"], used="+-"),

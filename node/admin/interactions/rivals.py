@@ -1,8 +1,8 @@
 """Judges by the whole file whether a recognised column has the role that its name suggests.
 
 A name is a weak sign: `app_id` is the game in one export, and `web` or `ios` in the next. A column with a doubtful name or with
-values that do not fit never drops a row, and gets a warning. The user is asked only if the users or the items are uncertain, or if
-two clear columns of types or labels disagree.
+values that do not fit never drops a row, and gets a warning. The user is asked only if the users or the items are uncertain, or
+if two clear columns of types or labels disagree.
 """
 
 from __future__ import annotations
@@ -327,7 +327,8 @@ class Judge:
             samples |= {place: one.names for place, one in self._values([at for at in samples if not samples[at]]).items()}
         by_words = [place for place, names in samples.items() if _has_actions(names)]
         states = [place for place in columns.matching(table, ".*(status|result|outcome)") if place in samples]
-        if len(named) == 1 and not (by_words or vague or states) and named[0] in columns.named(table, columns.CLEAR_EVENTS):
+        is_alone = len(named) == 1 and not (by_words or vague or states)
+        if is_alone and named[0] in columns.named(table, columns.CLEAR_EVENTS) and self._first_values(named[0]):
             self._places["event"] = named[0]  # this spares a pass over the file
             return
         values = self._values(list(dict.fromkeys(named + by_words + vague + states)))
@@ -354,8 +355,10 @@ class Judge:
     def _has_events(self, place: int, values: _Values) -> bool:
         """Whether a column that may have event types leaves no doubt."""
         table = self._table
-        if place in columns.named(table, columns.CLEAR_EVENTS) or self._is_weighed([*values.beside_items, events.OTHERS]):
+        if self._is_weighed([*values.beside_items, events.OTHERS]):
             return True
+        if place in columns.named(table, columns.CLEAR_EVENTS):
+            return bool(values.names)
         if place in columns.named(table, [name for name in columns.EVENTS if name != "reaction"]):
             return any(events.event_weight(name) is not None for name in values.names)
         has_orders = columns.order_of(table, place) is not None  # their later lines are empty
@@ -400,10 +403,19 @@ class Judge:
         if any(events.label_weight(name) is None for name in names):
             return False
         if place in columns.matching(table, columns.DEED):
-            # A row with a rating has happened, whatever a counter such as `purchases` says.
-            return "rating" not in self._places or place not in columns.matching(table, ".*s")
+            return place not in columns.matching(table, ".*s") or self._counts_for_row(place)
         answers = () if place in columns.matching(table, columns.COUNTER) else ("-1", "0", "1")
         return all(name.isalpha() or name in answers for name in names)
+
+    def _counts_for_row(self, place: int) -> bool:
+        """Whether a counter such as `purchases` is about its row, and is no total of the user or of the item."""
+        if "rating" in self._places:
+            return False  # a row with a rating has happened
+        of_user, of_item = _Pair(), _Pair()
+        for user, item, cell in self._rows([self._places["user"], self._places["item"], place]):
+            of_user.add(user, _text(cell))
+            of_item.add(item, _text(cell))
+        return of_item.rows < SAMPLE or not (_is_attribute(of_user) or _is_attribute(of_item))
 
     def _is_weighed(self, names: Collection[str]) -> bool:
         """Whether --weights or --ignore names one of these values, which shows that the user means their column."""
@@ -467,7 +479,7 @@ def _list_of(name: str) -> str | None:
 
 
 def _is_attribute(pair: _Pair) -> bool:
-    """Whether users or items occur again, and always with the same time."""
+    """Whether users or items occur again, and always with the same value in the second column."""
     return pair.first_decides and 2 * pair.first.count <= pair.rows
 
 

@@ -135,21 +135,18 @@ class _Import:
         """`again`: see --again."""
         began = time.monotonic()
         notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
-        may_differ = self._survey is None or self._survey.has_passed_over
-        if (may_differ or self._refusal is not None) and await _has_interactions(cluster):
+        # A refusal needs no cluster that answers. But a file that is taken must wait for one, or its rows might count twice.
+        if self._refusal is None or await _has_interactions(cluster):
             async with operate.connected_to_model(cluster) as client:
-                if may_differ:
+                if self._survey is None or self._survey.has_passed_over:
                     await self._keep_trusting_reading(client, notes)
-                is_refused = self._refusal is not None and not again
-                if is_refused and (rows := await self._begun_earlier(client, self._copy, self._reading, self._stack)):
+                if self._survey is not None and self._refusal is None:
+                    return await self._record(client, self._survey, notes, again=again, began=began)
+                if not again and (rows := await self._begun_earlier(client, self._copy, self._reading, self._stack)):
                     return await self._finish_earlier(client, rows, began)
-        survey = self._survey
-        if survey is None or self._refusal is not None:
-            for warning in survey.warnings if survey else ():  # they may say why rows are invalid
-                echo(f"warning: {warning}", err=True)
-            raise self._refusal or AssertionError
-        async with operate.connected_to_model(cluster) as client:
-            return await self._record(client, survey, notes, again=again, began=began)
+        for warning in self._survey.warnings if self._survey else ():  # they may say why rows are invalid
+            echo(f"warning: {warning}", err=True)
+        raise self._refusal or AssertionError
 
     async def _record(self, client: Client, survey: Survey, notes: Notebook, *, again: bool, began: float) -> dict[str, Any]:
         files = self._hashed_files(survey)
@@ -192,6 +189,8 @@ class _Import:
     async def _keep_trusting_reading(self, client: Client, notes: Notebook) -> None:
         """Read the file as release 0.4.0 did, if the cluster has rows of that reading and none of today's."""
         if self._survey is not None and await Importer(client, self._survey.rows.source).begin():
+            return
+        if not (await model_stats(client))["recorded"]:
             return
         reread = partial(trusting_survey, self._copy, self._reading, self._stack, _earlier_step)
         try:
