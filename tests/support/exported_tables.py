@@ -88,6 +88,7 @@ EXPORTS = {
     "campaigns": beside("ad_id", ["", "", "spring", "sale"]),
     "accounts": beside("account_id", list(range(7))),
     "contents": beside("content_id", list(range(7)), says="--item content_id"),
+    "videos": beside("video_id", list(range(9)), says="--item video_id"),
     "fares": beside("fare", ["single", "return"], says="--event fare"),
     "concerts": beside("event", ["Summer Fest", "Jazz Night"], says="--event event"),
     "pages": beside("came_from", ["search", "cart", "wishlist"], says="--event came_from"),

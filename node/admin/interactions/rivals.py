@@ -235,7 +235,8 @@ class Judge:
             return
         # A product has variants, and a user has devices: both readings make sense.
         is_related = pair.first_decides or pair.second_decides or columns.is_device(other)
-        if not is_related and (columns.is_main_name(other, role) or place in doubtful):
+        may_be_better = place in doubtful or (columns.is_main_name(other, role) and pair.second.count > pair.first.count)
+        if may_be_better and not is_related:
             raise self._question(role, (place, rival), counts)
         self.warnings.append(f"{counts}; {advice}")
 
