@@ -146,6 +146,13 @@ class WatchesSurges(Protocol):
         replicas, and must not affect the state."""
 
 
+class FadesVotes(Protocol):
+    """Optional addition to `Machine`, for a machine that learns less from users who send too much."""
+
+    def faded_votes(self) -> tuple[int, int]:
+        """Return how many votes this process has taken away from such users, and of how many, for the node's status."""
+
+
 class MachineAbilities:
     """Which of the optional members a machine has. Each field is the machine itself, or None if it lacks that member."""
 
@@ -162,6 +169,7 @@ class MachineAbilities:
         self.shared_queries: SharesQueries | None = offering(machine, "query_together")
         self.formats: HasFormats | None = offering(machine, "format_of")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
+        self.fading: FadesVotes | None = offering(machine, "faded_votes")
 
 
 class ApplyFailed(Exception):

@@ -28,8 +28,7 @@ from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
 from node.io.security.names import ClusterId
 from node.io.security.revocation import REVOKED, read_revoked
-from node.ranking.settings import MODEL
-from node.ranking.switching import MODEL_KEY, first_command
+from node.ranking.switching import first_command, of_new_cluster
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 
@@ -172,8 +171,8 @@ versions. Other clusters keep the nodes' default: a BFT node may need memory for
 
 
 def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol: str = RAFT) -> dict[str, Mapping[str, Any]]:
-    """Return the settings of a new cluster. A ranking cluster gets the newest model, unless the table `ranking` names model 1.
-    That table is then left out, because older versions do not know it. Raises ClusterError if it is wrong."""
+    """Return the settings of a new cluster. A ranking cluster gets the newest model and rules, unless the table `ranking` names
+    others. With model 1, that table is left out, because older versions do not know it. Raises ClusterError if it is wrong."""
     tables = dict(settings)
     given = tables.pop("ranking", {})
     if machine != "ranking":
@@ -181,13 +180,14 @@ def with_model(settings: Mapping[str, Mapping[str, Any]], machine: str, protocol
             raise ClusterError(f"only the state machine 'ranking' has settings of a model, and this cluster has {machine!r}")
         return tables
     try:
-        if not first_command(given):
+        ranking = of_new_cluster(given)
+        if not first_command(ranking):
             return tables
     except ValueError as error:
         raise ClusterError(str(error)) from None
     if protocol == RAFT:
         tables["limits"] = {**MODEL_LIMITS, **tables.get("limits", {})}
-    return {**tables, "ranking": {MODEL_KEY: MODEL, **given}}
+    return {**tables, "ranking": ranking}
 
 
 def write_text(path: Path, text: str) -> None:

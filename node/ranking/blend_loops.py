@@ -27,6 +27,7 @@ from node.ranking.layout import (
     DELETED,
     DISLIKED,
     EPOCH_SHIFT,
+    FADED_VOTES,
     HALF_LIFE,
     KNOWN,
     KNOWN_USERS,
@@ -36,6 +37,7 @@ from node.ranking.layout import (
     MAX_WEIGHT,
     MODEL_NUMBER,
     ONE,
+    PACE,
     PAGE_ITEMS,
     PENALTY,
     REACH,
@@ -49,6 +51,7 @@ from node.ranking.layout import (
     UNKNOWN_SCORE,
     UNLEARNED,
     UNTRAINED_SCORE,
+    VOTES,
 )
 from node.ranking.loops import LOOPS as LOOPS
 from node.ranking.loops import context_of, descend
@@ -65,7 +68,7 @@ MAX_CROWD: Final = 100
 USERS_PER_CROWD_MEMBER: Final = 8
 """In model 3, it takes a *crowd* of interactions of others to lower a user's load by one. So the floods of up to that many
 accounts fade. The crowd grows with the number of users, because on a small site an honest user has a large share of the
-traffic."""
+traffic. With the rules 2, loads fall faster than that where many users are busy (`node.ranking.regulars`)."""
 LEAST_TRAFFIC: Final = ONE // 8
 """A faded interaction still lowers the loads of others like this part of one. Otherwise a site with very few users, which looks
 like a flood, would stop learning altogether."""
@@ -131,7 +134,8 @@ def _charge_load(user: Any, stamps: Any, rule: Any) -> Any:
     # The size of the table would not do: it depends on how many interactions are learned in one call.
     rule[KNOWN_USERS] = max(rule[KNOWN_USERS], user + 1)
     crowd = min(max(rule[KNOWN_USERS] // USERS_PER_CROWD_MEMBER, MIN_CROWD), MAX_CROWD)
-    rule[TRAFFIC] += max(counted, LEAST_TRAFFIC) // crowd
+    traffic = max(counted, LEAST_TRAFFIC)
+    rule[TRAFFIC] += max(traffic // crowd, (traffic * rule[PACE]) >> 16)
     stamps[user] = rule[TRAFFIC] + load + counted
     return counted
 
@@ -221,9 +225,9 @@ def learn(
     seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
     counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any,
 ) -> None:  # fmt: skip
-    """Like `node.ranking.loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC and
-    KNOWN_USERS of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither `taught` nor
-    `untrained`."""
+    """Like `node.ranking.loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC,
+    KNOWN_USERS, VOTES and FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither
+    `taught` nor `untrained`."""
     width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
     # In model 3, a dislike is no repeat of a like, so it can take that back.
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
@@ -239,7 +243,7 @@ def learn(
             taught[user] = total[user] + 1
         entry = item | (DISLIKED if value < 0 else 0)
         repeats = _repeats(user, entry & repeat_mask, repeat_mask, ring, total, seen_last, seen_count, pages)
-        vote = _vote(value, repeats, rule)
+        vote = whole_vote = _vote(value, repeats, rule)
         if is_model_3:
             vote = (vote * _charge_load(user, stamps, rule)) >> 16
         else:
@@ -248,6 +252,8 @@ def learn(
             loads[user], stamps[user] = load, counters[RECORDED] + 1
             if load > rule[ALLOWANCE]:
                 vote = vote * rule[ALLOWANCE] * rule[ALLOWANCE] // (load * load)
+        rule[VOTES] += whole_vote
+        rule[FADED_VOTES] += whole_vote - vote
 
         if learning and vote:
             if is_model_3 and value > 0:

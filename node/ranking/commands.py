@@ -20,6 +20,7 @@ A machine runs model 1 until CONFIGURE switches it to model 2 or 3. Only these c
 byte for byte like a node that does not know them.
 
     CONFIGURE [9, 2 | 3 | nil, names, values, expected revision | nil]     the model's number and all its settings
+              The last name may be `rules` or `first_rules`, with the value 2.
     OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
     HIDE      [12, items, hidden]       DELETE [13, items]       FORGET [14, users]       1 .. 256 ids
     SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
@@ -39,10 +40,15 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import ModelSettings, RankingSettings
+from node.ranking.settings import RULES, ModelSettings, RankingSettings
 
-FORMAT: Final = 4
-"""Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, and version 4 model 3."""
+FORMAT: Final = 5
+"""Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3, and
+version 5 its rules 2."""
+RULES_KEY: Final = "rules"
+"""Among the names in CONFIGURE: model 3 follows these rules from now on (`settings.RULES`)."""
+FIRST_RULES_KEY: Final = "first_rules"
+"""The same, but only if this command is the one that switches to model 3."""
 MAX_ROWS: Final = 256
 """Maximum number of interactions, delta rows or items in one command."""
 MAX_VALUE: Final = 1_000_000
@@ -82,7 +88,7 @@ class Kind(IntEnum):
     once, however often an import is interrupted and repeated. Only a RESET of model 3 lowers a count."""
     CONFIGURE = 9
     """Set the settings, and switch to the named model if it is a later one. That keeps what was learned. Without a number, model
-    1 becomes model 3, and the others stay."""
+    1 becomes model 3, and the others stay. It may also switch model 3 to later rules."""
     OBSERVE_SIGNED = 10
     IMPORT_SIGNED = 11
     HIDE = 12
@@ -90,7 +96,7 @@ class Kind(IntEnum):
     can also hide an id that is no item yet."""
     DELETE = 13
     """Remove items from all versions. If the id is used again, it is a new item. Until then, model 3 leaves it out of
-    candidates."""
+    candidates. With the rules 2, a hidden id stays hidden."""
     FORGET = 14
     """Remove users, with their ids, histories and factors, from all versions. If the id is used again, it is a new user."""
     SET = 15
@@ -267,11 +273,19 @@ def upsert_items(items: Sequence[tuple[Id, int | None, str | None]]) -> bytes:
     return _pack(Kind.UPSERT, [list(item) for item in items])
 
 
-def configure(settings: ModelSettings | None = None, expected: int | None = None, *, model: int | None = None) -> bytes:
+def configure(
+    settings: ModelSettings | None = None, expected: int | None = None, *, model: int | None = None, rules: int | None = None
+) -> bytes:
     """Return a CONFIGURE command with all `settings` (None: the defaults). `expected`: the command has no effect unless the
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
-    3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay."""
+    3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
+    `rules`: switch model 3 to these rules, 1 or 2, unless it has later ones. None: a machine that this command switches to
+    model 3 gets the newest rules, and the others keep theirs. Release 0.4.0 needs `rules=1` or `model=2`."""
     table = (settings or ModelSettings()).to_table()
+    if rules is None and model != 2:
+        table[FIRST_RULES_KEY] = RULES
+    elif rules not in (None, 1):
+        table[RULES_KEY] = rules
     return _pack(Kind.CONFIGURE, model, list(table), list(table.values()), expected)
 
 
@@ -359,8 +373,8 @@ class UnknownToModel1(CommandError):
 
 def decode(command: bytes, settings: RankingSettings | None = None) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
-    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model]. Raises CommandError if it is malformed.
-    `settings` is ignored; callers of earlier releases pass it."""
+    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model, name -> value of the rules that it names].
+    Raises CommandError if it is malformed. `settings` is ignored; callers of earlier releases pass it."""
     fields = _unpack(command)
     if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
         raise UnknownToModel1(_HOW_TO_SWITCH)
@@ -412,13 +426,17 @@ def _check_configure(fields: list[Any]) -> None:
     if model is not None and (type(model) is not int or model not in (2, 3)):
         raise CommandError(f"CONFIGURE: this release knows the settings of models 2 and 3, not of model {show(model)}")
     defaults = ModelSettings().to_table()
-    if names != list(defaults) or type(values) is not list or len(values) != len(defaults):
-        raise CommandError(f"CONFIGURE needs these names, and a value for each: {', '.join(defaults)}")
+    allowed = ([*defaults], [*defaults, RULES_KEY], [*defaults, FIRST_RULES_KEY])
+    if names not in allowed or type(values) is not list or len(values) != len(names):
+        raise CommandError(f"CONFIGURE needs a value for each of these names: {', '.join(defaults)}, and perhaps {RULES_KEY}")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
+    rules = {names[-1]: values.pop()} if len(names) > len(defaults) else {}
+    if rules and rules[names[-1]] != RULES:
+        raise CommandError(f"CONFIGURE: this release can switch to the rules {RULES}, not to the rules {rules[names[-1]]}")
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:
-        fields[1:] = ModelSettings(*values), expected, model
+        fields[1:] = ModelSettings(*values), expected, model, rules
     except ValueError as error:
         raise CommandError(str(error)) from None
 

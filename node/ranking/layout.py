@@ -73,7 +73,13 @@ TRAFFIC: Final = 13
 """No setting either, but the clock by which the loads of model 3 fall."""
 KNOWN_USERS: Final = 14
 """Nor is this: 1 + the highest slot of a user whose load model 3 has charged."""
-RULE_SIZE: Final = 15
+PACE: Final = 15
+"""The least that an interaction advances TRAFFIC, in Q16 (`node.ranking.regulars`). 0 before the rules 2."""
+VOTES: Final = 16
+"""The loop adds the votes of its interactions to this, in Q16, as they are before the rule against floods."""
+FADED_VOTES: Final = 17
+"""It adds to this what the rule has taken away."""
+RULE_SIZE: Final = 18
 
 # Indexes in the array `counters`, which is part of the state.
 DRAWS: Final = 0

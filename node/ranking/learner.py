@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
 
-from node.ranking import compiled, layout
+from node.ranking import compiled, layout, regulars
 from node.ranking.layout import REACH, SLOT, Int64s
 from node.ranking.recent import CLOCK
 from node.ranking.settings import ModelSettings
@@ -26,16 +27,28 @@ _TRAFFIC: Final = "traffic"
 """The key of `State.extra` with the clock by which the loads of model 3 fall."""
 _KNOWN_USERS: Final = "known_users"
 """The key of `State.extra` that keeps `rule[KNOWN_USERS]`."""
+VOTES, FADED_VOTES = "votes", "faded_votes"
+"""With the rules 2, the keys of `State.extra` with the fields of a `VoteCount` since the switch."""
+_MAX_VOTES: Final = 1 << 62
 _ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
 """Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
 
 
+@dataclass(slots=True)
+class VoteCount:
+    """The votes of interactions in Q16, and how many of them the rule against floods has taken away."""
+
+    votes: int = 0
+    faded: int = 0
+
+
 class Learner:
     """Collects the interactions of applied commands, so that one call of the compiled loop handles many commands. It must be
-    replaced when the state's settings change."""
+    replaced when the state's settings change. It adds the votes to `count`."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: State, count: VoteCount) -> None:
         self._state = state
+        self._count = count
         self.users: list[int] = []
         """The slots of the users of interactions that are not in the state yet. `items` and `values` belong to them."""
         self.items: list[int] = []
@@ -58,10 +71,33 @@ class Learner:
         """Record the collected interactions in the state, and learn from them."""
         if not self.users:
             return
+        state = self._state
+        users, items, values = np.array(self.users, np.int64), np.array(self.items, np.int64), np.array(self.values, np.int64)
+        if state.rules < 2:
+            self._learn(users, items, values)
+        else:
+            self._learn_in_steps(users, items, values)
+        self.users.clear()
+        self.items.clear()
+        self.values.clear()
+
+    def _learn_in_steps(self, users: Int64s, items: Int64s, values: Int64s) -> None:
+        """Learn by the rules 2, which set another pace between two steps."""
+        extra, rule = self._state.extra, self._rule
+        recorded, start = int(self._state.counters[layout.RECORDED]), 0
+        while start < len(users):
+            stop = min(start + regulars.STEP - (recorded + start) % regulars.STEP, len(users))
+            rule[layout.PACE] = extra.get(regulars.PACE, 0)
+            self._learn(users[start:stop], items[start:stop], values[start:stop])
+            regulars.note(extra, users[start:stop], items[start:stop], recorded + stop)
+            for key, place in ((VOTES, layout.VOTES), (FADED_VOTES, layout.FADED_VOTES)):
+                extra[key] = min(extra.get(key, 0) + int(rule[place]), _MAX_VOTES)
+            start = stop
+
+    def _learn(self, users: Int64s, items: Int64s, values: Int64s) -> None:
         state, rule = self._state, self._rule
-        users, items = np.array(self.users, np.int64), np.array(self.items, np.int64)
         common = (
-            users, items, np.array(self.values, np.int64), int(not state.frozen), state.some("users", users), state.items,
+            users, items, values, int(not state.frozen), state.some("users", users), state.items,
             state.history, state.biases, state.ring, state.total, state.popularity,
         )  # fmt: skip
         if state.model == 1:
@@ -78,6 +114,7 @@ class Learner:
             # The clock starts where no stamp of model 2 is ahead of it.
             rule[layout.TRAFFIC] = state.extra.get(_TRAFFIC, state.counters[layout.RECORDED])
             rule[layout.KNOWN_USERS] = state.extra.get(_KNOWN_USERS, 0)
+            rule[layout.VOTES] = rule[layout.FADED_VOTES] = 0
             of_model_3 = (state.some("taught", users), state.untrained) if state.model >= 3 else _ABSENT
             compiled.learn(
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
@@ -85,9 +122,8 @@ class Learner:
                 state.counters, self._context, self._gradient, self._earlier, state.dislikes, *of_model_3,
             )  # fmt: skip
             state.extra[CLOCK] = int(rule[layout.CLOCK])
+            self._count.votes += int(rule[layout.VOTES])
+            self._count.faded += int(rule[layout.FADED_VOTES])
             if state.model >= 3:
                 state.extra[_TRAFFIC] = int(rule[layout.TRAFFIC])
                 state.extra[_KNOWN_USERS] = int(rule[layout.KNOWN_USERS])
-        self.users.clear()
-        self.items.clear()
-        self.values.clear()

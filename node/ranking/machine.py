@@ -14,10 +14,12 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, apply_each
-from node.ranking import costs, import_counts, layout, lists, ranker, recent, snapshots, switching
+from node.ranking import costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching
 from node.ranking.commands import (
+    FIRST_RULES_KEY,
     FORMAT,
     LIVE,
+    RULES_KEY,
     SERVING,
     UNKNOWN_KIND,
     CommandError,
@@ -31,8 +33,8 @@ from node.ranking.commands import (
 )
 from node.ranking.fallback import Fallback
 from node.ranking.ids import Id
-from node.ranking.layout import LEARNED, LIMIT, RECORDED
-from node.ranking.learner import Learner
+from node.ranking.layout import LEARNED, LIMIT, ONE, RECORDED
+from node.ranking.learner import FADED_VOTES, VOTES, Learner, VoteCount
 from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, encode_ranking, rank
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
@@ -47,7 +49,8 @@ MAX_IMPORTS: Final = 1024
 MAX_DELETED_IDS: Final = 100_000
 """Model 3 remembers the ids of so many of the latest deletions."""
 MAX_HIDDEN_IDS: Final = 100_000
-"""In model 3, so many ids can be hidden before their first use."""
+"""In model 3, so many ids can be hidden before their first use. With the rules 2, hidden items that are deleted may exceed this,
+because a deletion must never fail."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 
@@ -77,6 +80,7 @@ class RankingMachine:
         """The settings of model 1. Those of model 2 are part of the state."""
         self._most = 1 << 62  # maximum bytes of the state
         self._surge = Surge()
+        self._vote_count = VoteCount()
         self._use(State(self.settings))
         self._handlers: dict[int, Callable[[list[Any]], bytes]] = {
             Kind.OBSERVE: self._observe,
@@ -100,7 +104,7 @@ class RankingMachine:
     def _use(self, state: State) -> None:
         """Use another state, or the same one with other settings."""
         self._state = state
-        self._learner = Learner(state)
+        self._learner = Learner(state, self._vote_count)
         self._ranker = ranker.Ranker(state, self.settings.static)
         self.fallback = Fallback(state, self._popular)
 
@@ -287,6 +291,7 @@ class RankingMachine:
             state.reset(published)
             state.import_counts.reset(version)
             self._surge.clear()
+            regulars.clear(state.extra)
             state.counters[LEARNED], state.extra[recent.CLOCK] = published.learned, recent.clock(published)
         self._state.serving = version
         return encode_result(Status.OK, version)
@@ -334,7 +339,7 @@ class RankingMachine:
         return encode_result(Status.OK, state.item_count - before)
 
     def _configure(self, fields: list[Any]) -> bytes:
-        _, settings, expected, named = fields
+        _, settings, expected, named, named_rules = fields
         state = self._state
         model, revision = state.model, state.extra.get(_REVISION, 0)
         if expected is not None and expected != revision:
@@ -347,13 +352,20 @@ class RankingMachine:
         if named is None:
             named = 3 if model == 1 else model
         new_model = max(model, named)
+        if RULES_KEY in named_rules and new_model < 3:
+            return encode_result(Status.CONFLICT, f"later rules need model 3, not model {new_model}; nothing was changed")
         user_bytes, item_bytes = bytes_of_rows(settings, new_model)
         full = self._too_large(
             state.user_count * (user_bytes - state.user_bytes) + state.item_count * (item_bytes - state.item_bytes)
         )
         if full:
             return full
+        earlier = state.settings
         state.switch(settings, new_model)
+        rules = named_rules.get(RULES_KEY, named_rules.get(FIRST_RULES_KEY, 1) if model < 3 <= new_model else 1)
+        if rules > state.rules:
+            state.extra[RULES_KEY] = rules
+        state.keep_settings(earlier)
         if model < 3 <= new_model:
             state.assign("taught", state.total[: state.user_count])
         if model == 1:
@@ -390,10 +402,12 @@ class RankingMachine:
     def _no_room_to_hide(self, unused: list[Id]) -> bytes | None:
         """Return the result FULL if these ids, which are no items, cannot be hidden. Else return None."""
         held = len(self._state.hidden_ids)
-        if held + len(unused) > MAX_HIDDEN_IDS:
+        if unused and held + len(unused) > MAX_HIDDEN_IDS:
+            # Results are part of the state, so the words of the rules 1 must stay.
+            advice = "before their first use; unhide or delete" if self._state.rules < 2 else "without being items; unhide"
             return encode_result(
                 Status.FULL,
-                f"{held} of at most {MAX_HIDDEN_IDS} ids are hidden before their first use; unhide or delete some, or"
+                f"{held} of at most {MAX_HIDDEN_IDS} ids are hidden {advice} some, or"
                 " make items of them by giving them titles; nothing was changed",
             )
         return self._too_large(lists.bytes_of(unused))
@@ -401,12 +415,17 @@ class RankingMachine:
     def _delete(self, fields: list[Any]) -> bytes:
         state, items = self._state, list(dict.fromkeys(fields[1]))
         known = _known(items, state.item_slots.find(items))
-        state.extra[_HIDDEN] -= state.hidden[list(known.values())].tolist().count(layout.HIDDEN)
+        hidden = [item for item, slot in known.items() if state.hidden[slot] == layout.HIDDEN]
         state.remove_items(list(known))
         state.extra[_DELETED] += len(known)
         if state.model > 2:
             # A job that sends the same deletions again and again must not push other ids out.
             self._remember_deleted([item for item in items if item in known or item not in state.deleted_ids])
+        if state.rules >= 2:  # only HIDE lets a hidden id in again
+            for item in hidden:
+                state.hidden_ids.put(state.hidden_ids.rows, item)
+        else:
+            state.extra[_HIDDEN] -= len(hidden)
             for item in items:
                 if item in state.hidden_ids:
                     state.hidden_ids.remove(item)
@@ -526,6 +545,11 @@ class RankingMachine:
         """Return the level of `node.ranking.surge` (`node.machine.WatchesSurges`)."""
         return self._surge.percent(now)
 
+    def faded_votes(self) -> tuple[int, int]:
+        """Return the votes that the rule against floods has taken away in this process, and all votes before that rule
+        (`node.machine.FadesVotes`)."""
+        return self._vote_count.faded // ONE, self._vote_count.votes // ONE
+
     def title(self, item: Id) -> str | None:
         """Return the title of an item, or None if the item is unknown."""
         slot = self._state.item_slots.get(item)
@@ -533,6 +557,9 @@ class RankingMachine:
 
     def _stats(self) -> bytes:
         state = self._state
+        later = {}
+        if state.rules >= 2:  # until then, the answer is the same as that of a member which runs release 0.4.0
+            later = {RULES_KEY: state.rules} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
         data: bytes = msgpack.packb(
             {
                 "users": self._user_count(),
@@ -547,6 +574,7 @@ class RankingMachine:
                 "settings": {name: value for name, value in state.settings.to_table().items() if name != "static"},
                 "hidden": state.extra.get(_HIDDEN, 0),
                 "bytes": state.size(),
+                **later,
             }
         )
         return data
@@ -568,7 +596,7 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
-        return switching.FORMAT_OF_MODEL[self._state.model]
+        return switching.FORMAT_OF_MODEL[self._state.model] if self._state.rules < 2 else switching.RULES_2_FORMAT
 
     def format_of(self, command: bytes) -> int:
         """Return the oldest format that has this well-formed command."""

@@ -155,9 +155,10 @@ def _pack(fields: tuple[Any, ...]) -> bytes:
 
 def stats() -> bytes:
     """Return a STATS query: for the numbers of users, items and interactions, the versions, the serving version, and whether
-    learning is frozen. Also `model` (1 or 2), `settings` (name -> value, with the limits `max_users` and `max_items`), `revision`
+    learning is frozen. Also `model` (1 to 3), `settings` (name -> value, with the limits `max_users` and `max_items`), `revision`
     (how often CONFIGURE has set them), `hidden` (the number of hidden items), and `bytes` (the size that counts for
-    `max_state_bytes`); nodes of earlier releases leave these out."""
+    `max_state_bytes`); nodes of earlier releases leave these out. With the rules 2, there are also `rules`, `votes` (of all
+    interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away)."""
     data: bytes = msgpack.packb((int(QueryKind.STATS),))
     return data
 

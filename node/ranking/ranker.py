@@ -121,8 +121,7 @@ class Ranker:
         self, users: Iterable[Id | None], wanted: Rank, session: list[int], version: Version
     ) -> Iterator[tuple[Id | None, Int64s | None]]:
         """Yield each user with `Sketch.bounds`, or with None if the user is unknown or the sketch is not complete yet."""
-        state, blend, waiting = self._state, self._blend, iter(users)
-        assert blend is not None
+        state, blend, waiting = self._state, self._state.settings_of(version), iter(users)
         table = (version if isinstance(version, PublishedVersion) else state).tables[ITEMS]
         if table not in self._sketches:
             self._sketches[table] = Sketch(blend.factors)
@@ -171,7 +170,7 @@ class Ranker:
         state, history = self._state, self._history(user, session)
         assert history is not None
         neighbours = version.neighbours, version.strengths, version.strength_sums
-        count = compiled.shortlist(*history, state.settings.window, *neighbours, blocks, self._places, self._listed)
+        count = compiled.shortlist(*history, self._window(version), *neighbours, blocks, self._places, self._listed)
         slots = self._listed[:count]
         scores = self._model_scores(user, history, slots, version)
         if user is not None:
@@ -199,13 +198,13 @@ class Ranker:
     def _shared_arguments(self, wanted: Rank, session: list[int], slots: Int64s, version: Version) -> Blending | None:
         """Return what `_blending` does if that is the same for all known users, as it usually is. Gathering it takes as long as
         scoring some thousand items."""
-        blend, state = self._blend, self._state
-        if blend is None or session or wanted.similar_to is not None or not version.learned or version.is_copying(_BLENDED):
+        state = self._state
+        if self._blend is None or session or wanted.similar_to is not None or not version.learned or version.is_copying(_BLENDED):
             return None
         tables = version.users, version.items, version.history, version.biases
         neighbours = version.neighbours, version.strengths, version.strength_sums
         return self._blending(
-            blend=blend, ring=state.ring, total=state.total, tables=tables, neighbours=neighbours, slots=slots, version=version
+            ring=state.ring, total=state.total, tables=tables, neighbours=neighbours, slots=slots, version=version
         )
 
     def _scores(
@@ -221,6 +220,9 @@ class Ranker:
             return POPULARITY, self._popularity_scores(slots, version)
         scores = self._static_scores(wanted.candidates)
         return STATIC, self._leave_out_hidden(self._state.live(), self._none_untrained, slots, scores)
+
+    def _window(self, version: Version) -> int:
+        return (version.settings or self._state.settings).window
 
     def _known(self, items: list[Id] | None) -> list[int]:
         """Return the slots of those items that exist."""
@@ -241,12 +243,12 @@ class Ranker:
         factors to the user, or to one of the last items of the history."""
         if version.learned:
             return True
-        latest = _latest(history, self._state.settings.window) & SLOT
+        latest = _latest(history, self._window(version)) & SLOT
         own = user is not None and version.some("users", [user])[user : user + 1].any()
         return bool(own or version.history[latest[latest < version.item_count]].any())
 
     def _model_scores(self, user: int | None, history: History, slots: Int64s, version: Version) -> Int64s:
-        window = self._state.settings.window
+        window = self._window(version)
         row, ring, total = history
         users = self._factors_of(user, history, version)
         if version.is_copying(_FACTOR_COLUMNS):
@@ -262,7 +264,7 @@ class Ranker:
         else:
             neighbours = [version.neighbours, version.strengths, version.strength_sums]
         scores, arguments = self._blending(
-            blend=self._blend, ring=ring, total=total, tables=tables, neighbours=neighbours, slots=slots, version=version
+            ring=ring, total=total, tables=tables, neighbours=neighbours, slots=slots, version=version
         )
         compiled.blend(row, *arguments)
         return scores
@@ -275,9 +277,9 @@ class Ranker:
         return users[:0] if user is None else users[user : user + 1]
 
     def _blending(
-        self, blend: ModelSettings, ring: Int32s, total: Int64s, tables: Sequence[Any], neighbours: Sequence[Any], slots: Int64s,
-        version: Version,
-    ) -> Blending:  # fmt: skip
+        self, ring: Int32s, total: Int64s, tables: Sequence[Any], neighbours: Sequence[Any], slots: Int64s, version: Version
+    ) -> Blending:
+        blend = self._state.settings_of(version)
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
         return scores, (
             ring, total, blend.window, *tables, blend.neighbour_weight, *neighbours, version.recent, recent.clock(version),
@@ -319,11 +321,12 @@ class Ranker:
         if self._blend:
             others, strengths = (version.some(column, [slot])[slot].tolist() for column in ("neighbours", "strengths"))
             sums = version.some("strength_sums", [slot, *others])
+            weight = self._state.settings_of(version).neighbour_weight
             for other, strength in zip(others, strengths, strict=True):
                 if strength and other < version.item_count:
                     # Divided by the sums of both, so that a popular item is not like every other.
                     mean = isqrt((int(sums[slot]) + SHRINK) * (int(sums[other]) + SHRINK))
-                    scores[slots == other if len(slots) else other] += (self._blend.neighbour_weight * strength << 32) // mean
+                    scores[slots == other if len(slots) else other] += (weight * strength << 32) // mean
         return self._leave_out_hidden(version, self._untrained(version), slots, scores)
 
     def _popularity_scores(self, slots: Int64s, version: Version) -> Int64s:
@@ -331,7 +334,7 @@ class Ranker:
             if not recent.clock(version):  # a version of model 1, or from before the first interaction
                 version = self._state.live()
             scores: Int64s = np.zeros(len(slots) or self._state.item_count, np.int64)
-            epoch, scale = recent.in_votes(version, self._blend)
+            epoch, scale = recent.in_votes(version, self._state.settings_of(version))
             # A trained item whose votes have all faded still comes before an untrained one without votes.
             least = 1 if self._state.model >= 3 else 0
             untrained = self._untrained(version)

@@ -79,7 +79,7 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
 def _item_details(state: State, version: Version, slots: Int64s) -> tuple[bytes, list[bool]]:
     if not isinstance(state.settings, ModelSettings):
         return bytes(8 * len(slots)), [False] * len(slots)
-    return _packed(recent.votes(version, state.settings, slots)), (state.hidden[slots] != 0).tolist()
+    return _packed(recent.votes(version, state.settings_of(version), slots)), (state.hidden[slots] != 0).tolist()
 
 
 def _texts_at(texts: Texts, slots: Int64s) -> list[str]:

@@ -106,6 +106,12 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
 }
 MODEL: Final = 3
 """The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
+RULES: Final = 2
+"""The newest rules of model 3, which new clusters get. Release 0.4.0 has the rules 1. With the rules 2, the regulars of a small
+site are no flood, a published version keeps the settings `OF_A_VERSION`, and a hidden id stays hidden when it is deleted. Like
+the number of the model, this is no field of `ModelSettings`: it can only rise, and a command that omits it leaves it alone."""
+OF_A_VERSION: Final = ("window", "neighbour_weight", "recent_weight", "half_life")
+"""The settings on which scores depend. The others affect only learning and limits."""
 FIXED: Final = ("factors", "history", "neighbours")
 """The settings that give the tables their shape. They can be changed only while there are no users and no items."""
 

@@ -6,7 +6,7 @@ little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such 
 array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
-version is the number of the model."""
+version is the number of the model, or 4 for model 3 with the rules 2, so that release 0.4.0 does not go on by its own rules."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from node.ranking.ids import FIRST_TEXT
 from node.ranking.import_counts import ImportCounts
 from node.ranking.layout import PAGE_ITEMS, Int64s
 from node.ranking.lists import IdList, TextList
-from node.ranking.settings import ModelSettings, RankingSettings
+from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
 from node.ranking.state import (
     BY_NAME,
@@ -49,7 +49,7 @@ from node.ranking.state import (
 )
 from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
 
-FORMAT: Final = 3
+FORMAT: Final = 4
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
@@ -82,7 +82,7 @@ def write(image: Image) -> Sequence[bytes]:
         sizes, joined = frozen.texts.to_arrays(frozen.rows)
         arrays |= {f"{name}_sizes": _constant(sizes), f"{name}_bytes": _constant(joined)}
     head: dict[str, Any] = {
-        "format": image.model,
+        "format": _format(image.model, image.rules),
         "settings": image.settings.to_table(),
         "frozen": image.frozen,
         "serving": image.serving,
@@ -111,6 +111,10 @@ def write(image: Image) -> Sequence[bytes]:
         return b"".join(pieces)
 
     return Lazy(1 + -(-starts[-1] // CHUNK_BYTES), chunk)
+
+
+def _format(model: int, rules: int) -> int:
+    return model if rules == 1 else FORMAT
 
 
 def _finish(steps: Gradual) -> bytes:
@@ -148,7 +152,8 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
             found = manifest["settings"].get(name)
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
-    state = State(settings if manifest["format"] == 1 else ModelSettings(**manifest["settings"]), manifest["format"])
+    model = min(manifest["format"], MODEL)
+    state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model)
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
         raise ValueError("the ranking snapshot does not begin with its live tables")
@@ -178,6 +183,9 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if state.model > 2:
         state.deleted_ids, state.hidden_ids = IdList(_list(arrays, "deleted_id")), IdList(_list(arrays, "hidden_id"))
         state.import_counts = ImportCounts.restored(partial(_list, arrays), state.versions)
+    if manifest["format"] != _format(model, state.rules):
+        raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but the rules {reprlib.repr(state.rules)}")
+    state.keep_settings()
     state.frozen = bool(manifest["frozen"])
     state.serving = manifest["serving"]
     _check(state, rows[PAGES])

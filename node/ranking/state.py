@@ -10,20 +10,20 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import deepcopy
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from math import prod
 from typing import Any, Final
 
 import numpy as np
 
-from node.ranking import compiled, digests, layout
-from node.ranking.commands import LIVE
+from node.ranking import compiled, digests, layout, regulars
+from node.ranking.commands import LIVE, RULES_KEY
 from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
 from node.ranking.import_counts import ImportCounts
 from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
 from node.ranking.lists import FrozenList, IdList
-from node.ranking.settings import MODEL, ModelSettings, RankingSettings
+from node.ranking.settings import MODEL, OF_A_VERSION, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
 from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
 
@@ -110,6 +110,11 @@ NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.tab
 
 MODEL_KEY: Final = "model"
 """From model 3 on, `State.extra` has the number of the model under this key. So a version tells which model published it."""
+_KEPT_SETTINGS: Final = "kept_settings"
+"""With the rules 2, the key of `State.extra` with version -> its values of the settings OF_A_VERSION. They are not in the
+version's own `extra`, because a version of model 1 has none."""
+_ONLY_LIVE: Final = (_KEPT_SETTINGS, regulars.LATEST)
+"""The keys of `State.extra` whose values are large, and of no use to a published version."""
 
 ROW_COST: Final = {1: 200, 2: 24}
 """Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
@@ -144,6 +149,8 @@ class Version:
         """`State.extra` as it was. None in a version of model 1."""
         self.absent: dict[str, Values] = {}
         """Zeros for the columns that a version of model 1 lacks."""
+        self.settings: ModelSettings | None = None
+        """The settings with which it ranks, if it keeps its own (`State.settings_of`)."""
 
     def __getattr__(self, name: str) -> Any:
         """Return a column. Just after publishing, this has to copy it: if a few rows are enough, use `some`."""
@@ -249,6 +256,7 @@ class Image:
 
     def __init__(self, state: State, whole: bool = True) -> None:
         self.model = state.model
+        self.rules = state.rules
         self.settings = state.settings
         self.counters: Int64s = state.counters.copy()
         self.frozen = state.frozen
@@ -383,6 +391,32 @@ class State:
             self.complete(version)
         self.user_bytes, self.item_bytes = bytes_of_rows(settings, model)
 
+    @property
+    def rules(self) -> int:
+        """The number of the rules that model 3 follows (`node.ranking.settings.RULES`). 1 in earlier models."""
+        rules: int = self.extra.get(RULES_KEY, 1)
+        return rules
+
+    def settings_of(self, version: Version) -> ModelSettings:
+        """Return the settings with which a version ranks. Needs model 2."""
+        settings = version.settings or self.settings
+        assert isinstance(settings, ModelSettings)
+        return settings
+
+    def keep_settings(self, earlier: RankingSettings | ModelSettings | None = None) -> None:
+        """With the rules 2, let each published version rank with its own settings. One that has none yet gets the `earlier` ones,
+        as far as they exist, or else the present ones. To be called when the versions or the settings have changed."""
+        present = self.settings
+        if self.rules < 2 or not isinstance(present, ModelSettings):
+            return
+        first = [getattr(earlier, name, getattr(present, name)) for name in OF_A_VERSION]
+        kept = self.extra.get(_KEPT_SETTINGS, {})
+        kept = self.extra[_KEPT_SETTINGS] = {name: kept.get(name, first.copy()) for name in self.versions}
+        for name, version in self.versions.items():
+            own = dict(zip(OF_A_VERSION, kept[name], strict=True))
+            own["window"] = min(own["window"], present.history)  # a model without rows can get shorter histories
+            version.settings = replace(present, **own)
+
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
         return [column for column in COLUMNS if column.model <= self.model]
@@ -500,6 +534,7 @@ class State:
         slots, which stay empty."""
         slots = np.array([self.user_slots.remove(user) for user in users], np.int64)
         self._free_pages(slots)
+        regulars.forget(self.extra, slots)
         self._erase(USERS, slots)
         self.user_ids[slots] = -1
         return slots
@@ -649,7 +684,9 @@ class State:
             frozen |= table.freeze_as_sources([column for column in table.columns if column in live.columns])
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
         self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
-        self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, deepcopy(live.extra))
+        extra = live.extra and {key: deepcopy(value) for key, value in live.extra.items() if key not in _ONLY_LIVE}
+        self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, extra)
+        self.keep_settings()
         if self.model > 2:
             self.import_counts.publish(name, dropped)
         self.serving = name

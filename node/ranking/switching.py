@@ -1,4 +1,4 @@
-"""How a cluster gets to a later model: which commands older nodes lack, and the first command of a new cluster."""
+"""How a cluster gets to a later model or later rules: which commands older nodes lack, and the first command of a new cluster."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import msgpack
 
 from node.protocol import NOT_ALL_UPGRADED
 from node.ranking import commands
-from node.ranking.settings import MODEL, ModelSettings, RankingSettings
+from node.ranking.commands import FIRST_RULES_KEY, RULES_KEY
+from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
 
 MODEL_1_FORMAT: Final = 2
-FORMAT_OF_MODEL: Final = {1: MODEL_1_FORMAT, 2: 3, 3: commands.FORMAT}
+FORMAT_OF_MODEL: Final = {1: MODEL_1_FORMAT, 2: 3, 3: 4}
 """Model -> the format of commands that a node must know to run it."""
+RULES_2_FORMAT: Final = 5
 MODEL_KEY: Final = "model"
 """In a table of settings, this key has the number of the model."""
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
@@ -22,6 +24,8 @@ NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1
 _UNKNOWN_KIND: Final[str] = msgpack.unpackb(commands.UNKNOWN_KIND)[1]
 _UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of model"
 """What a release without model 3 says to the switch."""
+_UNKNOWN_RULES: Final = "CONFIGURE needs these names"
+"""What release 0.4.0 says to a command that names rules."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
@@ -41,8 +45,12 @@ def format_of(command: bytes, settings: RankingSettings) -> int:
             return FORMAT_OF_MODEL[3]
     if kind <= _LAST_KIND_OF_MODEL_1:
         return MODEL_1_FORMAT
-    if kind == _CONFIGURE and msgpack.unpackb(command)[1] != 2:
-        return FORMAT_OF_MODEL[3]
+    if kind == _CONFIGURE:
+        _, model, names, _, _ = msgpack.unpackb(command)
+        if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
+            return RULES_2_FORMAT
+        if model != 2:
+            return FORMAT_OF_MODEL[3]
     return FORMAT_OF_MODEL[2]
 
 
@@ -56,12 +64,34 @@ def split_model(table: Mapping[str, Any], default: int) -> tuple[int, dict[str, 
     return model, settings
 
 
+def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int, dict[str, Any]]:
+    """Like `split_model`, for the rules of `model`. Those of models 1 and 2 are always 1."""
+    settings = dict(table)
+    rules = settings.pop(RULES_KEY, default if model >= 3 else 1)
+    if type(rules) is not int or not 1 <= rules <= RULES:
+        raise ValueError(f"{RULES_KEY} must be 1 or 2, not {reprlib.repr(rules)}")
+    if rules > 1 and model < 3:
+        raise OtherModel(f"{RULES_KEY}={rules} is for model 3, not for model {model}; give {MODEL_KEY}=3 as well")
+    return rules, settings
+
+
+def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules unless
+    `table` names others. Raises ValueError if the model or the rules do not exist."""
+    model, settings = split_model(table, MODEL)
+    rules, settings = split_rules(settings, model, RULES)
+    # Release 0.4.0 refuses a file that names rules.
+    return {MODEL_KEY: model, **({RULES_KEY: rules} if rules > 1 else {}), **settings}
+
+
 def first_command(table: Mapping[str, Any]) -> bytes:
     """Return the command that gives a new cluster the model and the settings in `table`. It is empty for model 1, with which
     every machine begins. Raises ValueError if a name or a value is wrong."""
     model, settings = split_model(table, MODEL)
+    # The files that release 0.4.0 wrote name no rules, and must give the same command on its nodes as on upgraded ones.
+    rules, settings = split_rules(settings, model, 1)
     if model > 1:
-        return commands.configure(ModelSettings().changed(settings), model=model)
+        return commands.configure(ModelSettings().changed(settings), model=model, rules=rules)
     if settings:
         raise ValueError(f"the settings of model 1 cannot be changed; leave out {MODEL_KEY}=1, or the other settings")
     return b""
@@ -70,7 +100,7 @@ def first_command(table: Mapping[str, Any]) -> bytes:
 def model_of(stats: Mapping[str, Any]) -> dict[str, Any]:
     """Return the statistics of a model (`queries.stats`), with the keys that a node of an earlier release leaves out."""
     first = {name: value for name, value in RankingSettings().to_table().items() if name != "static"}
-    return {MODEL_KEY: 1, "revision": 0, "settings": first, "hidden": 0, **stats}
+    return {MODEL_KEY: 1, RULES_KEY: 1, "revision": 0, "settings": first, "hidden": 0, **stats}
 
 
 def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> bytes:
@@ -79,18 +109,22 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
     model, settings = split_model(changes, stats[MODEL_KEY])
     if model == 1 < stats[MODEL_KEY]:
         raise OtherModel(f"the cluster has model {stats[MODEL_KEY]}, and there is no way back to model {model}")
+    present_rules = stats.get(RULES_KEY, 1)
+    rules, settings = split_rules(settings, max(model, stats[MODEL_KEY]), present_rules if stats[MODEL_KEY] >= 3 else RULES)
+    if rules < present_rules:
+        raise OtherModel(f"the cluster has {RULES_KEY}={present_rules}, and there is no way back to {RULES_KEY}={rules}")
     if model == 1:
         if settings:
             raise OtherModel(f"the settings of model 1 cannot be changed; {MODEL_KEY}={MODEL} switches the cluster as well")
         return b""
     if stats[MODEL_KEY] == 1:
-        return commands.configure(ModelSettings().changed(settings), stats["revision"], model=model)
+        return commands.configure(ModelSettings().changed(settings), stats["revision"], model=model, rules=rules)
     before = ModelSettings(**stats["settings"])
     after = before.changed(settings)
     # Model 3 has all that model 2 has, so a script that asks for model 2 also works with a new cluster.
-    if after == before and model <= stats[MODEL_KEY]:
+    if after == before and model <= stats[MODEL_KEY] and rules == present_rules:
         return b""
-    return commands.configure(after, stats["revision"], model=model)
+    return commands.configure(after, stats["revision"], model=model, rules=rules)
 
 
 def is_for_upgraded(reason: str) -> bool:
@@ -106,4 +140,4 @@ def explained(reason: str) -> str:
 
 
 def _is_from_older_node(reason: str) -> bool:
-    return _UNKNOWN_KIND in reason or _UNKNOWN_MODEL in reason
+    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, _UNKNOWN_RULES))

@@ -516,6 +516,8 @@ class Replica:
         }
         if state.abilities.surges is not None and not state.witness:
             fields["surge_percent"] = state.abilities.surges.surge_percent(now)
+        if state.abilities.fading is not None and not state.witness:
+            fields["faded_votes"], fields["votes"] = state.abilities.fading.faded_votes()
         if core.facts:
             fields["facts"] = core.facts
         return fields

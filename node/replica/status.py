@@ -27,6 +27,9 @@ class OptionalFields(TypedDict, total=False):
     """Fields that only exist for the protocol in use."""
     surge_percent: int
     """From a machine that learns (`node.machine.WatchesSurges`)."""
+    votes: int
+    faded_votes: int
+    """These two are from such a machine as well (`node.machine.FadesVotes`). Nodes before 0.5.0 do not say."""
 
 
 class StatusFields(OptionalFields):

@@ -47,6 +47,7 @@ from node.io.documents import read_toml
 from node.io.durable_file import new_folder
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
+from node.ranking.commands import RULES_KEY
 from node.ranking.switching import MODEL_KEY
 from node.replica import salvage
 from node.state.state import GENESIS, ReplicatedState
@@ -603,9 +604,11 @@ def tolerance_for(old: Committee, nodes: int) -> tuple[int, int]:
 
 def new_settings(found: Survey, domains: int) -> Tables:
     """Return the tables for the configuration of each recovered node."""
-    # The state has the model. A cluster without the table `ranking` must not get the one of new clusters, even if it is empty.
-    old_model = {"ranking": {MODEL_KEY: 1}} if found.machine == "ranking" else {}
-    return {**old_model, **settings_for(found, domains)[0]}
+    # The state has the model. A cluster must not get the model or the rules of new clusters, even if it is empty.
+    tables = settings_for(found, domains)[0]
+    if found.machine != "ranking":
+        return tables
+    return {**tables, "ranking": {RULES_KEY: 1, **tables.get("ranking", {MODEL_KEY: 1})}}
 
 
 def add_state(found: Survey, cluster: Cluster | Deployment) -> Origin:

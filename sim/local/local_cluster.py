@@ -29,6 +29,7 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import plugins
 from node.io.config.config import BFT, BY_DOMAINS, BY_NAMES, RAFT
+from node.ranking.commands import RULES_KEY
 from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine import naming
 from sim.local import blocking, janitor, members, operate, results
@@ -175,7 +176,7 @@ class ClusterOptions:
         if not cluster.founders:
             found |= {"domains": len(cluster.domains), "witnesses": sum(place.witness for place in cluster.nodes)}
         pairs = [(name, getattr(self, name), value) for name, value in found.items()]
-        tables = {"ranking": {MODEL_KEY: 1}, **cluster.settings}
+        tables = {**cluster.settings, "ranking": {MODEL_KEY: 1, RULES_KEY: 1, **cluster.settings.get("ranking", {})}}
         for table, values in (self.settings or {}).items():
             pairs += [(f"{table}.{key}", value, tables.get(table, {}).get(key)) for key, value in values.items()]
         for name, wanted, value in pairs:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
 
@@ -61,6 +61,8 @@ class Evaluation:
     """Questions about an item that nobody had taken before. Every recommender misses these."""
     scores: list[Score]
     """Of the models, then of item-kNN and popularity."""
+    faded_votes: dict[str, float] = field(default_factory=dict)
+    """Name of a model -> the share of the votes that its rule against floods has taken away."""
 
 
 class Trial:
@@ -99,15 +101,18 @@ class Trial:
         return FullRanking(self.interactions(at, at + 1)[0][:2] for at in self.asked.tolist())
 
     def compare(
-        self, models: Mapping[str, ModelSettings | None], step: Step = unwatched, *, numbers: Mapping[str, int] | None = None
-    ) -> Evaluation:
+        self, models: Mapping[str, ModelSettings | None], step: Step = unwatched, *, numbers: Mapping[str, int] | None = None,
+        rules: Mapping[str, int] | None = None,
+    ) -> Evaluation:  # fmt: skip
         """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. `numbers`: name -> the
-        model's number, if it is not the newest. Raises DataError if a model refuses interactions."""
-        tallies = {}
+        model's number, if it is not the newest; `rules` likewise. Raises DataError if a model refuses interactions."""
+        tallies, shares = {}, {}
         for name, settings in models.items():
-            machine = model(settings, (numbers or {}).get(name, MODEL))
+            machine = model(settings, (numbers or {}).get(name, MODEL), (rules or {}).get(name))
             with step(name) as watch:
                 [tallies[name]] = prequential(machine, self.lessons(watch), self.exam())
+            faded, votes = machine.faded_votes()
+            shares[name] = faded / max(votes, 1)
         with step(f"{ITEM_KNN} and {POPULARITY}") as watch:
             popular, tallies[ITEM_KNN] = baselines(self._users, self._items, self._liked, self.asked, watch)
         users = np.unique(self._users[self.asked], return_inverse=True)[1]
@@ -120,6 +125,7 @@ class Trial:
             users_asked=int(users.max()) + 1,
             new_items=int(np.isin(self.asked, first_taken).sum()),
             scores=_scores({**tallies, POPULARITY: popular}, users),
+            faded_votes=shares,
         )
 
 

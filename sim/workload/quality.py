@@ -59,11 +59,12 @@ def compiled(signature: str) -> Callable[[Any], Any]:
     return compile_
 
 
-def model(settings: ModelSettings | None, number: int = MODEL) -> RankingMachine:
-    """Return an empty machine that runs model `number` with these settings, or model 1 if there are none."""
+def model(settings: ModelSettings | None, number: int = MODEL, rules: int | None = None) -> RankingMachine:
+    """Return an empty machine that runs model `number` with these settings, or model 1 if there are none. `rules`: those
+    of model 3, by default the newest."""
     machine = RankingMachine()
     if settings is not None:
-        result = commands.decode_result(machine.apply([commands.configure(settings, model=number)])[0])
+        result = commands.decode_result(machine.apply([commands.configure(settings, model=number, rules=rules)])[0])
         if not result.ok:
             raise DataError(f"the model refused its settings: {result.text}")
     return machine

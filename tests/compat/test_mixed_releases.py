@@ -42,7 +42,7 @@ class Mixed(LocalCluster):
     """A cluster whose nodes all begin with the release."""
 
     def __init__(self, folder, released, model=1, **options):
-        super().__init__(folder / "c", settings={"ranking": {"model": model}}, **options)
+        super().__init__(folder / "c", settings={"ranking": {"model": model, "rules": 1}}, **options)
         self.programs, self.released = folder, released
         made = self.init()
         create_journals(released, made)
@@ -168,6 +168,28 @@ def test_model_2_ranks_as_in_its_release_and_is_switched_only_without_its_nodes(
         once_connected(lambda: feed.configure(model=3))
         after = feed.stats()
         assert (after["model"], after["settings"]["max_users"]) == (3, 99)
+        answers = rankings(cluster, feed, cluster.names)
+        assert answers == [answers[0]] * 3
+        assert not any("diverged" in cluster.log(name) for name in cluster.names)
+
+
+@pytest.mark.slow
+def test_model_3_keeps_the_rules_of_0_4_0_and_is_switched_only_without_its_nodes(tmp_path, tmp_path_factory):
+    with Mixed(tmp_path, checkout("1f3032a7", tmp_path_factory), model=3, nodes=3) as cluster, cluster.feed() as feed:
+        cluster.upgrade("n1")
+        cluster.upgrade("n2")
+        feed.observe_many([(number % 10, number // 10) for number in range(4000)])
+        feed.publish("v")
+        feed.hide(399)
+        feed.delete_items(399)
+        feed.configure(neighbour_weight=1)
+        with pytest.raises(BadCommand, match="every member must run a release"):
+            feed.configure(rules=2)
+        answers = rankings(cluster, feed, cluster.names)
+        assert answers == [answers[0]] * 3
+        cluster.upgrade("n3")
+        once_connected(lambda: feed.configure(rules=2))
+        assert feed.stats()["rules"] == 2
         answers = rankings(cluster, feed, cluster.names)
         assert answers == [answers[0]] * 3
         assert not any("diverged" in cluster.log(name) for name in cluster.names)

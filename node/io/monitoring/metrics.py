@@ -74,6 +74,8 @@ _COUNTERS: Final = (
     ("applied_index", "server_proposals_applied", "Entries applied since the beginning of the log"),
     ("commands_applied", "server_commands_applied", "Commands applied since the replica started"),
     ("queries_answered", "server_queries_answered", "Clients' queries answered since the replica started"),
+    ("votes", "model_votes", "Votes of the interactions applied since the replica started, before the rule against floods"),
+    ("faded_votes", "model_faded_votes", "Those of these votes that the rule against floods has taken away"),
 )
 
 

@@ -16,11 +16,12 @@ from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.terminal import echo
 from node.ranking import ModelSettings
-from node.ranking.settings import MODEL
-from node.ranking.switching import split_model
+from node.ranking.settings import MODEL, RULES
+from node.ranking.switching import split_model, split_rules
 from sim.cli import tables
 from sim.cli.cluster import model_settings
 from sim.cli.cluster.options import say, show, without_cluster
+from sim.cli.model import floods
 from sim.cli.model.reading import read, reading_of, reading_options, step
 from sim.workload.stream import DataError
 
@@ -35,12 +36,13 @@ _PICTURES: Final = (".svg", ".pdf", ".png")
 
 class _Model(NamedTuple):
     number: int
+    rules: int
     settings: ModelSettings | None
     """None for model 1."""
 
 
 def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, _Model]:
-    models = {DEFAULT: _Model(MODEL, ModelSettings())}
+    models = {DEFAULT: _Model(MODEL, RULES, ModelSettings())}
     for text in texts:
         try:
             changes = model_settings.parse([part.strip() for part in text.split(",")])
@@ -48,13 +50,14 @@ def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) 
             raise click.BadParameter(str(error)) from None
         try:
             number, others = split_model(changes, MODEL)
-            settings = ModelSettings().changed(others)
+            rules, values = split_rules(others, number, RULES)
+            settings = ModelSettings().changed(values)
         except ValueError as error:
             raise click.BadParameter(str(error)) from None
-        if number == 1 and others:
+        if number == 1 and values:
             raise click.BadParameter("the settings of model 1 cannot be changed, so model=1 stands alone")
         label = ",".join(f"{name}={value}" for name, value in changes.items()) if others else f"model {number}"
-        models[label] = _Model(number, settings if number > 1 else None)
+        models[label] = _Model(number, rules, settings if number > 1 else None)
     return models
 
 
@@ -70,7 +73,7 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 )
 @click.option(
     "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,
-    help="Also evaluate model=1, model=2, or other settings, such as factors=32,rate=6000. May be repeated.",
+    help="Also evaluate model=1, model=2, rules=1, or other settings, such as factors=32,rate=6000. May be repeated.",
 )  # fmt: skip
 @click.option("--questions", type=click.IntRange(1), default=10_000, show_default=True, help="Predict at most this many rows.")
 @click.option(
@@ -103,7 +106,8 @@ def evaluate(
             tried = {label: model.settings and _with_room(model.settings, survey) for label, model in models.items()}
             _describe(survey, skip_invalid)
             trial = Trial(chain.from_iterable(survey.rows.chunks()), questions)
-        result = trial.compare(tried, step, numbers={label: model.number for label, model in models.items()})
+        numbers = {label: model.number for label, model in models.items()}
+        result = trial.compare(tried, step, numbers=numbers, rules={label: model.rules for label, model in models.items()})
     except UnreadableTable as error:
         raise ClusterError(str(error)) from None
     except DataError as error:
@@ -111,7 +115,11 @@ def evaluate(
     warnings = list(survey.warnings)
     if result.users_asked < FEW_USERS:
         warnings.append(f"only {result.users_asked} users were asked, which is too few for reliable intervals")
-        echo(f"warning: {warnings[-1]}", err=True)
+    for label, share in result.faded_votes.items():
+        if share >= floods.MANY:
+            warnings.append(f"{label}: {floods.warning(share, '--compare allowance=65536 shows the quality without the rule')}")
+    for warning in warnings[len(survey.warnings) :]:
+        echo(f"warning: {warning}", err=True)
     _show(result)
     if not no_plot:
         draw(result, Path(name).name, plot)

@@ -32,6 +32,7 @@ from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say, wants_json
+from sim.cli.model import floods
 from sim.cli.model.reading import given_options, name_of, no_room, read, reading_of, reading_options, rereadable, step
 from sim.local import operate
 from sim.local.folder.access import Access
@@ -175,7 +176,8 @@ class _Import:
             say("titles are left as they are, because these rows were imported before")
         elif survey.titles:
             await importer.set_titles(survey.titles)
-        return facts | await _send(importer, survey.rows, began)
+        async with floods.watched(client, survey.warnings):
+            return facts | await _send(importer, survey.rows, began)
 
     def _note(self, survey: Survey, files: dict[str, str]) -> ImportNote:
         return ImportNote(

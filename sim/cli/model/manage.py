@@ -44,8 +44,8 @@ def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
 def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     """Show the model's settings and limits, or change some, such as max_users=5000000.
 
-    model=3 switches a cluster of an earlier release to model 3. It keeps what was learned, and cannot be undone. All members must
-    be upgraded and running."""
+    `model=3 rules=2` switches a cluster of an earlier release to the model of new clusters. It keeps what was learned, and cannot
+    be undone. All members must be upgraded and running."""
     changes = parse(assignments)
 
     async def change(feed: Feed) -> dict[str, Any]:
@@ -54,7 +54,8 @@ def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
         return await feed.stats()
 
     stats = _with_feed(folder, change)
-    rows = [(name, f"{value:,}") for name, value in stats["settings"].items()]
+    rules = {"rules": stats["rules"]} if stats["model"] >= 3 else {}
+    rows = [(name, f"{value:,}") for name, value in (rules | stats["settings"]).items()]
     show(Grid(f"model {stats['model']}", ("setting", "value"), rows, right=frozenset({"value"})))
     say(f"{stats['users']:,} users, {stats['items']:,} items; versions: {', '.join(['live', *stats['versions']])}")
     say(f"Version {stats['serving']} serves.")

@@ -90,6 +90,7 @@ class Reference:
     def __init__(self, checked: Counter[str]) -> None:
         self.checked = checked
         self.model = 1
+        self.rules = 1
         self.max_versions = 4
         self.users: dict[Id, list[Id | None]] = {}
         """User -> the items of all interactions, the latest last. None stands for a deleted item."""
@@ -107,6 +108,9 @@ class Reference:
         self.imports_after_reset: dict[str, dict[str, int]] = {}
         """Version -> the counts to which a reset of model 3 goes back: those at the PUBLISH, but at least those at the switch."""
         self.recorded = 0
+        self.learned = 0
+        """The interactions that were neither recorded while frozen nor undone. `import --again` relies on this number."""
+        self.learned_at_publish: dict[str, int] = {}
         self.frozen = False
         self.serving = "live"
         self.versions: dict[str, dict[str, Rows]] = {}
@@ -134,16 +138,15 @@ class Reference:
             self._publish(command[1], result[2], live)
         elif kind in (ROLLBACK, RESET):
             self.serving = command[1]
-            if kind == RESET and self.model >= 3:
-                self.imports = dict(self.imports_after_reset[command[1]])
+            if kind == RESET:
+                self._reset(command[1])
         elif kind in (FREEZE, UNFREEZE):
             self.frozen = kind == FREEZE
         elif kind == UPSERT:
             for item, _, title in command[1]:
                 self.titles[item] = self.titles.get(item, "") if title is None else title
         elif kind == CONFIGURE:
-            self._switch(command[1])
-            self.max_versions = command[3][command[2].index("max_versions")]
+            self._configure(command[1], dict(zip(command[2], command[3], strict=True)))
         elif kind == HIDE:
             self._hide(command[1], command[2])
         elif kind == DELETE:
@@ -153,13 +156,23 @@ class Reference:
         elif kind == SET:
             self._create(command[1], command[2])
 
-    def _switch(self, model: int | None) -> None:
+    def _reset(self, version: str) -> None:
+        self.learned = self.learned_at_publish[version]
+        if self.model >= 3:
+            self.imports = dict(self.imports_after_reset[version])
+
+    def _configure(self, model: int | None, settings: dict[str, int]) -> None:
+        before = self.model
         if self.model < 3:
             self.imports_after_reset = {name: dict(self.imports) for name in self.versions}
         if model is not None:
             self.model = max(self.model, model)
         elif self.model == 1:
             self.model = 3
+        if before < 3 <= self.model:
+            self.rules = settings.get("first_rules", 1)
+        self.rules = max(self.rules, settings.get("rules", 1))
+        self.max_versions = settings["max_versions"]
 
     def _create(self, table: str, ids: list[Id]) -> None:
         for identity in ids:
@@ -178,6 +191,8 @@ class Reference:
                 self.dislikes.get(user, {}).pop(item, None)
             history.append(item)
         self.recorded += len(users)
+        if not self.frozen:
+            self.learned += len(users)
 
     def _import(self, command: list[Any], result: list[Any]) -> None:
         source, first, users, items, values = command[1:6]
@@ -198,6 +213,7 @@ class Reference:
                 del self.versions[other]
         self.versions[name] = live
         self.imports_after_reset[name] = dict(self.imports)
+        self.learned_at_publish[name] = self.learned
         self.serving = name
 
     def _hide(self, items: list[Id], hidden: bool) -> None:
@@ -208,7 +224,8 @@ class Reference:
 
     def _delete(self, items: list[Id]) -> None:
         gone = {item for item in items if item in self.titles}
-        self.hidden.difference_update(items)
+        if self.rules < 2:
+            self.hidden.difference_update(items)
         if self.model >= 3:
             self.deleted.update(items)
         for item in gone:
@@ -261,6 +278,8 @@ class Reference:
     def _judge_stats(self, stats: dict[str, Any]) -> None:
         self.expect(USERS, "number of users", stats["users"], len(self.users))
         self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
+        self.expect(IMPORTS, "number of learned interactions", stats["learned"], self.learned)
+        self.expect(CONTENTS, "rules", stats.get("rules", 1), self.rules)
         self.expect(VERSIONS, "versions", (stats["serving"], stats["versions"]), (self.serving, list(self.versions)))
         self.expect(LEFT_OUT, "number of hidden ids", stats["hidden"], len(self.hidden))
         found = stats["model"], stats["items"], stats["frozen"]

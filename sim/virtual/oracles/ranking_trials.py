@@ -23,14 +23,20 @@ UNTRAINED: Final = "untrained items"
 DISLIKES: Final = "dislikes"
 WITHDRAWALS: Final = "lists of popular items"
 FACTORS: Final = "added factors"
+KEPT_SETTINGS: Final = "settings of versions"
+KEPT_HIDDEN: Final = "hiding and deleting"
+IMPORTS_AGAIN: Final = "imports that are repeated"
+REGULARS: Final = "regulars"
 MANY_IMPORTS: Final = "many imports"
 MANY_RESETS: Final = "many resets"
 """The promises, by the names under which they are counted and reported."""
 
 LONG_SHARE: Final = 0.25
-"""Share of the runs after which each of the two long trials is made."""
+"""Share of the runs after which each of the three long trials is made."""
 ALLOWANCE: Final = 4
 FLOOD_ITEMS: Final = 80
+REGULAR_ROWS: Final = 160
+"""For each of ten regulars. The model needs some hundred interactions to notice them."""
 IMPORTS: Final = 1100
 """More files than models 1 and 2 can count."""
 RESETS: Final = 200
@@ -77,8 +83,14 @@ class Trials:
             UNTRAINED: self._rank_untrained,
             WITHDRAWALS: self._withdraw,
             FACTORS: self._add_factors,
+            IMPORTS_AGAIN: self._import_again,
             FLOODS: self._flood,
+            # Those above keep the rules that the run has left. This one switches to the rules 2, which the next two need as well.
+            KEPT_SETTINGS: self._configure_after_publishing,
+            KEPT_HIDDEN: self._delete_hidden,
         }
+        if self._rng.random() < LONG_SHARE:
+            trials[REGULARS] = self._serve_regulars
         if self._rng.random() < LONG_SHARE:
             trials[MANY_IMPORTS] = self._import_many_files
         if self._rng.random() < LONG_SHARE:
@@ -190,6 +202,52 @@ class Trials:
         # Alone, an account counts twice the allowance. The others' interactions give it a little more room.
         what = f"the votes of each of {len(users)} accounts with {FLOOD_ITEMS} likes in turn, and an allowance of {ALLOWANCE}"
         self._expect_between(what, self._votes(items) / len(users), ALLOWANCE, 5 * ALLOWANCE)
+
+    def _import_again(self) -> None:
+        """`import --again` sends the rows under another name, because the count of the first name may never fall."""
+        user, version, frozen, again, third, *items = self._new(8)
+        users = [user] * len(items)
+        self._apply(commands.publish(version), commands.freeze(), commands.import_rows(frozen, 0, users, items))
+        biases = self._live("biases", items)
+        self._apply(commands.unfreeze(), commands.import_rows(again, 0, users, items))
+        self._expect(
+            "rows that a frozen model has recorded train it the second time", self._live("biases", items) != biases, True
+        )
+        self._apply(commands.rollback(version, reset=True), commands.import_rows(third, 0, users, items))
+        self._expect_between("the votes of 3 rows that are imported again after a reset", self._votes(items), 2.85, 3.15)
+
+    def _configure_after_publishing(self) -> None:
+        user, other, before_switch, after_switch, *items = self._new(10)
+        self._apply(commands.observe([(one, item) for item in items for one in (user, other)]))
+        for version in (before_switch, after_switch):
+            self._apply(commands.configure(self._settings, rules=1), commands.publish(version))
+            asked = [queries.rank(one, 10, version=version) for one in (user, None)]
+            asked.append(queries.similar(items[0], 10, version=version))
+            before = [self._machine.query(query) for query in asked]
+            changed = replace(self._settings, window=1, neighbour_weight=1, recent_weight=4096, half_life=100)
+            self._apply(commands.configure(changed, rules=2))
+            differ = [self._machine.query(query) != answer for query, answer in zip(asked, before, strict=True)]
+            self._expect("a version's answers to a user, a stranger and SIMILAR change with the settings", differ, [False] * 3)
+
+    def _delete_hidden(self) -> None:
+        user, item = self._new(2)
+        like, delete = commands.observe([(user, item)]), commands.delete_items([item])
+        self._apply(like, delete, commands.hide([item]))
+        question = queries.rank(None, 1, [item], version=commands.LIVE)
+        for what in ("an id that is no item", "an item"):
+            self._apply(delete, like)
+            found = queries.decode_ranking(self._machine.query(question)).items
+            self._expect(f"a ranking of {what} that was hidden, deleted and used again", found, [])
+
+    def _serve_regulars(self) -> None:
+        version, item, *users = self._new(2 + 10 + commands.MAX_ROWS)
+        regulars, visitors, items = users[:10], users[10:], self._new(REGULAR_ROWS)
+        # The reset lets the model forget the users of the run and of other trials.
+        self._apply(commands.configure(replace(self._settings, allowance=64)), commands.publish(version))
+        self._apply(commands.rollback(version, reset=True), commands.observe([(visitor, item) for visitor in visitors]))
+        self._apply(*[commands.observe([(user, one) for user in regulars]) for one in items])
+        what = f"the votes of each of 10 regulars with {REGULAR_ROWS} likes, after {len(visitors)} visitors"
+        self._expect_between(what, self._votes(items) / len(regulars), 0.95 * REGULAR_ROWS, 1.05 * REGULAR_ROWS)
 
     def _import_many_files(self) -> None:
         user, item, *sources = self._new(2 + IMPORTS)

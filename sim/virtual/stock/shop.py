@@ -29,6 +29,8 @@ SOURCE_ROWS: Final = 16
 BURST_SHARE: Final = 0.06
 """Share of the choices of a kind of command after which that kind is repeated."""
 _VALUES: Final = (1, 1, 1, 5, 1000, -1)
+_SWITCHES: Final = ((None, None), (None, 2), (2, None), (2, None), (2, None), (3, None), (3, 1), (3, 1))
+"""The model and the rules that a CONFIGURE command names."""
 _TABLES: Final = ("user", "item", "history", "bias")
 
 
@@ -145,7 +147,8 @@ class ShopWorkload:
             half_life=pick(rng, (100, 1000)),
             allowance=pick(rng, (2, 256)),
         )
-        return commands.configure(settings, pick(rng, (None, None, None, 1)), model=pick(rng, (None, 2, 2, 3)))
+        model, rules = pick(rng, _SWITCHES)
+        return commands.configure(settings, pick(rng, (None, None, None, 1)), model=model, rules=rules)
 
     def _freeze(self) -> bytes:
         return commands.freeze() if self._rng.random() < 0.3 else commands.unfreeze()

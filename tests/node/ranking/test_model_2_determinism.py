@@ -28,7 +28,7 @@ SECOND = ModelSettings(
 )  # fmt: skip
 
 
-def log(seed: int, length: int = 300, model: int = 2) -> list[list[tuple[Id, Id, int]] | bytes]:
+def log(seed: int, length: int = 300, model: int = 2, rules: int = 1) -> list[list[tuple[Id, Id, int]] | bytes]:
     """Return commands, and lists of interactions, with a switch to `model` after the first tenth."""
     rng = Random(seed)
 
@@ -53,13 +53,13 @@ def log(seed: int, length: int = 300, model: int = 2) -> list[list[tuple[Id, Id,
             rng.choice([commands.freeze(), commands.unfreeze(), commands.unfreeze()]),
         ]
         if step == length // 10:
-            made += [commands.publish("v0"), commands.configure(SECOND, model=model)]
+            made += [commands.publish("v0"), commands.configure(SECOND, model=model, rules=rules)]
         made.append([(user(), item(), rng.choice(values)) for _ in range(6)] if rng.random() < 0.7 else rng.choice(others))
     return made
 
 
-def encoded(seed: int, length: int = 300, model: int = 2) -> list[bytes]:
-    return [entry if isinstance(entry, bytes) else commands.observe(entry) for entry in log(seed, length, model)]
+def encoded(seed: int, length: int = 300, model: int = 2, rules: int = 1) -> list[bytes]:
+    return [entry if isinstance(entry, bytes) else commands.observe(entry) for entry in log(seed, length, model, rules)]
 
 
 def answers(machine: RankingMachine) -> list[bytes]:
@@ -71,13 +71,13 @@ def answers(machine: RankingMachine) -> list[bytes]:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("model", [2, 3])
+@pytest.mark.parametrize(("model", "rules"), [(2, 1), (3, 1), (3, 2)])
 @pytest.mark.parametrize("seed", range(6))
-def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int, model: int) -> None:
+def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int, model: int, rules: int) -> None:
     whole, single, rng = RankingMachine(FIRST), RankingMachine(FIRST), Random(seed)
-    results = whole.apply(encoded(seed, model=model))
+    results = whole.apply(encoded(seed, model=model, rules=rules))
     assert Status.FAILED not in {decode_result(result).status for result in results}
-    for entry in log(seed, model=model):
+    for entry in log(seed, model=model, rules=rules):
         for command in [entry] if isinstance(entry, bytes) else [commands.observe([one]) for one in entry]:
             single.apply([command])
         if rng.random() < 0.2:
@@ -89,10 +89,10 @@ def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: i
     assert (answers(single), single.digest(), single.snapshot()) == (answers(whole), whole.digest(), whole.snapshot())
 
 
-def fingerprint(model: int = 2) -> list[str]:
+def fingerprint(model: int = 2, rules: int = 1) -> list[str]:
     """Return the digest after a fixed log, and hashes of its results and of rankings."""
     machine = RankingMachine(FIRST)
-    results = machine.apply(encoded(1, model=model))
+    results = machine.apply(encoded(1, model=model, rules=rules))
     rankings = [*answers(machine)[1:], machine.query(queries.similar(2, 30, version="live"))]
     return [machine.digest().hex(), *(sha256(b"".join(parts)).hexdigest()[:16] for parts in (results, rankings))]
 

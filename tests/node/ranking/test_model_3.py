@@ -84,8 +84,8 @@ def test_model_2_still_ignores_the_hiding_of_an_unknown_id() -> None:
 
 def test_hiding_more_unused_ids_than_the_limit_is_refused_until_some_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine_module, "MAX_HIDDEN_IDS", 3)
-    machine = new()
-    do(machine, commands.observe([(1, 0)]), commands.hide([1, 2, 3]))
+    machine = RankingMachine()
+    do(machine, commands.configure(rules=1), commands.observe([(1, 0)]), commands.hide([1, 2, 3]))
     before = machine.digest()
     assert (do(machine, commands.hide([0, 4])).status, machine.digest()) == (Status.FULL, before)
     assert do(machine, commands.delete_items([1]), commands.hide([0, 4])).ok

@@ -18,9 +18,9 @@ NO_DECAY = 1 << 20
 """A half-life with which recent popularity is nearly the plain sum of the votes."""
 
 
-def new(model: int = 3, **settings: int) -> RankingMachine:
+def new(model: int = 3, rules: int | None = None, **settings: int) -> RankingMachine:
     machine = RankingMachine()
-    do(machine, commands.configure(ModelSettings(**settings), model=model))
+    do(machine, commands.configure(ModelSettings(**settings), model=model, rules=rules))
     return machine
 
 
@@ -79,7 +79,7 @@ def votes_of_a_flood(machine: RankingMachine, accounts: int, honest: int = 0, ru
 @pytest.mark.medium
 @pytest.mark.parametrize(
     ("accounts", "honest", "run", "most"),
-    [(1, 0, 1, 520), (2, 0, 1, 650), (2, 0, 50, 650), (5, 0, 1, 1100), (10, 0, 1, 2400), (1, 5, 1, 1200), (2, 1, 1, 700)],
+    [(1, 0, 1, 520), (7, 0, 1, 1600), (2, 0, 1, 650), (2, 0, 50, 650), (5, 0, 1, 1100), (1, 5, 1, 1200), (2, 1, 1, 700)],
 )
 def test_floods_fade_also_in_turn_and_among_honest_traffic(accounts: int, honest: int, run: int, most: int) -> None:
     assert 450 < votes_of_a_flood(new(half_life=NO_DECAY), accounts, honest, run) < most
@@ -92,8 +92,8 @@ def test_two_accounts_count_fully_in_model_2_and_with_the_rule_turned_off(model:
 
 
 @pytest.mark.medium
-def test_twenty_busy_accounts_are_a_flood_only_on_a_site_with_many_other_users() -> None:
-    small, large = new(half_life=NO_DECAY), new(half_life=NO_DECAY)
+def test_by_the_rules_1_twenty_busy_accounts_are_a_flood_on_a_site_with_many_other_users() -> None:
+    small, large = new(rules=1, half_life=NO_DECAY), new(rules=1, half_life=NO_DECAY)
     feed(large, [(f"visitor{number}", "honest") for number in range(800)])
     assert votes_of_a_flood(small, accounts=20) > 9000
     assert votes_of_a_flood(large, accounts=20) < 900

@@ -18,8 +18,8 @@ from node.state.blocks import PLACES, decode_block, encode_block
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 
-OBSERVE, SWITCH = commands.observe([(1, 2)]), commands.configure()
-FIRST = commands.configure(ModelSettings(max_users=7))
+OBSERVE, SWITCH = commands.observe([(1, 2)]), commands.configure(rules=1)
+FIRST = commands.configure(ModelSettings(max_users=7), rules=1)
 NEEDS = [blocks.LIMITS, "format", 4]
 
 
@@ -78,7 +78,7 @@ def test_a_cluster_of_model_2_with_an_older_member_can_change_its_settings_but_n
     leader.commit()
     assert not leader.submit(2, switching.change_command(leader.stats, {"max_users": 5}))
     leader.commit()
-    switch = switching.change_command(leader.stats, {"model": 3})
+    switch = switching.change_command(leader.stats, {"model": 3, "rules": 1})
     [refused] = leader.submit(3, switch)
     assert "n3 runs an older release" in refused.reason
     assert (leader.stats["model"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (2, 5, 3)
@@ -86,6 +86,23 @@ def test_a_cluster_of_model_2_with_an_older_member_can_change_its_settings_but_n
     assert not leader.submit(4, switch)
     assert leader.commit()[0] == NEEDS
     assert (leader.stats["model"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (3, 5, 4)
+
+
+def test_a_cluster_with_a_member_of_0_4_0_can_change_its_settings_but_not_its_rules():
+    leader = Leader({"n2": 5, "n3": 4}, switching.first_command({"model": 3}))  # as in the files of that release
+    leader.writes.propose_first_command()
+    assert leader.commit()[0] == NEEDS
+    assert not leader.submit(1, switching.change_command(leader.stats, {"model": 3, "max_users": 5}))
+    assert len(leader.commit()) == 1
+    switch = switching.change_command(leader.stats, {"rules": 2})
+    for seq, command in enumerate((switch, commands.configure()), 2):
+        [refused] = leader.submit(seq, command)
+        assert "n3 runs an older release" in refused.reason
+    assert (switching.model_of(leader.stats)["rules"], leader.gate.needed()) == (1, 4)
+    leader.gate.peers = {"n2": 5, "n3": 5}
+    assert not leader.submit(4, switch)
+    assert leader.commit()[0] == [blocks.LIMITS, "format", 5]
+    assert (leader.stats["rules"], leader.stats["settings"]["max_users"], leader.gate.needed()) == (2, 5, 5)
 
 
 def test_a_switch_that_may_be_in_the_log_is_not_refused_for_good():
@@ -128,8 +145,8 @@ def test_the_first_command_does_not_switch_a_cluster_that_has_data():
 
 
 def test_an_entry_of_a_later_format_stops_the_node():
-    with pytest.raises(ApplyFailed, match="format version 5; this program reads up to version 4"):
-        Leader({}).apply(encode_block([blocks.needs_group(5)]))
+    with pytest.raises(ApplyFailed, match="format version 6; this program reads up to version 5"):
+        Leader({}).apply(encode_block([blocks.needs_group(6)]))
 
 
 @pytest.mark.parametrize(
@@ -137,7 +154,7 @@ def test_an_entry_of_a_later_format_stops_the_node():
     [
         (NEEDS, True),
         ([blocks.FIRST, FIRST], True),
-        ([blocks.LIMITS, "format", 5], False),
+        ([blocks.LIMITS, "format", 6], False),
         ([blocks.LIMITS, "format", "3"], False),
         ([blocks.LIMITS, 2, 1, 1, 1], False),
         ([blocks.FIRST, b"\x00"], False),

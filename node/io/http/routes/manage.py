@@ -62,14 +62,15 @@ def _check_factors(values: Any, where: str, most: int) -> None:
 
 async def _settings(call: Call) -> Response:
     stats = switching.model_of(await model_statistics(call))
-    return json_response({"revision": stats["revision"], "settings": {"model": stats["model"], **stats["settings"]}})
+    settings = {"model": stats["model"], "rules": stats["rules"], **stats["settings"]}
+    return json_response({"revision": stats["revision"], "settings": settings})
 
 
 async def _configure(call: Call) -> Response:
     table = call.json_object()
     reject_unknown_keys(table, ("settings", "deadline_ms"))
     deadline_ms, changes = read_deadline_ms(table), check_object(table.get("settings"), "settings")
-    reject_unknown_keys(changes, (switching.MODEL_KEY, *ModelSettings().to_table()), "settings.")
+    reject_unknown_keys(changes, (switching.MODEL_KEY, commands.RULES_KEY, *ModelSettings().to_table()), "settings.")
     answer = await ask(call, queries.stats(), Consistency.LINEARIZABLE, 0, deadline_ms * 1000)
     stats = switching.model_of(queries.decode_stats(answer.result))
     try:

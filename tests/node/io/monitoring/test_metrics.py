@@ -49,6 +49,8 @@ STATUS: dict[str, Any] = {
     "disk_full": False,
     "writes_refused_for_space": False,
     "surge_percent": 0,
+    "votes": 900,
+    "faded_votes": 40,
     "uptime_us": 60_000_000,
     "longest_turn_us": 20_000,
     "connection_bytes": 70_000,
@@ -68,6 +70,7 @@ def test_metrics_of_a_status_have_times_in_seconds_and_flags_as_0_or_1() -> None
     assert value(metrics, "server_is_leader") == 1
     assert value(metrics, "server_proposals_committed_total") == 120
     assert value(metrics, "server_proposals_applied_total") == 119
+    assert (value(metrics, "model_votes_total"), value(metrics, "model_faded_votes_total")) == (900, 40)
     assert value(metrics, "server_commands_applied_total") == 9000
     assert value(metrics, "server_state_age_seconds") == 0.25
     assert value(metrics, "server_quarantined") == 0

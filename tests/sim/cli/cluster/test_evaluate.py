@@ -42,8 +42,8 @@ def test_models_are_compared_in_the_order_of_time_and_only_the_plot_is_written(c
 def test_model_2_is_evaluated_as_model_2(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
     made = []
 
-    def model(settings: ModelSettings | None, number: int) -> RankingMachine:
-        machine = quality.model(settings, number)
+    def model(settings: ModelSettings | None, number: int, rules: int) -> RankingMachine:
+        machine = quality.model(settings, number, rules)
         made.append(queries.decode_stats(machine.query(queries.stats()))["model"])
         return machine
 
@@ -51,6 +51,17 @@ def test_model_2_is_evaluated_as_model_2(cli: Cli, monkeypatch: pytest.MonkeyPat
     options = ("--user", "who", "--compare", "model=2", "--compare", "model=2,factors=4", "--questions", "50", "--no-plot")
     result = json.loads(cli.inside("evaluate", "clicks.csv", *options, "--json").stdout)
     assert list(zip(result["settings"], made, strict=True)) == [("default model", 3), ("model 2", 2), ("model=2,factors=4", 2)]
+
+
+def test_a_rule_against_floods_that_takes_many_votes_is_named(cli: Cli) -> None:
+    visitors = [f"visitor{number},0\n" for number in range(800)]
+    Path("small.csv").write_text("".join(["user,item\n", *visitors, *(f"{row % 10},{row // 10}\n" for row in range(7000))]))
+    done = cli.inside("evaluate", "small.csv", "--compare", "rules=1", "--questions", "10", "--no-plot", "--json")
+    result = json.loads(done.stdout)
+    assert result["faded_votes"]["default model"] == 0
+    (warning,) = [text for text in result["warnings"] if "floods" in text]
+    assert warning.startswith(f"rules=1: the rule against floods took away {result['faded_votes']['rules=1']:.0%} of the votes")
+    assert warning in " ".join(done.stderr.split())
 
 
 def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
@@ -71,6 +82,7 @@ def test_an_order_by_item_within_one_time_gives_nothing_away(cli: Cli) -> None:
     [
         (("--compare", "speed=3"), "no model setting 'speed'"),
         (("--compare", "model=1,factors=4"), "stands alone"),
+        (("--compare", "model=2,rules=2"), "is for model 3"),
         (("--compare", "factors"), "NAME=INTEGER"),
         (("--compare", "max_users=5"), "new users do not fit"),
         (("--plot", "missing/plot.svg"), "cannot be written"),

@@ -69,6 +69,13 @@ def test_the_commands_of_the_page_do_what_it_says(cluster):
     assert items["recent_popularity"][0] > 0
 
 
+def test_an_import_warns_if_the_rule_against_floods_takes_many_of_its_votes(cluster):
+    for users, warned in ((10, False), (2, True)):
+        Path("rows.csv").write_text("user,item\n" + "".join(f"{users}-{row % users},{row // users}\n" for row in range(4000)))
+        warnings = run(cluster, "import", "rows.csv")["warnings"]
+        assert any("the rule against floods took away" in text for text in warnings) == warned
+
+
 def test_http_and_a_feed_manage_the_same_model(cluster):
     with cluster.feed() as feed:
         feed.observe_many([(1, item) for item in range(100)] + [(2, 500), (2, 501), (3, 500), (3, 501)])
@@ -206,4 +213,4 @@ def test_deployed_nodes_begin_with_model_3(tmp_path, platform):
     assert "max_users" in cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=0", code=2).stderr
     cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=9")
     config, _ = config_file.load(next(cli.folder.glob("nodes/*/config.toml")), check_files=False)
-    assert config.ranking == {"model": 3, "max_users": 9}
+    assert config.ranking == {"model": 3, "rules": 2, "max_users": 9}

@@ -32,6 +32,10 @@ ORACLES = {
     "reset-data-counts-as-repeats": "ranking: learning after a reset",
     "untrained-item-ranks-high": "ranking: untrained items",
     "delta-needs-16-factors": "ranking: added factors",
+    "regulars-fade": "ranking: regulars",
+    "configure-changes-versions": "ranking: settings of versions",
+    "delete-unhides": "ranking: items left out",
+    "undone-rows-count-as-learned": "ranking: imports",
 }
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.ranking import RankingMachine, ranker, store
+from node.ranking import RankingMachine, ranker, regulars, store
 from node.ranking.commands import Kind, decode_result
 from node.ranking.fallback import Fallback
 from node.ranking.queries import QueryKind
@@ -87,7 +87,7 @@ def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_o
 @pytest.mark.parametrize("variant", RANKING_WEIGHTS)
 def test_the_machine_keeps_every_promise(monkeypatch: pytest.MonkeyPatch, variant: str) -> None:
     monkeypatch.setattr(trials, "LONG_SHARE", float(variant == "ranking/narrow"))
-    assert len(+judged(variant)) == (14 if variant == "ranking/narrow" else 12)
+    assert len(+judged(variant)) == (18 if variant == "ranking/narrow" else 15)
 
 
 def _nothing(*arguments: Any) -> None:
@@ -112,6 +112,8 @@ _TAKE = FrozenColumn.take
         (State, "count_import", _nothing, {promises.IMPORTS}),
         (State, "remove_users", _nothing, {promises.USERS, promises.VERSIONS}),
         (State, "reset", _nothing, {trials.RELEARNING}),
+        (State, "keep_settings", _nothing, {trials.KEPT_SETTINGS}),
+        (regulars, "note", _nothing, {trials.REGULARS}),
         (Fallback, "disliked", lambda *arguments: set(), {promises.LEFT_OUT}),
         (store, "MAX_DEPTH", 1 << 20, {trials.MANY_RESETS}),
         (FrozenColumn, "take", _present_rows, {promises.VERSIONS, promises.SNAPSHOTS}),
