@@ -37,10 +37,13 @@ _SLOT_BITS: Final = SLOT.bit_length()
 def note(extra: dict[str, Any], users: Int64s, items: Int64s, recorded: int) -> None:
     """Note interactions that were just recorded. `recorded`: the number of all interactions, including these, of which only the
     last may complete a STEP."""
-    rows = (users << _SLOT_BITS | items).astype(_ROW).tobytes()
-    latest = extra[LATEST] = (extra.get(LATEST, b"") + rows)[-WINDOW * _ROW.itemsize :]
+    latest = extra.get(LATEST, b"")
+    if not isinstance(latest, bytearray):  # which need not be copied for each command, and is stored like bytes
+        latest = extra[LATEST] = bytearray(latest)
+    latest += (users << _SLOT_BITS | items).astype(_ROW, copy=False).tobytes()
+    del latest[: -WINDOW * _ROW.itemsize]
     if recorded % STEP == 0:
-        extra[PACE] = _pace(np.frombuffer(latest, _ROW))
+        extra[PACE] = _pace(np.frombuffer(bytes(latest), _ROW))
 
 
 def forget(extra: dict[str, Any], users: Int64s) -> None:

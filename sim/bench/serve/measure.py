@@ -155,7 +155,7 @@ class _Nodes:
 def _cluster(nodes: int, items: int, folder: Path) -> Iterator[_Nodes]:
     """Run nodes with the benchmark's model during `with`."""
     folder.mkdir()
-    members = write_cluster(folder, nodes, RAFT, {"ranking": {"model": 3, "max_items": items}}, "ranking")
+    members = write_cluster(folder, nodes, RAFT, {"ranking": {"model": 3, "rules": 2, "max_items": items}}, "ranking")
     with servers_of(folder, members, RAFT) as servers:
         cluster = _Nodes(folder, members, servers)
         _wait_for_ports(OWN, list(cluster.ports.values()), servers)
