@@ -105,7 +105,14 @@ def test_all_states_are_tried_once_and_a_number_means_the_same_in_any_test():
 def test_the_order_of_format_3_stays():
     run, log, trace, _ = appends_with_one_oddity(odd=5)
     cuts = sorted(chooser(run, log, trace).first(6).cuts, key=lambda cut: cut.number)
-    assert [(cut.cut.position, cut.cut.loss, cut.cut.tear) for cut in cuts] == [(28895, "eve...erything", 0)]
+    assert [(cut.cut.position, cut.cut.loss, cut.cut.tear) for cut in cuts] == [
+        (28895, "everything", 0),
+        (33023, "everything", 0),
+        (37151, "everything", 0),
+        (16511, "sectors", 30),
+        (284831, "sectors", 187),
+        (94943, "everything", 0),
+    ]
 
 
 def test_an_older_recording_keeps_its_drawn_cuts_and_numbers_its_states_above_them():
