@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, Final
@@ -42,6 +42,8 @@ class Description:
     signers: PublicKeys
     machine: str
     settings: Mapping[str, Mapping[str, Any]]
+    deployed: Deployment | None = field(default=None, compare=False)
+    """The operator's folder, if the description comes from there. It also has the members' addresses and power domains."""
 
     def table(self) -> dict[str, Any]:
         """Return the table `committee` of backup.toml."""
@@ -85,7 +87,7 @@ def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, 
     if node.protocol != config.BFT:
         return None
     keys = {member.id: member.key for member in node.members}
-    return Description(_signers(node.bft_committee(), keys), cluster.machine, settings)
+    return Description(_signers(node.bft_committee(), keys), cluster.machine, settings, cluster)
 
 
 def _signers(committee: Committee, keys: dict[str, bytes]) -> PublicKeys:
@@ -127,7 +129,7 @@ def trusted(claimed: Description, trust: str | Description | None, folder: Path)
         raise ClusterError(
             f"{folder}: the backup has other keys than the cluster of --trust. It is forged, or of another", FAILED
         )
-    return replace(claimed, settings=trust.settings)
+    return replace(claimed, settings=trust.settings, deployed=trust.deployed)
 
 
 def is_fingerprint(text: str) -> bool:

@@ -13,6 +13,8 @@ A backup or a new cluster is written all or nothing (`node.io.durable_file.new_f
 from __future__ import annotations
 
 import contextlib
+import re
+import textwrap
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -25,11 +27,12 @@ from consensus.bft.committee import Committee
 from consensus.hashing import SHA256
 from consensus.quorum import is_quorum
 from consensus.raft.membership import LEARNER, Membership, read_texts
+from node import escape
 from node.admin.backup import bft_download, bft_salvage, download
 from node.admin.backup.bft_history import History
 from node.admin.backup.bft_salvage import Snapshot
 from node.admin.deployment import files as deployment
-from node.admin.deployment import operators, systemd
+from node.admin.deployment import operators, review, systemd
 from node.admin.deployment.files import OPERATOR, Deployment
 from node.admin.deployment.kubernetes import PROBE
 from node.admin.errors import FAILED, ClusterError
@@ -45,6 +48,8 @@ from node.io.disk.file_disk import FileDisk
 from node.io.disk.frozen_disk import FrozenDisk
 from node.io.documents import read_toml
 from node.io.durable_file import new_folder
+from node.io.schema import shown
+from node.io.security import certificates
 from node.io.server.recovery import make_machine
 from node.machine import ApplyFailed
 from node.ranking.commands import RULES_KEY
@@ -69,6 +74,8 @@ FINALITY_S: Final = 30.0
 """How long a backup of a running local BFT cluster waits until the newest writes are final on the disks."""
 READ_ATTEMPTS: Final = 10
 """How often the disks of running nodes are read, if a node removes a snapshot while it is being read."""
+_TAKEN: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9:]{8} UTC")
+_MAX_NOTE_CHARACTERS: Final = 1000
 _DISK_ERRORS: Final = (JournalError, SnapshotError, DiskError, OSError, ValueError)
 
 Tables = Mapping[str, Mapping[str, Any]]
@@ -97,6 +104,8 @@ class Survey:
     """BFT only: the file with which each new node begins (`node.storage.first_state`). `state` is then before entry 1."""
     old_index: int = 0
     """BFT only: see `index`."""
+    description: Description | None = None
+    """BFT only: the old cluster, as the operator's own folder or fingerprint confirms it."""
 
     @property
     def index(self) -> int:
@@ -241,7 +250,7 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
     try:
         about = read_toml(path)
         if about.get("version") != VERSION:
-            raise ClusterError(f"{path}: version {about.get('version')}; this program reads version {VERSION}")
+            raise ClusterError(f"{path}: version {shown(about.get('version'))}; this program reads version {VERSION}")
         if "committee" in about or about.get("protocol") == BFT:
             return _read_bft_backup(folder, about, trust)
         if trust is not None:
@@ -260,21 +269,20 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
         unknown = (
             "the settings in cluster.toml, such as storage.commit_domains: this backup is from a version that did not save them"
         )
-        not_kept = [str(text) for text in about.get("not_kept", [unknown])]
+        not_kept = _notes(about.get("not_kept", [unknown]))
     except (NewerFormat, SnapshotVersion) as error:
         raise ClusterError(f"{folder}: {error}") from None
     except (KeyError, TypeError, ValueError, OSError, SnapshotError, ApplyFailed) as error:
         reason = f"{BACKUP_FILE} lacks the key {error}" if isinstance(error, KeyError) else str(error)
         raise ClusterError(
-            f"{folder}: the backup is damaged: {reason}. Use another copy of it, or another backup", FAILED
+            f"{folder}: the backup is damaged: {escape.one_line(reason)}. Use another copy of it, or another backup", FAILED
         ) from None
-    source = f"the backup of {about.get('taken', 'unknown time')}"
     return Survey(
         machine=machine,
         complete=True,
         found={"backup": state.applied_index},
         lost={},
-        source=source,
+        source=_backup_name(about),
         state=state,
         settings=settings,
         not_kept=not_kept,
@@ -286,9 +294,21 @@ def _read_bft_backup(folder: Path, about: Mapping[str, Any], trust: str | Descri
     state = bft_backup.read_state(folder, description)
     if state.applied_index != about["index"]:
         raise ValueError(f"its blocks end at entry {state.applied_index}, but {BACKUP_FILE} says {about['index']}")
-    found = _bft_survey(description, state, f"the backup of {about['taken']}", {"backup": state.applied_index})
-    found.not_kept = [str(text) for text in about["not_kept"]]
+    found = _bft_survey(description, state, _backup_name(about), {"backup": state.applied_index})
+    found.not_kept = _notes(about["not_kept"])
     return found
+
+
+def _backup_name(about: Mapping[str, Any]) -> str:
+    """No signature or fingerprint covers the time of a backup, so any text but a time is left out."""
+    taken = str(about.get("taken"))
+    return f"the backup of {taken if _TAKEN.fullmatch(taken) else 'unknown time'}"
+
+
+def _notes(texts: Sequence[object]) -> list[str]:
+    """Return the list `not_kept` of a backup. Whoever hands it over can write anything there, so no text may begin a line of its
+    own, neither by a line feed nor by spaces up to the edge of the terminal."""
+    return [escape.one_line(textwrap.shorten(str(text), _MAX_NOTE_CHARACTERS, placeholder=" ...")) for text in texts]
 
 
 def _bft_survey(description: Description, state: ReplicatedState, source: str, found: dict[str, int]) -> Survey:
@@ -306,6 +326,7 @@ def _bft_survey(description: Description, state: ReplicatedState, source: str, f
         committee=description.signers.committee,
         first_state=first,
         old_index=old_index,
+        description=description,
     )
 
 
@@ -567,7 +588,7 @@ def recover_own_member(
     found: Survey, target: Path, committee: operators.CommitteeFile, keys_folder: Path, http_port: int
 ) -> tuple[Deployment, list[str]]:
     """Like `recover_deployment`, for one of several operators. The committee's author is not trusted, so its first state must be
-    the one that this operator has computed."""
+    the one that this operator has computed. The warnings include those of `review_committee`."""
     if found.committee is None:
         raise ClusterError("--committee and --keys are for the protocol bft, and this state is from a Raft cluster")
     if (committee.machine, committee.settings.get("first_state")) != (found.machine, found.settings["first_state"]):
@@ -578,15 +599,35 @@ def recover_own_member(
     made, warnings = operators.deploy(
         target, committee, keys_folder, systemd.Systemd(), http_port=http_port, add_state=partial(add_state, found)
     )
-    old = deployment.new_settings(new_settings(found, len({one.domain for one in committee.members})), found.machine, BFT)
-    for name in SETTINGS:
-        before, now = old.get(name, {}), committee.settings.get(name, {})
-        warnings += [
-            f"{name}.{key} was {before.get(key, 'the default')}; in the new committee it is {now.get(key, 'the default')}"
-            for key in sorted({*before, *now})
-            if before.get(key) != now.get(key)
-        ]
-    return made, warnings
+    return made, [*review_committee(found, committee), *warnings]
+
+
+def review_committee(found: Survey, committee: operators.CommitteeFile) -> list[str]:
+    """Return the warnings about a committee that is to continue the surveyed BFT cluster."""
+    assert found.description is not None
+    signers, deployed = found.description.signers, found.description.deployed
+    settings = new_settings(found, len({member.domain for member in committee.members}))
+    old = review.OldCluster(
+        committee=signers.committee,
+        keys=dict(signers.keys),
+        settings=deployment.new_settings(settings, found.machine, BFT),
+        members=deployed.members if deployed else (),
+        authorities=_authorities_of(deployed) if deployed and deployed.own else frozenset(),
+    )
+    return review.warnings(committee, old)
+
+
+def _authorities_of(cluster: Deployment) -> frozenset[bytes]:
+    try:
+        found = certificates.load_certificates(cluster.client_folder(OPERATOR) / cluster.trusted)
+    except certificates.CertificateError:
+        return frozenset()  # a recovery must also work with an old folder that is incomplete
+    return frozenset(map(certificates.public_point, found))
+
+
+def lost_tolerance(found: Survey, nodes: int) -> list[str]:
+    """Return warnings if `recover` or `recover_deployment` makes a BFT cluster that tolerates less than the old one."""
+    return [] if found.committee is None else review.lost_tolerance(found.committee, *tolerance_for(found.committee, nodes))
 
 
 def _protocol_options(found: Survey, nodes: int) -> dict[str, Any]:

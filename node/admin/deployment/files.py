@@ -448,7 +448,8 @@ def introduction(deployment: Deployment) -> str:
         lines.append(
             f"You run its member {deployment.own}. Before you start it, compare the fingerprint with all other operators:"
         )
-        lines.append(f"`ridethrough cluster committee {COMMITTEE_FILE}` shows it.")
+        lines.append(f"`ridethrough cluster committee {COMMITTEE_FILE}` shows it, with the members and the warnings.")
+        lines.append("Every member must have an operator of its own, and all of you must accept each warning.")
     if deployment.protocol == BFT:
         lines.append(f"Back up this folder, without nodes/*/data, and keep it secret. A lost {SIGNING_KEY} cannot be replaced.")
     return "\n".join(lines)

@@ -5,7 +5,8 @@
 3. Each operator makes the files of their own node from that file and their own keys (`deploy`).
 
 Whoever joins the files need not be trusted. Each operator checks their own entry, and all compare the file's fingerprint. The id
-of the cluster is the beginning of the fingerprint, so nodes that were made from different files refuse each other.
+of the cluster is the beginning of the fingerprint, so nodes that were made from different files refuse each other. What the
+author can still choose is shown to each operator, with warnings (`node.admin.deployment.review`).
 
 There is no common certificate authority. Each operator has one, which can issue only their own node and clients
 (`node.io.security.certificates`).
@@ -29,12 +30,13 @@ from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
 from node.admin.deployment import files as deployment
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment, Platform
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import PRIVATE, SETTINGS, SIGNING_KEY, require_empty
-from node.formats import take_version
+from node.admin.folder import PRIVATE, SETTINGS, SIGNING_KEY, require_empty, with_model
+from node.formats import check_version, take_version
 from node.io import documents
+from node.io.config import config
 from node.io.config.config import BFT, EPOCH, MACHINES, Address, Member, WrittenAddress
 from node.io.durable_file import exclusive, new_folder, replace, write_new
-from node.io.schema import ParsedText, Reader, Whole, one_of, text_of_form
+from node.io.schema import ParsedText, Reader, Whole, one_of, shown, text_of_form
 from node.io.security import certificates, keys
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, AUTHORITY_KEY, CertificateError
 from node.io.security.names import Name, read_public
@@ -53,6 +55,18 @@ _MEMBER_NAME: Final = re.compile(r"[a-z][a-z0-9-]{0,31}")
 _MEMBER_NAME_FORM: Final = "a lower-case letter, then at most 31 lower-case letters, digits or dashes"
 _PATH_SETTINGS: Final = (("log", "file"), ("storage", "platter"))
 """The author of a committee's file must not choose where the nodes of others write."""
+_HOST: Final = re.compile(r"[\w.:-]{1,253}(%[\w.-]{1,15})?", re.ASCII)
+"""Stricter than an address in config.toml. Letters of other alphabets can imitate another member's host, and the zone of an IPv6
+address could be any text."""
+SETTING_TYPES: Final[Mapping[str, Any]] = {
+    "timing": config.Timing,
+    "limits": config.Limits,
+    "storage": config.Storage,
+    "serving": config.Serving,
+    "log": config.Log,
+    "first_state": config.FirstState,
+}
+"""The dataclass of each table of settings, except `ranking`, whose keys depend on the model."""
 
 Tables = Mapping[str, Mapping[str, Any]]
 
@@ -115,6 +129,11 @@ class CommitteeFile:
         """The id of the cluster."""
         return self.fingerprint[:_CLUSTER_DIGITS]
 
+    @property
+    def quorum(self) -> int:
+        """How many members a write needs."""
+        return Committee(self.cluster, EPOCH, tuple(member.id for member in self.members), self.stop, self.lie).quorum
+
 
 # An operator's keys
 
@@ -161,6 +180,7 @@ def _read_public_file(path: Path, wanted: str) -> dict[str, Any]:
             )
         values = documents.parse_toml(text)
         take_version("this file", values, FORMAT)
+        check_version("this file", values.get("version", FORMAT), FORMAT)
     except ValueError as error:
         raise ClusterError(f"{path}: {error}; give {wanted}") from None
     return values
@@ -214,12 +234,31 @@ def _from_values(values: Mapping[str, Any]) -> CommitteeFile:
     committee = reader.read(CommitteeFile, values, given={"settings": settings}, apart=("version", *SETTINGS))
     if reader.problems:
         raise ClusterError("; ".join(reader.problems))
+    _check_settings(committee)
+    for member in committee.members:
+        if not _HOST.fullmatch(member.address.host):
+            raise ClusterError(
+                f"the `address` of {member.id} has the host {shown(member.address.host)}; it must be an IP address, or a host"
+                " name in ASCII"
+            )
+    _check_distinct(committee.members)
+    check_tolerance([member.member for member in committee.members], committee.stop, committee.lie)
+    # The fingerprint does not cover the order, so it must not reach the files of nodes and clients.
+    return dataclasses.replace(committee, members=tuple(sorted(committee.members, key=lambda member: member.id)))
+
+
+def _check_settings(committee: CommitteeFile) -> None:
+    """Raises ClusterError unless a node knows every key and value. So the settings have no free text that could be printed."""
     for table, key in _PATH_SETTINGS:
         if key in committee.settings.get(table, {}):
             raise ClusterError(f"{table}.{key}: a committee may not set a path; each operator sets it in their own config.toml")
-    _check_distinct(committee.members)
-    check_tolerance([member.member for member in committee.members], committee.stop, committee.lie)
-    return committee
+    reader = Reader()
+    for name, kind in SETTING_TYPES.items():
+        if name in committee.settings:
+            reader.read(kind, committee.settings[name], name)
+    if reader.problems:
+        raise ClusterError(reader.summary())
+    with_model(committee.settings, committee.machine, BFT)
 
 
 def _check_distinct(members: Sequence[PublicMember]) -> None:

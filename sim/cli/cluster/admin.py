@@ -12,14 +12,22 @@ from click.core import ParameterSource
 
 from node.admin import progress
 from node.admin.deployment import files as deployment
-from node.admin.deployment import kubernetes, operators, systemd
+from node.admin.deployment import kubernetes, operators, review, systemd
 from node.admin.deployment.files import HTTP_PORT, PORT, README, Deployment, Platform
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from node.version import VERSION
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.operators import lie_option, read_disk_options, show_disks, stop_option, tolerance, trust_option
+from sim.cli.cluster.operators import (
+    lie_option,
+    read_disk_options,
+    show_committee,
+    show_disks,
+    stop_option,
+    tolerance,
+    trust_option,
+)
 from sim.cli.cluster.options import common, given_options, hint, say, show, wants_json, warn
 from sim.cli.tables import Grid
 from sim.local import disaster
@@ -33,6 +41,7 @@ KUBERNETES: Final = "kubernetes"
 NODES: Final = 3
 BFT_NODES: Final = 4
 _COMPARE: Final = "Compare with all other operators, before you start the node:"
+_CONFIRM: Final = "Each member above must have an operator of its own, who confirms this fingerprint."
 _GIVE_HOSTS: Final = "give a --host for each node, such as --host 10.0.0.1=A --host 10.0.0.2=B --host 10.0.0.3=C"
 
 _committee_option: Final = click.option(
@@ -82,8 +91,9 @@ def deploy(
     """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
     Kubernetes.
 
-    With --committee and --keys, create only your own member of a BFT cluster that has several operators. Without them, you hold
-    the keys of all members.
+    With --committee and --keys, create only your own member of a BFT cluster that has several operators. The command then shows
+    what the committee's file decides, and warns of what is weaker than its members allow. Without these options, you hold the
+    keys of all members.
 
     README.txt in the new folder has the next steps."""
     if update:
@@ -100,7 +110,7 @@ def deploy(
             committee_file, keys_folder, "hosts", "nodes", "machine", "assignments", "port", "stop", "lie"
         )
         made, warnings = operators.deploy(target, committee, own_keys, runs, http_port=http_port)
-        return _report_deployment(made, warnings, platform, committee.fingerprint)
+        return _report_deployment(made, [*review.warnings(committee), *warnings], platform, committee)
     members = _members(platform, hosts, nodes or (BFT_NODES if protocol == BFT else NODES), port)
     if protocol == BFT:
         stop, lie = tolerance(len(members), stop, lie)
@@ -172,13 +182,22 @@ def _committee_and_keys(file: Path | None, keys_folder: Path | None, *decided: s
     return operators.read_committee(file), keys_folder
 
 
-def _report_deployment(made: Deployment, warnings: list[str], platform: str, fingerprint: str = "") -> dict[str, Any]:
+def _report_committee(committee: operators.CommitteeFile) -> dict[str, Any]:
+    """Print what the operator accepts by starting the node, and return the keys for --json."""
+    decided = show_committee(committee)
+    say(f"{_COMPARE} {committee.fingerprint}")
+    say(_CONFIRM)
+    return {"fingerprint": committee.fingerprint, "committee": decided}
+
+
+def _report_deployment(
+    made: Deployment, warnings: list[str], platform: str, committee: operators.CommitteeFile | None = None
+) -> dict[str, Any]:
     members = made.members
     say(f"{made.folder}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
     for member in made.own_members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
-    if fingerprint:
-        say(f"{_COMPARE} {fingerprint}")
+    shared = {"own": made.own, **_report_committee(committee)} if committee else {}
     say(f"Next steps: {made.folder / README}")
     warn(warnings)
     return {
@@ -186,7 +205,7 @@ def _report_deployment(made: Deployment, warnings: list[str], platform: str, fin
         "cluster": made.cluster,
         "nodes": {member.id: {"domain": member.domain, "address": str(member.address)} for member in members},
         "warnings": warnings,
-        **({"own": made.own, "fingerprint": fingerprint} if fingerprint else {}),
+        **shared,
     }
 
 
@@ -316,7 +335,8 @@ def recover(
     If less than a majority of the disks (BFT: a quorum) can still be read, some acknowledged writes may be lost. The command
     then lists what is left, and needs --unsafe and your consent. SOURCE is not changed.
 
-    The new cluster has the settings of the old one. Warnings name what it cannot keep."""
+    The new cluster has the settings of the old one. Warnings name what it cannot keep, and where a committee's
+    file differs from the old cluster or is weaker than its members allow."""
     shared = None
     if committee_file is not None or keys_folder is not None:
         shared = _committee_and_keys(committee_file, keys_folder, "hosts", "nodes", "domains", "port")
@@ -333,6 +353,7 @@ def recover(
         next_step = f"Next steps: {place / README}"
     elif members:
         made, warnings = disaster.recover_deployment(found, place, members, http_port or HTTP_PORT)
+        warnings += disaster.lost_tolerance(found, len(members))
         domain_count = len({member.domain for member in members})
         next_step = f"Next steps: {place / README}"
     else:
@@ -340,18 +361,16 @@ def recover(
             nodes = len(found.committee.members)
         node_count, domain_count = shape_of(nodes, domains, BFT if found.committee else RAFT)
         made = local = disaster.recover(found, place, node_count, domain_count)
-        warnings = layout.warnings(local)
+        warnings = [*layout.warnings(local), *disaster.lost_tolerance(found, node_count)]
         next_step = "Start it with `up`"
     _, not_kept = disaster.settings_for(found, domain_count)
-    warn([*(f"not kept: {text}" for text in not_kept), *warnings])
     entry = found.index
     hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
-    if shared is not None:
-        say(f"{_COMPARE} {shared[0].fingerprint}")
+    of_committee = _report_committee(shared[0]) if shared else {}
+    warn([*(f"not kept: {text}" for text in not_kept), *warnings])
     return {
         "folder": str(made.folder), "cluster": made.cluster, "index": entry, "from": found.source, "complete": found.complete,
-        "readable": found.found, "lost": found.lost, "not_kept": not_kept,
-        **({"fingerprint": shared[0].fingerprint} if shared else {}),
+        "readable": found.found, "lost": found.lost, "not_kept": not_kept, "warnings": warnings, **of_committee,
     }  # fmt: skip
 
 

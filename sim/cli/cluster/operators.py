@@ -10,11 +10,11 @@ import click
 
 from consensus.bft.committee import CommitteeError
 from node.admin.deployment import files as deployment
-from node.admin.deployment import operators
+from node.admin.deployment import operators, review
 from node.admin.deployment.files import PORT
 from node.admin.deployment.operators import MEMBER_FILE, CommitteeFile, PublicMember
 from node.admin.errors import ClusterError
-from node.io.config.config import MACHINES
+from node.io.config.config import BY_DOMAINS, MACHINES
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import given_options, hint, say, show, warn, without_cluster
 from sim.cli.tables import Grid
@@ -93,19 +93,24 @@ def committee(
 ) -> dict[str, Any]:  # fmt: skip
     """Join the public files of all operators into FILE, which describes a new BFT cluster. Without them, show FILE.
 
-    FILE has no secrets. Before they start their nodes, all operators compare its fingerprint."""
+    FILE has no secrets. Warnings name what is weaker than the members allow. Before they start their nodes, all operators compare
+    the fingerprint that `deploy` or `recover` prints."""
     if not members:
         if given := given_options("stop", "lie", "machine", "assignments", "backup", "disks", "trust"):
             raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")
-        return _show(operators.read_committee(file))
+        read = operators.read_committee(file)
+        return _report(read, review.warnings(read))
     public = [operators.read_member(path) for path in members]
     if backup is None and not disks and trust is None:
         stop, lie = tolerance(len(public), stop, lie)
         made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
+        warnings = review.warnings(made)
     else:
-        made = _for_recovery(public, _old_state(backup, disks, trust), stop, lie)
+        found = _old_state(backup, disks, trust)
+        made = _for_recovery(public, found, stop, lie)
+        warnings = disaster.review_committee(found, made)
     operators.write_committee(file, made)
-    return _show(made)
+    return _report(made, warnings)
 
 
 def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> disaster.Survey:
@@ -152,12 +157,30 @@ def _for_recovery(public: list[PublicMember], found: disaster.Survey, stop: int 
     return operators.assemble(public, machine=found.machine, stop=stop, lie=lie, settings=settings)
 
 
-def _show(committee: CommitteeFile) -> dict[str, Any]:
-    values = committee.values()
-    rows = [(one["id"], one["domain"], one["address"], one["key"][:16]) for one in values["members"]]
-    show(Grid("committee", ("member", "domain", "address", "key begins"), rows))
-    say(f"Members that may fail: {committee.stop}; Byzantine among them: {committee.lie}. State machine: {committee.machine}")
-    settings = [f"{name}.{key}={value}" for name, table in committee.settings.items() for key, value in table.items()]
-    say(f"Settings: {', '.join(settings) or 'the defaults'}")
+def _report(committee: CommitteeFile, warnings: list[str]) -> dict[str, Any]:
+    decided = show_committee(committee)
     say(f"Fingerprint: {committee.fingerprint}")
-    return {**values, "cluster": committee.cluster, "fingerprint": committee.fingerprint}
+    warn(warnings)
+    return {**decided, "warnings": warnings}
+
+
+def show_committee(committee: CommitteeFile) -> dict[str, Any]:
+    """Print what a committee's file decides, and return it for --json."""
+    rows = [(one.id, one.domain, str(one.address), one.key.hex()[:16]) for one in committee.members]
+    show(Grid("committee", ("member", "domain", "address", "key begins"), rows, spare=("key begins",)))
+    say(f"Members that may fail: {committee.stop}; Byzantine among them: {committee.lie}. State machine: {committee.machine}")
+    say(
+        f"A write needs {committee.quorum} of the {len(rows)} members, and a client believes an answer from {committee.lie + 1}."
+        " The power domains take turns as leaders."
+    )
+    settings = [
+        f"{name}.{key}={review.written(value)}" for name, table in committee.settings.items() for key, value in table.items()
+    ]
+    say(f"Settings: {', '.join(sorted(settings)) or 'the defaults'}")
+    return {
+        **committee.values(),
+        "quorum": committee.quorum,
+        "leaders": BY_DOMAINS,
+        "cluster": committee.cluster,
+        "fingerprint": committee.fingerprint,
+    }
