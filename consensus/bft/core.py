@@ -14,6 +14,7 @@ ledger     what this node stores. Commits blocks, hands out their entries, and r
 voter      signs and sends this node's own proposals, votes and timeouts
 votes      collects those of all members, and makes certificates of them
 pacemaker  the current round and its timers
+pacing     lets a leader collect batches for a moment, while writes overlap
 mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
 reads      read barriers
@@ -54,6 +55,7 @@ from consensus.bft.messages import (
     Vote,
 )
 from consensus.bft.pacemaker import Pacemaker
+from consensus.bft.pacing import Pacing
 from consensus.bft.reads import Reads
 from consensus.bft.rejoining import Nonces, Rejoining
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
@@ -114,7 +116,7 @@ class BftCore:
         self._resigned = False
         """While this is true, this node proposes nothing."""
         self._propose_at = NEVER
-        """When to propose an empty block."""
+        """When to propose, if this node leads the round and waits."""
 
         self._keyring = keys = CachingKeyring(keyring, node)
         self.ledger = ledger = Ledger(node, committee, keys, timing)
@@ -130,6 +132,7 @@ class BftCore:
         self.sync = Synchronizer(ledger, self._verifier, self.leader, self.rejected)
         self._responder = responder = Responder(ledger)
         self._mempool = Mempool(ledger, self.sync, self.pacemaker, check)
+        self._pacing = Pacing(ledger, self.pacemaker)
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self.attendance = Attendance(node, committee, keys, timing)
@@ -257,6 +260,7 @@ class BftCore:
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now
+        self._pacing.saw_own_writes()
         refusal = self._mempool.propose(payloads, now, out)
         if refusal is None:
             self._after(now, out)
@@ -591,6 +595,7 @@ class BftCore:
             if digest == self.state.high_qc.block:
                 self._certify(placed, now, out)
             if pending.proposed:
+                self._pacing.saw_block(pending.block, parent.block, now)
                 self._voter.vote_if_allowed(placed, pending.tc, now, out)
             todo += self.sync.children(digest)
 
@@ -605,11 +610,12 @@ class BftCore:
         """Delete what is not needed after a commit, and reset the count of rounds given up."""
         self.sync.clean_up(now)
         self.pacemaker.committed()
+        self._pacing.committed(self.tree.committed.block.round, now)
         self._keep_votes()
 
     def _lead(self, now: int, out: Out) -> None:
         """Propose a block if this node leads the current round and may propose in it. If no batches wait for a block and all
-        entries are committed, an empty block is proposed later, at `_propose_at`."""
+        entries are committed, an empty block is proposed later, at `_propose_at`. `pacing` may ask for a short wait, too."""
         self._propose_at = NEVER
         # This method runs after every input. Usually this node has already voted in this round, so check that first.
         state, tree = self.state, self.tree
@@ -632,10 +638,12 @@ class BftCore:
         # With a full disk, the block will be empty. Without a pause, empty blocks would soon use up the space reserved for votes.
         nothing_to_propose = self.ledger.journal.full or not self.ledger.payloads.waiting
         if nothing_to_propose and parent.block.index <= tree.committed.block.index:
-            idle_until = self.pacemaker.entered + self.timing.idle
-            if now < idle_until:
-                self._propose_at = idle_until
-                return
+            due = self.pacemaker.entered + self.timing.idle
+        else:
+            due = self._pacing.propose_at(parent.block, now)
+        if now < due:
+            self._propose_at = due
+            return
         self._make_proposal(parent, tc, now, out)
 
     def _make_proposal(self, parent: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
@@ -643,7 +651,7 @@ class BftCore:
         # If this node's disk is full, the disks of others may be full, too. An empty block keeps the chain going.
         batches = []
         if not self.ledger.journal.full:
-            batches = self.ledger.payloads.pick(self.timing.block_bytes, MAX_BATCHES, used)
+            batches = self._pacing.choose(parent.block, self.ledger.payloads.pick(self.timing.block_bytes, MAX_BATCHES, used))
         state, round = self.state, self.pacemaker.round
         qc = self.votes.with_late_votes(state.high_qc)
         justify = state.last_signed.high_qc if qc is state.high_qc else qc.encode()
@@ -651,6 +659,7 @@ class BftCore:
         consents = self._switch.consents(parent.block)
         block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents)
         self.ledger.add(block, parent, now, out)
+        self._pacing.saw_block(block, parent.block, now)
         self._voter.propose(block, parent.block.round, tc, now, out)
 
     # ------------------------------------------------------------------------------------- state and status

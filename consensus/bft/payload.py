@@ -45,6 +45,8 @@ class _StoredBatch:
     """Number of queues that contain the batch."""
     sent: int = 0
     """When the batch was last sent, if it is this node's own (microseconds)."""
+    arrived: int = 0
+    """When the batch was put into its first queue (microseconds)."""
     resends: int = 0
     """How often it was resent, up to _MAX_DOUBLINGS."""
 
@@ -104,6 +106,10 @@ class Payloads:
         """Return the payload bytes of a batch. Raises KeyError if it is not stored."""
         return len(self._stored[digest].payload)
 
+    def arrived(self, digest: bytes) -> int:
+        """Return when a batch arrived; 0 if it was fetched or recovered. Raises KeyError if it is not stored."""
+        return self._stored[digest].arrived
+
     def is_ordered(self, digest: bytes) -> bool:
         """Whether the batch is stored and in a committed block. When a new file of the journal is started, such a batch is not
         written to it, unless a block in that file contains the batch."""
@@ -154,7 +160,7 @@ class Payloads:
         if self.full(author, len(payload)):
             sometimes("a batch is dropped because its author has too many waiting")
             return None
-        stored = _StoredBatch(author, kind, payload, sent=now)
+        stored = _StoredBatch(author, kind, payload, sent=now, arrived=now)
         self._enqueue(author, digest, stored)
         self._stored[digest] = stored
         return digest

@@ -60,3 +60,6 @@ class Timing:
     author_bytes: int = 32 << 20
     """Maximum bytes of one member's batches that wait to be ordered. Further batches are dropped, and their author resends
     them."""
+    pause: int = 40_000
+    """Longest time for which a leader collects batches while writes overlap (`pacing`). It never takes more than a quarter of
+    `round`. 0: leaders propose as soon as they can."""

@@ -21,15 +21,15 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
-        "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker payload reads records "
-        "rejoining rotation rules signing switch sync tree voter votes"
+        "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker pacing pauses payload "
+        "reads records rejoining rotation rules signing switch sync tree voter votes"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
         "records rollback timing"
     ),
     "node": "disk effects hash_tree limits machine protocol settings shares",
-    "node.io.client": "bft_writes commands link raft_writes",
+    "node.io.client": "bft_pacing bft_writes commands link raft_writes",
     "node.io.disk": "file_disk",
     "node.io.net": "client_connection frames intake listen memory outbox reactor",
     "node.io.security": "direct",

@@ -93,6 +93,7 @@ BFT: Final[Mapping[str, Check]] = {
     "switch_height": _COUNT,
     "served_bytes": _ROOM,
     "author_bytes": _ROOM,
+    "pause": _TIME,
 }
 TIMINGS: Final[Mapping[str, tuple[type[Any], Mapping[str, Check]]]] = {"raft": (RaftTiming, RAFT), "bft": (BftTiming, BFT)}
 """Protocol -> (its timing class, the checks of its fields). Other protocols accept any integer."""

@@ -15,7 +15,9 @@ import random
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
-from node.io.client.commands import Commands, PendingCommand
+from consensus.bft.pauses import FULL_BYTES
+from node.io.client.bft_pacing import BundlePacing
+from node.io.client.commands import TICK_S, Commands, PendingCommand
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -35,6 +37,9 @@ from node.protocol import NOT_ALL_UPGRADED, Code, Introduce, Leader, Outcome, Re
 from node.state.signed_requests import BUNDLE_BYTES, SUFFIXES, open_statement, submit_statement
 
 _BUNDLE_COMMANDS: Final = 4096
+
+_FULL_COMMANDS: Final = 128
+"""This many new commands do not wait for the end of a pause (`bft_pacing`), however short they are."""
 
 _NONCE_STEP: Final = 1 << 40
 """Added to the number (nonce) of a request if it is too low. These numbers are times in microseconds, so this is about 13
@@ -297,6 +302,7 @@ class BftWrites(Commands):
         self._need = signing.lie + 1
         self.opening = SessionOpening(signing, cluster, settings, rng)
         self.bundles = Bundles(signing, cluster)
+        self._pacing = BundlePacing()
         self._no_space: dict[str, None] = {}
         """Nodes whose latest refusal was for lack of disk space."""
         self._session_unknown: dict[str, None] = {}
@@ -316,11 +322,17 @@ class BftWrites(Commands):
             if not self.opening.in_progress and now >= self.opening.ask_after:
                 self._ask_for_session(now, 1)
             return
+        full = self._is_full()
+        if now < self._pacing.until and not full:
+            return
         preferred = self._preferred(now)
         if preferred is None:
             return
         fresh, open_ = self._fresh, self._open
         room = min(len(fresh), self._settings.window - len(open_))
+        if room <= 0:
+            return
+        self._pacing.sent(alone=not open_, full=full, last_begun=self._last_begun, now=now)
         batch: list[PendingCommand] = []
         for _ in range(room):
             pending = fresh.popleft()
@@ -332,6 +344,12 @@ class BftWrites(Commands):
         self.budget.earn(room)
         for part in split(batch, self._settings.bundle):
             self._send(self._sign(part), preferred, now)
+
+    def _is_full(self) -> bool:
+        """Whether so many new commands wait that waiting for more would save little, or nothing."""
+        if len(self._fresh) >= min(_FULL_COMMANDS, self._settings.bundle, self._settings.window - len(self._open)):
+            return True
+        return sum([len(pending.command) for pending in self._fresh]) >= FULL_BYTES
 
     def _sign(self, part: list[PendingCommand]) -> Bundle:
         assert self.session is not None
@@ -473,7 +491,9 @@ class BftWrites(Commands):
         node, need = channel.node, self._need
         bundle = self.bundles.find(seqs[0]) if seqs else None
         agreeing = 0 if bundle is None else bundle.count_whole(node, message)
-        if agreeing >= need:
+        if bundle is not None and agreeing >= need:
+            now = self._sender.now()
+            self._pacing.settled(now - bundle.sent_at, bool(self._fresh), now)
             self._settle_whole(message)
         elif not agreeing and not self._open.keys().isdisjoint(seqs):  # the slower nodes report on settled commands
             self._count_each(node, message)
@@ -629,9 +649,16 @@ class BftWrites(Commands):
 
     # ------------------------------------------------------------------------------------------------- time
 
+    def _next_tick(self, now: float) -> float:
+        until = self._pacing.until
+        return until if now < until < now + TICK_S else now + TICK_S
+
     def tick(self) -> None:
-        """Handle deadlines, bundles without an answer, and a preferred node that is silent. Called about every 10 ms."""
+        """Handle deadlines, the end of a pause, bundles without an answer, and a preferred node that is silent. Called about
+        every 10 ms."""
         now = self._sender.now()
+        if self._fresh and 0 < self._pacing.until <= now:
+            self._wake()
         if now >= self._earliest:
             self._expire(now)
         if self.session is None:

@@ -133,6 +133,8 @@ class Commands:
         self._open: dict[int, PendingCommand] = {}
         """Sequence number -> command, in ascending order."""
         self._next_seq = 1
+        self._last_begun = 0.0
+        """When the latest command was begun."""
         self._earliest = NEVER
         """No unsettled command has an earlier deadline."""
         self._next_check_at = 0.0
@@ -153,7 +155,8 @@ class Commands:
             raise Overloaded(f"{len(fresh)} commands wait to be sent already; wait for some of them, or raise Settings.queue")
         if len(command) > LONGEST_COMMAND:
             raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
-        deadline = self._sender.now() + deadline_s
+        self._last_begun = self._sender.now()
+        deadline = self._last_begun + deadline_s
         pending = PendingCommand(command, deadline, callback)
         if deadline < self._earliest:
             self._earliest = deadline
@@ -172,10 +175,13 @@ class Commands:
     def ticks(self) -> Iterator[float]:
         """Call `tick` regularly, until no command is unsettled. Yields when to continue (`node.io.net.reactor.run_timer`)."""
         while True:
-            yield self._sender.now() + TICK_S
+            yield self._next_tick(self._sender.now())
             self.tick()
             if not self.busy:
                 return
+
+    def _next_tick(self, now: float) -> float:
+        return now + TICK_S
 
     def tick(self) -> None:
         """Handle deadlines and retries."""
