@@ -402,7 +402,15 @@ class TakesAttendance(Protocol):
         """How many members a commit needs."""
 
     def absent_members(self, now: int, /) -> list[NodeId] | None:
-        """Return the members that take no part in the protocol, which may include this node. None: it is too early to tell."""
+        """Return the members that take no part in the protocol, which may include this node, and those that
+        `FindsSlowMembers` names. None: it is too early to tell."""
+
+
+class FindsSlowMembers(Protocol):
+    """With this and `TakesAttendance`, a node reports slow members. Otherwise it reports none."""
+
+    def slow_members(self, now: int, /) -> list[NodeId]:
+        """Return the members that take part, but are much slower than the others. They do not count as failed."""
 
 
 class SnapshotsAtCheckpoints(Protocol):
@@ -431,6 +439,7 @@ class CoreAbilities:
         self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
         self.offers: ChecksOffers | None = offering(core, "snapshot_offered")
         self.attendance: TakesAttendance | None = offering(core, "absent_members")
+        self.slowness: FindsSlowMembers | None = offering(core, "slow_members")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""

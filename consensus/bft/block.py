@@ -26,6 +26,8 @@ from consensus.wire import pack, unpack_arrays
 VERSION: Final = 1
 ROTATION_VERSION: Final = 2
 """Version of a block that has a `Rotation`. All other blocks keep the bytes of version 1."""
+PROBATION_VERSION: Final = 3
+"""Version of a block with `Rotation.probation`. Its fields are those of version 2."""
 MAX_BATCHES: Final = 256
 """Maximum number of batches in a block."""
 _MAX_ARRAYS: Final = 512
@@ -48,9 +50,11 @@ class Rotation:
     exile: int
     """`Timing.exile` at the switch."""
     failures: tuple[int, ...]
-    """How many turns of each member were skipped since its last block."""
+    """How many turns of each member were skipped since its record was last cleared."""
     consents: tuple[bytes, ...] = ()
-    """Only in the block that switches a running cluster: each member's signature of the domains (`switch`)."""
+    """Only in a block that switches a running cluster: each member's signature of what it switches to (`switch`)."""
+    probation: bool = False
+    """Whether the chain has switched to the rules under which one good block does not clear a member's record."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -116,7 +120,8 @@ def make_block(
     if rotation is None:
         encoded = pack([VERSION, *fields])
     else:
-        encoded = pack([ROTATION_VERSION, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)])
+        version = PROBATION_VERSION if rotation.probation else ROTATION_VERSION
+        encoded = pack([version, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)])
     return Block(
         epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule,
         encoded, block_digest(encoded), rotation,
@@ -147,9 +152,9 @@ def decode_block(data: bytes) -> Block:
         (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value[:13]
         numbers = [epoch, round, height, index, weight, mark, *marked, *schedule]
         numbers += [number for row in standing for number in row]
-        if version != VERSION and version != ROTATION_VERSION:
-            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} and {ROTATION_VERSION}")
-        rotation = _decode_rotation(value[13], len(standing)) if version == ROTATION_VERSION else None
+        if version not in (VERSION, ROTATION_VERSION, PROBATION_VERSION):
+            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} to {PROBATION_VERSION}")
+        rotation = None if version == VERSION else _decode_rotation(value[13], len(standing), version == PROBATION_VERSION)
         if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in numbers):
             raise BlockError("a number has the wrong type or is out of range")
         if any(type(item) is not bytes or len(item) != _DIGEST for item in payload) or len(payload) > MAX_BATCHES:
@@ -175,7 +180,7 @@ def decode_block(data: bytes) -> Block:
     return made
 
 
-def _decode_rotation(value: Any, members: int) -> Rotation:
+def _decode_rotation(value: Any, members: int, probation: bool) -> Rotation:
     domains, exile, failures, consents = value
     if len(domains) != members or len(failures) != members:
         raise BlockError("its domains or failures are not one for each member")
@@ -185,7 +190,7 @@ def _decode_rotation(value: Any, members: int) -> Rotation:
         raise BlockError("its exile or a domain is out of range")
     if any(type(signature) is not bytes for signature in consents):
         raise BlockError("a consent is not of type bytes")
-    return Rotation(tuple(domains), exile, tuple(failures), tuple(consents))
+    return Rotation(tuple(domains), exile, tuple(failures), tuple(consents), probation)
 
 
 def genesis(committee: Committee) -> Block:

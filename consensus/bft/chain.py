@@ -83,7 +83,7 @@ def extend(
 ) -> Block:
     """Return the block that `author` proposes in `round` as a child of `parent`. `justify` is the encoded certificate of
     `parent`; `batches` are (digest, payload size in bytes) in order. With the `consents` of all members, the block switches to
-    the schedule that follows the committee's power domains.
+    the schedule that follows the committee's power domains, or to probation if the chain has that schedule already.
 
     Raises ValueError if the round is not above the parent's, the author is not a member, or there are more than
     MAX_BATCHES batches. Raises CertificateError, a subclass, if `justify` is malformed.
@@ -102,16 +102,24 @@ def _inherited_rotation(parent: Block, domains: tuple[int, ...], consents: tuple
     switches if the chain has not switched yet; empty if it does not. Raises ValueError if consents are missing."""
     before = parent.rotation
     if before is not None:
-        return Rotation(before.domains, before.exile, before.failures)
+        if before.probation or not consents:
+            return Rotation(before.domains, before.exile, before.failures, (), before.probation)
+        _require_all(consents, parent)
+        sometimes("a cluster switches to probation")
+        return Rotation(before.domains, before.exile, before.failures, consents, True)
     if not domains:
         return None
     if parent.height > 0:
-        if len(consents) != len(parent.standing):
-            raise ValueError(f"it switches the schedule with the consent of {len(consents)} of {len(parent.standing)} members")
+        _require_all(consents, parent)
         sometimes("a running cluster switches to the schedule that follows the domains")
     if len(domains) != len(parent.standing):
         raise ValueError(f"it has {len(domains)} power domains for {len(parent.standing)} members")
     return Rotation(domains, max(timing.exile, 1), (0,) * len(domains), consents)
+
+
+def _require_all(consents: tuple[bytes, ...], parent: Block) -> None:
+    if len(consents) != len(parent.standing):
+        raise ValueError(f"it switches the schedule with the consent of {len(consents)} of {len(parent.standing)} members")
 
 
 def _child(
@@ -153,8 +161,8 @@ def _child(
     rotation = None
     if inherited is not None:
         number = committee.members.index(author)
-        failures = rotating.count_failures(inherited.failures, skipped_leaders(parent, round), number)
-        rotation = Rotation(inherited.domains, inherited.exile, failures, inherited.consents)
+        failures = rotating.count_failures(inherited, skipped_leaders(parent, round), number, height - standing[number][1])
+        rotation = Rotation(inherited.domains, inherited.exile, failures, inherited.consents, inherited.probation)
         if parent.rotation is not None and not any(failures) and not any(inherited.failures):
             schedule = parent.schedule  # nobody was passed over, and nobody is
         else:

@@ -19,7 +19,9 @@ mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
 reads      read barriers
 rejoining  lets a member sign again after it has lost its disk
+withheld   fetches a block that its leader has kept from this node
 attendance finds the members that take no part, for alarms
+slowness   finds the members that are much slower than the others, for alarms
 switch     brings the schedule of leaders that follows the power domains (`rotation`) into the chain
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
@@ -59,12 +61,14 @@ from consensus.bft.pacing import Pacing
 from consensus.bft.reads import Reads
 from consensus.bft.rejoining import Nonces, Rejoining
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
+from consensus.bft.slowness import Slowness
 from consensus.bft.switch import Switch
 from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
 from consensus.bft.tree import TreeBlock
 from consensus.bft.voter import Voter
 from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
+from consensus.bft.withheld import Withheld
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, SnapshotMeta, Token
 from consensus.marks import sometimes
 
@@ -136,6 +140,8 @@ class BftCore:
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self.attendance = Attendance(node, committee, keys, timing)
+        self._slowness = Slowness(node, committee, timing, self.pacemaker, self._pacing)
+        self._withheld = Withheld(ledger, self.sync, self.leader)
         self._switch = Switch(node, committee, keys, timing)
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
@@ -249,6 +255,9 @@ class BftCore:
         if now >= pacemaker.resend_at:
             pacemaker.resent(now)
             self._voter.resend(out)
+            self._prompt_leader(now, out)
+        if now >= self._withheld.deadline:
+            self._withheld.request(now)
         if now >= self._voter.deadline:
             self._voter.spread(out)
         if now >= self._mempool.deadline:
@@ -329,6 +338,9 @@ class BftCore:
         other = self._voter.deadline
         if other < due:
             due = other
+        other = self._withheld.deadline
+        if other < due:
+            due = other
         other = self._mempool.deadline
         if other < due:
             due = other
@@ -340,6 +352,15 @@ class BftCore:
             due = other
         other = reads.deadline
         self.deadline = other if other < due else due
+
+    def _prompt_leader(self, now: int, out: Out) -> None:
+        """Show the certificates that began this round to its leader, if no block has come. Byzantine members may have kept their
+        votes from it, so that it is still in the round before and would lose its turn."""
+        round, safety, tip = self.pacemaker.round, self.state.safety, self.tree.get(self.state.high_qc.block)
+        if tip is not None and round > max(safety.voted_round, safety.timeout_round, 1):  # a timeout has the certificates, too
+            leader = self.leader(tip.block, round)
+            if leader != self.node:
+                self._responder.help(leader, now, out)
 
     def _try_to_rejoin(self, now: int, out: Out) -> None:
         if self._rejoining.advance(now, out):
@@ -511,7 +532,11 @@ class BftCore:
         Other signatures are verified only when a certificate needs the vote, or when the member sends a second, different vote in
         the round. Raises CertificateError if the signature of such a second vote is invalid."""
         qc = self.votes.add(member, vote.round, vote.block, vote.signature, verified)
+        if vote.round >= self.pacemaker.round:
+            self._withheld.saw_vote(vote, self.votes, now)
         if qc is not None:
+            if self._withheld.deadline != NEVER:
+                self._withheld.request(now)  # or else `member` is asked first, which may be the one that withholds the block
             encoded = qc.encode()
             self._verifier.cache_qc(encoded, qc)
             self._use_qc(qc, encoded, member, now, out)
@@ -580,7 +605,7 @@ class BftCore:
 
     def _place(self, digest: bytes, now: int, out: Out) -> None:
         """Move a pending block into the ledger if it is valid and lacks nothing. Then do the same for its pending descendants.
-        Vote for blocks that were received as proposals, not as replies to requests."""
+        Vote for blocks that were received as proposals, and for one that was withheld, but not for other requested ones."""
         todo = [digest]
         while todo:
             digest = todo.pop()
@@ -597,6 +622,10 @@ class BftCore:
             if pending.proposed:
                 self._pacing.saw_block(pending.block, parent.block, now)
                 self._voter.vote_if_allowed(placed, pending.tc, now, out)
+            elif digest == self._withheld.block and placed.block.height > 1:  # `Switch.verify` must see a first block
+                self._use_qc(pending.justify, pending.block.justify, pending.sender, now, out)
+                self._voter.vote_if_allowed(placed, self.state.high_tc, now, out)
+            self._slowness.saw_block(placed.block, parent.block, self.tree.committed.block, now)
             todo += self.sync.children(digest)
 
     def _certify(self, placed: TreeBlock, now: int, out: Out) -> None:
@@ -660,6 +689,7 @@ class BftCore:
         block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents)
         self.ledger.add(block, parent, now, out)
         self._pacing.saw_block(block, parent.block, now)
+        self._slowness.saw_block(block, parent.block, self.tree.committed.block, now)
         self._voter.propose(block, parent.block.round, tc, now, out)
 
     # ------------------------------------------------------------------------------------- state and status
@@ -672,7 +702,16 @@ class BftCore:
         return self.committee.quorum
 
     def absent_members(self, now: int) -> list[NodeId] | None:
-        return self.attendance.absent(now)
+        absent = self.attendance.absent(now)
+        if absent is None:
+            return None
+        slow = self._slowness.slow(now)
+        return [member for member in self.committee.members if member in absent or member in slow]
+
+    def slow_members(self, now: int) -> list[NodeId]:
+        slow = self._slowness.slow(now)
+        absent = self.attendance.absent(now) if slow else None
+        return [member for member in slow if absent is not None and member not in absent]
 
     def observe(self) -> CoreView:
         tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full
@@ -708,7 +747,8 @@ class BftCore:
                 "view_changes": self.pacemaker.view_changes,
                 "schedule": [self.committee.members[number] for number in committed.schedule],
                 "leaders": "names" if committed.rotation is None else "domains",
-                "consent_missing": self._switch.missing() if committed.rotation is None else [],
+                "consent_missing": self._switch.missing(committed),
+                "probation": committed.rotation is not None and committed.rotation.probation,
                 "checkpoint_index": checkpoint_index,
                 "evidence": self.evidence.show() + self.ledger.transfer.evidence(),
                 "rejected": dict(sorted(self.rejected.items())),

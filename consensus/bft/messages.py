@@ -137,7 +137,7 @@ class CheckpointVote:
 @dataclass(slots=True)
 class Consent:
     """The sender agrees that leaders follow the power domains from now on (`switch`). `domains` has one byte for each member:
-    the number of its domain."""
+    the number of its domain. The single byte 255 instead agrees to probation."""
 
     domains: bytes
     signature: bytes

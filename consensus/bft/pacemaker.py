@@ -20,12 +20,14 @@ class Pacemaker:
     could be committed any more if messages took longer than that.
     """
 
-    __slots__ = ("_timing", "deadline", "entered", "given_up", "hasty", "resend_at", "round", "view_changes")
+    __slots__ = ("_timing", "busy_since", "deadline", "entered", "given_up", "hasty", "resend_at", "round", "view_changes")
 
     def __init__(self, timing: Timing) -> None:
         self._timing = timing
         self.round = 1
         self.entered = 0
+        self.busy_since = NEVER
+        """Since when there has been something to propose or to commit in this round."""
         self.given_up = 0
         """Rounds given up since the last commit."""
         self.view_changes = 0
@@ -48,11 +50,13 @@ class Pacemaker:
         first."""
         self.round = round
         self.entered = now
+        self.busy_since = now if busy else NEVER
         self.deadline = now + self.duration + (0 if busy else self._timing.idle)
         self.resend_at = now + self._timing.resend
 
     def hurry(self, now: int) -> None:
         """Bring the deadline forward, because there are client commands for the leader to propose now."""
+        self.busy_since = min(self.busy_since, now)
         if self.deadline != NEVER:
             self.deadline = min(self.deadline, now + self.duration)
 

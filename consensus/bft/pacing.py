@@ -80,6 +80,12 @@ class Pacing:
             if len(times) == _SAMPLES:
                 self._commit_time = sorted(times)[_SAMPLES // 2]
 
+    def expected_pause(self) -> int:
+        """Return for how long another leader may be pausing at present, as far as this node can tell."""
+        if not self._pauses.writes_overlap or self._commit_time > self._longest:
+            return 0
+        return min(PAUSE * self._commit_time, self._longest)
+
     def propose_at(self, parent: Block, now: int) -> int:
         """Return when this node, which leads the current round, should propose its child of `parent` (P1)."""
         round, entered = self._pacemaker.round, self._pacemaker.entered

@@ -7,6 +7,14 @@ L3  A skipped turn passes over the whole domain, until a vote or a block of any 
 L4  If no more members are left than may fail, all get turns.
 L5  Some rounds are reserved. Their leaders depend only on the number of the round, so that nobody can take these turns away.
 
+With `Rotation.probation`, to which a chain switches later (`switch`), two of these rules are stricter:
+
+L2' A member's block clears its record only if the member's exile ended more than `PROBATION * Rotation.exile` blocks ago. So the
+    exiles of a member that fails now and then grow like those of one that always fails.
+L4' If no more members are left than may fail, only as many are added as make one more: first those that have shown a sign of
+    life, and of these, those whose last skipped turn is longest ago. Records last long now, and a dead member must not get its
+    turns back for all that time.
+
 Everything is computed from the parent block and the round. So members that build on the same block agree on the leader.
 """
 
@@ -21,6 +29,8 @@ from consensus.marks import sometimes
 GROWTH: Final = 4
 MAX_FAILURES: Final = 4
 """Skipped turns in a row beyond this number do not lengthen the time for which a member is passed over."""
+PROBATION: Final = 32
+"""After its exile, a member keeps its record for this many times `Rotation.exile` blocks."""
 RESERVED_EVERY: Final = 32
 """Two consecutive rounds are reserved after every `RESERVED_EVERY * Rotation.exile` rounds."""
 
@@ -40,13 +50,23 @@ def reserved_leader(rotation: Rotation, round: int) -> int | None:
     return (member + 1 + lap % (size - 1)) % size
 
 
-def count_failures(before: Sequence[int], skipped: Sequence[int], author: int) -> tuple[int, ...]:
-    """Return `Rotation.failures` of a block. `before`: those of its parent. `skipped`: the members whose turns it skips."""
-    failures = list(before)
+def count_failures(before: Rotation, skipped: Sequence[int], author: int, clean_blocks: int) -> tuple[int, ...]:
+    """Return `Rotation.failures` of a block. `before` has those of its parent. `skipped`: the members whose turns it skips.
+    `clean_blocks`: how many blocks ago a turn of its author was last skipped."""
+    failures = list(before.failures)
     for member in skipped:
         failures[member] = min(failures[member] + 1, MAX_FAILURES)
-    failures[author] = 0
+    if not before.probation or clean_blocks > _exile_blocks(before, failures[author]) + PROBATION * before.exile:
+        failures[author] = 0
     return tuple(failures)
+
+
+def _exile_blocks(rotation: Rotation, failures: int) -> int:
+    """Return for how many blocks a member with so many skipped turns is passed over."""
+    if not failures:
+        return 0
+    growth: int = GROWTH ** (failures - 1)
+    return rotation.exile * growth
 
 
 def schedule(rotation: Rotation, standing: Sequence[tuple[int, int]], height: int, author: int, stop: int) -> tuple[int, ...]:
@@ -57,7 +77,7 @@ def schedule(rotation: Rotation, standing: Sequence[tuple[int, int]], height: in
     for member, (last_active, last_skipped) in enumerate(standing):
         failures = rotation.failures[member]
         if failures:
-            exile_ends = last_skipped + rotation.exile * (GROWTH ** (failures - 1))
+            exile_ends = last_skipped + _exile_blocks(rotation, failures)
             if height <= exile_ends or last_active <= last_skipped:
                 continue
         if domains[member] in dark:
@@ -66,9 +86,23 @@ def schedule(rotation: Rotation, standing: Sequence[tuple[int, int]], height: in
         leaders.append(member)
     # The few members that are left could all have failed, and the schedule changes only with a certified block.
     if len(leaders) <= stop:
-        sometimes("so few leaders are left that every domain gets its turns again")
-        leaders = list(range(len(domains)))
+        if rotation.probation:
+            sometimes("so few leaders are left that the best of the others get turns again")
+            leaders = sorted(leaders + _substitutes(leaders, standing, domains, dark)[: stop + 1 - len(leaders)])
+        else:
+            sometimes("so few leaders are left that every domain gets its turns again")
+            leaders = list(range(len(domains)))
     return _interleave(leaders, domains)
+
+
+def _substitutes(leaders: list[int], standing: Sequence[tuple[int, int]], domains: Sequence[int], dark: set[int]) -> list[int]:
+    """Return the members that are not among `leaders`, in the order in which they get turns if those are too few (L4')."""
+    ranked = [
+        (last_active <= last_skipped or domains[member] in dark, last_skipped, member)
+        for member, (last_active, last_skipped) in enumerate(standing)
+        if member not in leaders
+    ]
+    return [member for _, _, member in sorted(ranked)]
 
 
 def _dark_domains(rotation: Rotation, standing: Sequence[tuple[int, int]], author: int) -> set[int]:

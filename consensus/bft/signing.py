@@ -110,5 +110,6 @@ def checkpoint_statement(committee: Committee, body: bytes) -> bytes:
 
 
 def consent_statement(committee: Committee, domains: tuple[int, ...]) -> bytes:
-    """Return what a member signs to agree that leaders follow these power domains (`Committee.domain_numbers`)."""
+    """Return what a member signs to agree that leaders follow these power domains (`Committee.domain_numbers`), or
+    with `switch.TO_PROBATION` in their place, to agree to probation."""
     return _statement(committee, Statement.CONSENT, bytes(domains))

@@ -55,6 +55,9 @@ class Timing:
     switch_height: int = 1
     """A member whose committee names power domains asks for their schedule from this height on (`switch`). With 1, a new cluster
     begins with it. Simulations set more, to switch a cluster while it runs."""
+    probation_height: int = 1
+    """A member asks for the switch to probation (`switch`) from this height on. 0: never, like a member of release 0.4.0. Only
+    simulations change it."""
     served_bytes: int = 8 << 20
     """Bytes of blocks and batches that a peer gets within the time `resend`. Further requests are ignored during that time."""
     author_bytes: int = 32 << 20

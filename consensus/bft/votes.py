@@ -138,6 +138,13 @@ class Votes:
                 del ballots[member]
         return tuple(valid)
 
+    def voters(self, round: int, block: bytes, least: int) -> list[NodeId]:
+        """Return the members with a valid vote for a block, or nothing if they are fewer than `least`."""
+        if len(self._rounds.get(round, ())) < least:
+            return []
+        voters = [member for member, _ in self._valid_votes(round, block)]
+        return voters if len(voters) >= least else []
+
     def with_late_votes(self, qc: QuorumCertificate) -> QuorumCertificate:
         """Return a certificate of the same block that also contains the votes which arrived after `qc` was made. They show that
         their signers are alive, and only such members become leaders (see `chain`)."""

@@ -30,6 +30,15 @@ groups:
         annotations:
           summary: "A node has stopped receiving messages (with BFT: votes) from another member."
           description: "If other nodes still receive messages from the member, check the network between the two. If not, check the member."
+      - alert: MemberSlow
+        expr: "ridethrough_server_slow_members > 0"
+        for: 5000ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A BFT member is much slower as a leader than the others, and writes wait for it. The node's status names it."
+          description: "If several nodes name the same member under `slow`, check its disk, its CPU and its network."
       - alert: ClientsMissMember
         expr: "ridethrough_server_members_missed_by_clients > 0"
         for: 5000ms

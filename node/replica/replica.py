@@ -495,6 +495,7 @@ class Replica:
             "queries_answered": queries.answered,
             "match_index": core.match_index,
             "silent": health.silent,
+            "slow": list(health.slow),
             "missed": missed,
             "members": list(core.membership or core.members),
             "members_settled": core.members_settled,
@@ -526,7 +527,8 @@ class Replica:
         attendance = self.abilities.attendance
         if attendance is None:
             return tolerance.with_leader(view, now)
-        return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains)
+        slow = [] if self.abilities.slowness is None else self.abilities.slowness.slow_members(now)
+        return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains, slow)
 
     @property
     def missed(self) -> dict[NodeId, int]:

@@ -76,6 +76,8 @@ class StatusFields(OptionalFields):
     match_index: dict[str, int]
     silent: list[str]
     """Other members that should send regularly and do not. With BFT only votes and timeouts count."""
+    slow: list[str]
+    """BFT only: members that are much slower as leaders than the others."""
     missed: list[str]
     """Members that clients cannot reach although this node hears them."""
     members: list[str]

@@ -17,6 +17,7 @@ class Tolerance:
     heard: list[NodeId]
     """Other members that should send regularly and do."""
     silent: list[NodeId]
+    slow: Sequence[NodeId] = ()
     failed: list[NodeId] | None = None
     spare: int | None = None
     critical_domains: list[str] | None = None
@@ -46,15 +47,20 @@ def with_leader(view: CoreView, now: int) -> Tolerance:
     )
 
 
-def of_committee(view: CoreView, absent: list[NodeId] | None, quorum_size: int, domains: Mapping[NodeId, str]) -> Tolerance:
-    """Judge a cluster in which every member watches all others. `absent`: see `consensus.core.TakesAttendance`."""
+def of_committee(
+    view: CoreView, absent: list[NodeId] | None, quorum_size: int, domains: Mapping[NodeId, str], slow: Sequence[NodeId] = ()
+) -> Tolerance:
+    """Judge a cluster in which every member watches all others. `absent`: see `consensus.core.TakesAttendance`. `slow`: those
+    of them that are only slow, and still count for a quorum."""
     if absent is None:
         return Tolerance(heard=[], silent=[])
+    absent = [member for member in absent if member not in slow]
     peers = [member for member in view.members if member != view.node]
     critical, newly_critical = _critical_domains(domains, absent, lambda running: len(running) >= quorum_size)
     return Tolerance(
         heard=[peer for peer in peers if peer not in absent],
         silent=[peer for peer in peers if peer in absent],
+        slow=slow,
         failed=absent,
         spare=len(view.members) - len(absent) - quorum_size,
         critical_domains=critical,

@@ -17,6 +17,7 @@ from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS
+from sim.virtual.faults.links import LIMP
 from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
@@ -35,6 +36,8 @@ LONELY_HUB_SHARE: Final = 0.04
 entries."""
 MEMBERS_SHARE: Final = 0.08
 """Share of the runs in which the members of the cluster change, besides the other faults."""
+LIMP_SHARE: Final = 0.05
+"""Share of the runs in which one node limps for seconds, besides the other faults."""
 OTHER_QUORUMS_SHARE: Final = 0.07
 """Share of the runs in which a write must be on disks in several power domains, or one node has several votes."""
 WITNESSES_SHARE: Final = 0.05
@@ -141,6 +144,8 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     themes = subject.themes or THEMES
     if all_faults and topology.damageable and rng.random() < themes.share:  # most themes damage a node
         plan = _themed(plan, rng, topology, themes)
+    if all_faults:
+        plan = _with_limp(plan, topology)
     if subject.rejoins:
         plan = _with_declared_wipes(plan)
         if all_faults and topology.damageable:
@@ -161,6 +166,8 @@ def drawable(options: Options) -> list[str]:
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Random(0))
     found = _allowed(_topology(Random(0), Plan(0, nodes=nodes), options), options)
+    if _all_faults(options, nodes):
+        found.append(LIMP)
     if subject.rejoins and _all_faults(options, nodes) and subject.budget(nodes):
         found.append(OLDER_DISK)
     if not subject.changes_members:
@@ -203,6 +210,9 @@ def _with_shortcuts(plan: Plan) -> Plan:
         switch_height = rng.choice((None, 1, 1, rng.randrange(2, 60)))
         if switch_height is not None:
             timing["switch_height"] = switch_height
+            probation_height = rng.choice((None, 1, 1, rng.randrange(2, 90)))
+            if probation_height is not None:
+                timing["probation_height"] = probation_height
     return replace(plan, settings=settings, timing=timing)
 
 
@@ -263,6 +273,16 @@ def _with_commit_domains(plan: Plan, most: int) -> Plan:
     return plan
 
 
+def _with_limp(plan: Plan, topology: Topology) -> Plan:
+    """In a share of the runs, let one node limp for as long as a group of faults and the calm after it last."""
+    rng = Streams(plan.seed).fresh(LIMP)
+    if rng.random() >= LIMP_SHARE:
+        return plan
+    at = CALM_US + rng.randrange((WINDOWS - 1) * SPAN_US)
+    fault = Fault(_unused_number(plan), LIMP, at, at + SPAN_US, KINDS[LIMP].draw(rng, topology))
+    return replace(plan, schedule=_in_order(*plan.schedule, fault))
+
+
 def _with_lonely_hub(plan: Plan) -> Plan:
     """In a share of the runs, add two partitions. The first cuts the link between the leader and one follower, the hub. The
     second leaves only the links between the hub and the other followers."""
@@ -317,11 +337,13 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 
 
 def _allowed(topology: Topology, options: Options) -> list[str]:
-    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members and
-    older disks are among them only if the user asks for these kinds."""
+    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members,
+    older disks and limping nodes are among them only if the user asks for these kinds."""
     known = [name for name in (options.kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
+    if not options.kinds:
+        known = [name for name in known if name != LIMP]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:

@@ -100,6 +100,7 @@ ROTTING: Final = (
     "chunk length", "chunk", "older snapshot",
 )  # fmt: skip
 """The parts of `sim.virtual.disk.rot.PARTS` that a starting node reads."""
+LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
 
@@ -390,6 +391,15 @@ ENTRIES: Final = (
             **_REJOIN,
         },
         damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of Raft runs, with `blackout` in 5 %",
+    ),
+    Entry(
+        "limp", "links", "one node works, but all its messages to the others, or from them, are late",
+        params={
+            "node": NUMBER_OR_LEADER,
+            "variant": required(one_of(*LIMPS), "the direction"),
+            "late": required(PACE, "by how much"),
+        },
+        variants=LIMPS, note="Drawn besides other faults in 5 % of the runs, and lasts for seconds",
     ),
 )
 # fmt: on

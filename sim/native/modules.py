@@ -22,7 +22,7 @@ _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
         "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker pacing pauses payload "
-        "reads records rejoining rotation rules signing switch sync tree voter votes"
+        "reads records rejoining rotation rules signing slowness switch sync tree voter votes withheld"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "

@@ -91,6 +91,7 @@ BFT: Final[Mapping[str, Check]] = {
     "turns": _COUNT,
     "exile": _COUNT,
     "switch_height": _COUNT,
+    "probation_height": _COUNT,
     "served_bytes": _ROOM,
     "author_bytes": _ROOM,
     "pause": _TIME,

@@ -78,6 +78,7 @@ def _bft_times(timing: dict[str, int], storage: dict[str, int]) -> dict[str, int
         "snapshot_bytes": storage["snapshot_bytes"],
         "author_bytes": config.Limits().max_inflight_bytes,
         "switch_height": 1,  # as in a new cluster, power domains take turns as leaders
+        "probation_height": 1,
     }
 
 

@@ -14,7 +14,7 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
-from consensus.bft.block import ROTATION_VERSION
+from consensus.bft.block import PROBATION_VERSION
 from node.admin.deployment import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
@@ -188,7 +188,7 @@ def test_the_reference_page_has_the_present_versions():
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
-        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ROTATION_VERSION,
+        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": PROBATION_VERSION,
         "an operator's `member.toml`, and the committee's file": operators.FORMAT,
         "folder of `drill explore`": explored_runs.FORMAT,
     }  # fmt: skip

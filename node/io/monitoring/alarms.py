@@ -82,6 +82,16 @@ ALARMS: Final = (
         "not, check the member.",
     ),
     Alarm(
+        name="MemberSlow",
+        metric="server_slow_members",
+        comparison=">",
+        bound=0,
+        lasts_ms=5_000,
+        urgent=False,
+        means="A BFT member is much slower as a leader than the others, and writes wait for it. The node's status names it.",
+        todo="If several nodes name the same member under `slow`, check its disk, its CPU and its network.",
+    ),
+    Alarm(
         name="ClientsMissMember",
         metric="server_members_missed_by_clients",
         comparison=">",

@@ -59,6 +59,7 @@ _GAUGES: Final = (
     ("on_battery", "server_on_battery", "1 while this node runs on battery power"),
     ("missed", "server_members_missed_by_clients", "Members that this node can reach, but clients cannot"),
     ("silent", "server_silent_members", "Members from which this node should receive messages, but does not"),
+    ("slow", "server_slow_members", "BFT members that are much slower as leaders than the others"),
     ("spare", "server_spare_members", "On a Raft leader or BFT member: how many more members may fail before writes stop"),
     ("critical_domains", "server_critical_domains", "Power domains without which nothing can be written"),
     ("newly_critical_domains", "server_newly_critical_domains", "Power domains that are critical because members have failed"),

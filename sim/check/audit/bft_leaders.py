@@ -1,7 +1,8 @@
 """Checks who leads the rounds of a BFT chain, for the audit of journals and for the simulator's oracles.
 
 To be independent of the code under test, this module decodes blocks itself, and has its own code for the rules L1 to L5 of
-`consensus.bft.rotation`. Of a chain that has not switched to these rules, it checks only that authors follow its schedule.
+`consensus.bft.rotation`, with and without probation. Of a chain that has not switched to these rules, it checks only that authors
+follow its schedule.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ from sim.check.verdict import Check
 _BLOCK_RECORD: Final = 2
 _EXILES: Final = (0, 1, 4, 16, 64)
 """By the number of turns that a member has missed in a row: for how many times `exile` blocks it is passed over."""
+_PROBATION: Final = 32
+"""With probation, a record stays for so many times `exile` blocks after the exile."""
 _RESERVED_EVERY: Final = 32
 
 
@@ -40,13 +43,14 @@ class Header:
     exile: int
     failures: list[int]
     consents: list[bytes]
+    probation: bool
 
 
 def read_header(data: bytes) -> Header:
     """Decode a block. Raises ValueError, TypeError or IndexError if it is malformed."""
     fields = msgpack.unpackb(data, raw=False)
     _, parent, votes = msgpack.unpackb(fields[5], raw=False)
-    domains, exile, failures, consents = fields[13] if fields[0] == 2 else ([], 0, [], [])
+    domains, exile, failures, consents = fields[13] if fields[0] in (2, 3) else ([], 0, [], [])
     return Header(
         digest=sha256(b"ridethrough/bft/1/block" + data).digest(),
         parent=parent,
@@ -61,6 +65,7 @@ def read_header(data: bytes) -> Header:
         exile=exile,
         failures=failures,
         consents=consents,
+        probation=fields[0] == 3,
     )
 
 
@@ -86,7 +91,10 @@ def why_wrong(block: Header, parent: Header, members: Sequence[str], stop: int) 
         return "a block with other power domains or another exile than its parent"
     if not block.domains:
         return ""
-    if not parent.domains and len(block.consents) != len(members):
+    if (parent.probation and not block.probation) or (block.probation and not parent.domains):
+        return "a block that ends probation, or begins it before the chain has power domains"
+    switches = not parent.domains or block.probation != parent.probation
+    if switches and len(block.consents) != len(members):
         return f"a block that switches the schedule with the consent of {len(block.consents)} of {len(members)} members"
     return _why_wrong_record(block, parent, members) or _why_wrong_schedule(block, members, stop)
 
@@ -102,7 +110,9 @@ def _why_wrong_record(block: Header, parent: Header, members: Sequence[str]) -> 
         if name in block.voters:
             active_at = block.height
         if name == block.author:
-            active_at, failures = block.height, 0
+            active_at = block.height
+            if not block.probation or block.height - skipped_at > (_EXILES[failures] + _PROBATION) * block.exile:
+                failures = 0
         recorded = (block.active_at[number], block.skipped_at[number], block.failures[number])
         if recorded != (active_at, skipped_at, failures):
             return f"a block in which (active, skipped, failures) of {name} are {recorded}, not {active_at, skipped_at, failures}"
@@ -112,6 +122,10 @@ def _why_wrong_record(block: Header, parent: Header, members: Sequence[str]) -> 
 def _why_wrong_schedule(block: Header, members: Sequence[str], stop: int) -> str:
     everybody = list(range(len(members)))
     due = [number for number in everybody if not _is_passed_over(block, number, members.index(block.author))]
+    while len(due) <= stop and block.probation:
+        others = [number for number in everybody if number not in due]
+        alive = [number for number in others if _seems_alive(block, number, members.index(block.author))]
+        due = sorted([*due, min(alive or others, key=lambda number: block.skipped_at[number])])
     if len(due) <= stop:
         due = everybody
     if sorted(block.schedule) != due:
@@ -126,6 +140,15 @@ def _why_wrong_schedule(block: Header, members: Sequence[str], stop: int) -> str
 def _is_passed_over(block: Header, member: int, author: int) -> bool:
     if block.height - block.skipped_at[member] <= _EXILES[block.failures[member]] * block.exile and block.failures[member]:
         return True
+    return _is_unheard(block, member, author)
+
+
+def _seems_alive(block: Header, member: int, author: int) -> bool:
+    return block.active_at[member] > block.skipped_at[member] and not _is_unheard(block, member, author)
+
+
+def _is_unheard(block: Header, member: int, author: int) -> bool:
+    """Whether a sign of life is missing since a turn of the member, or of its domain, was skipped."""
     domain = [number for number, other in enumerate(block.domains) if other == block.domains[member]]
     for failed in domain:
         if not block.failures[failed]:
@@ -157,4 +180,6 @@ def check_leaders(journals: Mapping[str, Iterable[Item]], members: Sequence[str]
             return Check("leaders_in_turn", False, f"in round {block.round}, a node accepted {problem}", len(children))
     by_domains = sum(bool(block.domains) for block in children)
     detail = f"{len(children):,} blocks are of the leaders of their rounds; in {by_domains:,} of them, domains take turns"
+    if on_probation := sum(block.probation for block in children):
+        detail += f", and {on_probation:,} follow the rules of probation"
     return Check("leaders_in_turn", True, detail, len(children))

@@ -82,6 +82,8 @@ def tolerance(result: dict[str, Any]) -> list[str]:
         if failed is None or status.get("spare") is None:  # a Raft follower, or a node of an earlier release
             continue
         parts = [f"failed: {', '.join(failed or ['none'])}"]
+        if status.get("slow"):
+            parts.append(f"slow: {', '.join(status['slow'])}")
         if status["spare"] < 0:
             parts.append("no quorum is left, so nothing can be written")
         else:

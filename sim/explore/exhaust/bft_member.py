@@ -28,8 +28,10 @@ from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.rules import Safety
 from consensus.bft.signing import timeout_statement, vote_statement
+from consensus.bft.slowness import Slowness
 from consensus.bft.timing import Timing
 from consensus.bft.votes import Timeouts, Votes
+from consensus.bft.withheld import Withheld
 from consensus.core import NEVER, EntryKind, NodeId, Out, Record
 from sim.explore.exhaust.protocol import NO_CHANCE, NOW
 
@@ -154,6 +156,8 @@ class HonestMember(BftCore):
         self.rejected.clear()
         self._ignored.clear()
         self.attendance = Attendance(self.node, COMMITTEE, self._keyring, TIMING)
+        self._slowness = Slowness(self.node, COMMITTEE, TIMING, self.pacemaker, self._pacing)
+        self._withheld = Withheld(self.ledger, self.sync, self.leader)
         self._keyring._known.clear()
         self._keyring.failures = 0
         self._verifier._qcs.clear()
@@ -166,6 +170,7 @@ class HonestMember(BftCore):
     def _reset_rounds(self) -> None:
         self.evidence._found.clear()
         self.pacemaker.view_changes = self.pacemaker.given_up = self.pacemaker.hasty = 0
+        self.pacemaker.busy_since = NEVER
         self.votes._rounds.clear()
         self.votes._made.clear()
         self.timeouts.given.clear()

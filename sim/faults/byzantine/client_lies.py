@@ -16,6 +16,7 @@ from consensus.bft.signing import checkpoint_statement
 from consensus.core import NodeId
 from node.protocol import Answer, Chunk, Code, DigestReport, Outcome, QueryRefused, Refused, SessionOpened
 from node.storage.snapshot import SnapshotError, decode_manifest
+from sim.faults.byzantine.limping import Limping
 from sim.faults.byzantine.rewind import Rewind
 from sim.faults.byzantine.scheming import Schemer
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
@@ -182,11 +183,11 @@ class LiesAboutReads(Strategy):
 
 
 class AnyLie(Whimsical):
-    """Switches at random between all strategies except `Schemer` and `Rewind`: with more, saved plans would run differently."""
+    """Switches at random between the strategies in `of`. With more of them, saved plans would run differently."""
 
     of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
-_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind)
+_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping)
 STRATEGIES: Final[dict[str, type[Strategy]]] = {kind.name: kind for kind in _KINDS}
 """Name -> strategy, for all strategies."""

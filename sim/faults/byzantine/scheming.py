@@ -10,6 +10,7 @@ from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.chain import extend
 from consensus.bft.messages import Proposal
 from consensus.bft.signing import consent_statement
+from consensus.bft.switch import TO_PROBATION
 from consensus.core import NodeId
 from sim.faults.byzantine import forging
 from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
@@ -46,7 +47,7 @@ class Schemer(Strategy):
             return {peer: proposal for peer in peers if peer != self._victim}
         if draw < 0.6:
             made = self._without_victims_vote(block)
-        elif block.rotation is None:
+        elif block.rotation is None or (draw < 0.8 and self.own.timing.probation_height and not block.rotation.probation):
             made = self._with_forged_switch(block)
         else:
             made = self._with_victim_blamed(block, block.rotation)
@@ -61,12 +62,14 @@ class Schemer(Strategy):
         return extend(parent, justify, block.round, own.node, [], own.committee, own.timing)
 
     def _with_forged_switch(self, block: Block) -> Block:
-        """Returns a switch to domains of its own choice. All is right but the consents, which are copies of its own."""
+        """Returns a switch to domains of its own choice, or to probation if the chain has domains. All is right but the consents,
+        which are copies of its own."""
         own, parent = self.own, self.known.parent(block)
         if parent is None:
             return block
         committee = replace(own.committee, domains=own.committee.members)
-        consents = (own.sign(consent_statement(committee, committee.domain_numbers())),) * len(committee.members)
+        step = committee.domain_numbers() if parent.rotation is None else TO_PROBATION
+        consents = (own.sign(consent_statement(committee, step)),) * len(committee.members)
         return extend(parent, block.justify, block.round, own.node, [], committee, own.timing, consents)
 
     def _with_victim_blamed(self, block: Block, rotation: Rotation) -> Block:

@@ -9,11 +9,13 @@ from random import Random
 from typing import Final
 
 from sim.faults import shapes
+from sim.faults.catalogue import LIMPS
 from sim.faults.fault import Params, Topology
 from sim.faults.shapes import Setting
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
+from sim.virtual.faults.power import draw_node, victim
 from sim.virtual.network import OUTSIDE, Condition, Link
 
 
@@ -185,6 +187,29 @@ def _draw_jam(rng: Random, topology: Topology) -> Params:
     return {"node": rng.randrange(len(topology.nodes)), "on": on, "off": rng.randrange(5_000, 150_000)}
 
 
+# --------------------------------------------------------------------------------------------------------- a limping node
+
+LIMP: Final = "limp"
+
+
+def _limp(world: BaseWorld, running: ActiveFault) -> Course:
+    """All messages from a node to its peers, or from them to it, are `late` microseconds late until the fault ends."""
+    params, name = running.fault.params, victim(world, running).name
+    outgoing = params["variant"] == "sends late"
+    links = [link for link in world.network.peer_links() if name == (link.source if outgoing else link.dest)]
+    try:
+        for link in links:
+            link.lay(Condition("delay", running, running.rng, 1.0, params["late"], params["late"]))
+        yield UNTIL_THE_END
+    finally:
+        for link in links:
+            link.lift(running)
+
+
+def _draw_limp(rng: Random, topology: Topology) -> Params:
+    return {"node": draw_node(rng, topology), "variant": rng.choice(LIMPS), "late": rng.choice((10_000, 50_000, 120_000))}
+
+
 KINDS: Final = (
     built_in("partition", _partition, _draw_partition),
     built_in("loss", _condition("loss"), _rates(0.02, 0.4)),
@@ -196,4 +221,5 @@ KINDS: Final = (
     built_in("clog", _condition("clog"), lambda rng, topology: {"links": _draw_links(rng)}),
     built_in("swizzle", _swizzle, _draw_swizzle),
     built_in("jam", _jam, _draw_jam),
+    built_in(LIMP, _limp, _draw_limp),
 )

@@ -315,8 +315,9 @@ class VoteRules(Oracle):
         if problem:
             self.violated(f"{what} for {problem}", name, block.author)
         if header.consents:
+            subject = b"\xff" if header.probation else bytes(header.domains)
             for member, signature in zip(self._reader.members, header.consents, strict=False):
-                if not self._reader.signed(member, CONSENT, bytes(header.domains), signature):
+                if not self._reader.signed(member, CONSENT, subject, signature):
                     self.violated(f"{what} for a switch of the schedule to which {member} has not consented", name, block.author)
         self._in_turn[block.digest] = None
 

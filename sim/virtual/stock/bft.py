@@ -27,8 +27,10 @@ from sim.virtual.subjects import ProtocolSubject, SubjectError
 
 
 def timing(plan: Plan) -> Timing:
-    """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override."""
-    return subjects.timing_of(plan, Timing, "BFT")
+    """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override. Members ask for
+    probation only if the plan has a `probation_height`, so that plans without one keep the leaders with which they were saved."""
+    found = subjects.timing_of(plan, Timing, "BFT")
+    return found if "probation_height" in plan.timing else replace(found, probation_height=0)
 
 
 def requests(plan: Plan) -> RequestCheck:

@@ -50,7 +50,7 @@ def test_nobody_is_absent_in_a_healthy_cluster(load: bool) -> None:
     assert world.reports(4, tuple(world.names), load) == {""}
 
 
-def test_a_member_is_present_although_it_is_too_far_away_for_any_certificate() -> None:
+def test_a_member_is_only_slow_although_it_is_too_far_away_for_any_certificate() -> None:
     world = World()
     deliver = world.deliver
 
@@ -58,7 +58,10 @@ def test_a_member_is_present_although_it_is_too_far_away_for_any_certificate() -
         world.after(200_000 if sender == "n4" else 0, lambda: deliver(sender, receiver, data))
 
     world.deliver = delayed
-    assert world.reports(4, OTHERS, load=True) == {""}
+    for _ in range(80):
+        world.reports(STEP_US / 1e6, OTHERS, load=True)
+        for core in (world.hosts[name].up for name in OTHERS):
+            assert core.absent_members(world.now) == core.slow_members(world.now)
     assert "n4" not in dict(world.hosts["n1"].up.high_qc.votes)
 
 

@@ -108,7 +108,7 @@ def changed(place: int, value: Any) -> bytes:
 @pytest.mark.parametrize(
     ("place", "value", "text"),
     [
-        (0, 3, "version 3; this program reads versions 1 and 2"),
+        (0, 4, "version 4; this program reads versions 1 to 3"),
         (0, 2, "malformed block"),
         (0, True, "not the canonical encoding"),
         (1, True, "a number"),

@@ -128,7 +128,7 @@ def test_a_node_that_has_missed_one_checkpoint_fetches_blocks_but_no_snapshot(se
     for number in range(12):
         world.propose("n1", b"%d" % number)
         world.run(10_000)
-    assert world.hosts["n1"].up.observe().certified_snapshot
+    assert world.run(200_000, lambda: bool(world.hosts["n1"].up.observe().certified_snapshot))
     world.settle()
     assert not world.stats["installed"]
 

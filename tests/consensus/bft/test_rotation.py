@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
+from typing import Any
 
 import pytest
 
@@ -20,7 +22,7 @@ from sim.faults.byzantine.forging import with_fields
 class Chain:
     """A chain whose votes have no real signatures. `domains` has a letter for each member; the members are 00, 01..."""
 
-    def __init__(self, domains: str, exile: int = 64) -> None:
+    def __init__(self, domains: str, exile: int = 64, probation: bool = False) -> None:
         self.members = [f"{number:02}" for number in range(len(domains))]
         self.committee = Committee.usual("c", 1, self.members, list(domains))
         self.timing = Timing(exile=exile)
@@ -28,8 +30,10 @@ class Chain:
         self.skipped: list[tuple[int, str]] = []
         """(height of the next block, leader) of each skipped turn."""
         self.grow()
+        if probation:
+            self.grow(consents=(bytes(64),) * len(domains))
 
-    def grow(self, failing: Sequence[str] = (), unseen: Sequence[str] = ()) -> Block:
+    def grow(self, failing: Sequence[str] = (), unseen: Sequence[str] = (), consents: tuple[bytes, ...] = ()) -> Block:
         """Add a block. `failing` members do not propose; the votes of `unseen` members are not shown."""
         top = self.blocks[-1]
         round = top.round + 1
@@ -38,7 +42,7 @@ class Chain:
             round += 1
         votes = tuple((name, bytes(64)) for name in self.members if name not in unseen and top.round)
         justify = QuorumCertificate(top.round, top.digest, votes).encode()
-        block = extend(top, justify, round, leader, [], self.committee, self.timing)
+        block = extend(top, justify, round, leader, [], self.committee, self.timing, consents)
         if top.round:
             assert why_wrong(read_header(block.encoded), read_header(top.encoded), self.members, self.committee.stop) == ""
         self.blocks.append(block)
@@ -99,9 +103,59 @@ def test_hidden_votes_alone_cost_no_turn() -> None:
     assert authors == dict.fromkeys(chain.members, 25)
 
 
+def failures_of(block: Block) -> tuple[int, ...]:
+    assert block.rotation is not None
+    return block.rotation.failures
+
+
+@pytest.mark.parametrize(("probation", "record"), [(False, 1), (True, 4)])
+def test_only_probation_lets_the_record_of_a_member_that_fails_every_second_turn_grow(probation: bool, record: int) -> None:
+    chain = Chain("abcd", exile=4, probation=probation)
+    for _ in range(130):
+        good_turns = sum(block.author == "03" for block in chain.blocks)
+        chain.grow(failing=["03"] if good_turns > len(chain.skipped) else [])
+    assert max(failures_of(block)[3] for block in chain.blocks[1:]) == record
+
+
+def test_the_first_own_block_after_exile_and_probation_clears_a_record() -> None:
+    chain = Chain("abcd", exile=2, probation=True)
+    while not chain.skipped:
+        chain.grow(failing=["03"])
+    ends = chain.blocks[-1].height + 2 + 32 * 2
+    own = [block for block in [chain.grow() for _ in range(80)] if block.author == "03"]
+    assert {(block.height > ends, failures_of(block)[3]) for block in own} == {(False, 1), (True, 0)}
+
+
+def test_with_probation_a_dead_member_gets_no_turns_when_too_few_leaders_are_left() -> None:
+    chain = Chain("abcd", probation=True)
+    for failing in ("03", "01", "02"):
+        while failing not in [name for _, name in chain.skipped]:
+            chain.grow(failing=[failing], unseen=["03"])
+    assert sorted(chain.grow(unseen=["03"]).schedule) == [0, 1]
+
+
+def test_the_audit_finds_a_record_that_is_cleared_early_and_a_wrong_switch_to_probation() -> None:
+    chain = Chain("abcd", exile=1, probation=True)
+    while not chain.skipped:
+        chain.grow(failing=["03"])
+    while chain.grow().author != "03":
+        pass
+
+    def audit(height: int, **changes: Any) -> str:
+        block, parent = chain.blocks[height], chain.blocks[height - 1]
+        assert block.rotation is not None
+        changed = with_fields(block, rotation=replace(block.rotation, **changes))
+        return why_wrong(read_header(changed.encoded), read_header(parent.encoded), chain.members, 1)
+
+    assert "(active, skipped, failures) of 03" in audit(-1, failures=(0, 0, 0, 0))
+    assert "ends probation" in audit(-1, probation=False)
+    assert "consent of 0 of 4" in audit(2, consents=())
+
+
+@pytest.mark.parametrize("probation", [False, True])
 @pytest.mark.parametrize("victim", ["00", "01", "04", "06"])
-def test_byzantine_members_that_spoil_turns_and_hide_votes_do_not_shut_a_member_out(victim: str) -> None:
-    chain, byzantine = Chain("aabbccd", exile=1), ["02", "05"]
+def test_byzantine_members_that_spoil_turns_and_hide_votes_do_not_shut_a_member_out(victim: str, probation: bool) -> None:
+    chain, byzantine = Chain("aabbccd", exile=1, probation=probation), ["02", "05"]
     while not chain.skipped:
         chain.grow(failing=[victim], unseen=[victim])
     limit = chain.blocks[-1].round + (len(byzantine) + 1) * 32 * len(chain.members)
@@ -119,10 +173,10 @@ def test_each_member_follows_every_other_one_in_the_reserved_rounds() -> None:
     assert pairs == {(first, second) for first in chain.members for second in chain.members if first != second}
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(16))
 def test_random_failures_leave_more_leaders_than_may_fail(seed: int) -> None:
     rng = Random(seed)
-    chain = Chain("".join(rng.choices("abcd", k=rng.choice((1, 4, 7, 10)))), exile=rng.choice((1, 8)))
+    chain = Chain("".join(rng.choices("abcd", k=rng.choice((1, 4, 7, 10)))), exile=rng.choice((1, 8)), probation=seed % 2 == 1)
     stop = chain.committee.stop
     for _ in range(100):
         block = chain.grow(failing=rng.sample(chain.members, stop), unseen=rng.sample(chain.members, stop))

@@ -14,6 +14,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Vote
 from consensus.bft.signing import consent_statement
+from consensus.bft.switch import TO_PROBATION
 from sim.faults.byzantine.forging import with_fields
 
 DOMAINS = ("A", "A", "B", "C")
@@ -109,4 +110,40 @@ def test_a_switch_gets_a_vote_only_with_the_consent_of_every_member(signers: tup
     assert switch.rotation is not None
     consents = tuple(solo.notary.keyring(name).sign(statement) for name in signers)
     solo.show(with_fields(switch, rotation=replace(switch.rotation, consents=consents)))
+    assert any(vote.round == 2 for vote in solo.said(Vote)) is accepted
+
+
+def test_probation_begins_only_when_the_last_member_knows_it_and_survives_restarts() -> None:
+    world = Upgrading()
+    world.timing = replace(QUICK, probation_height=0)
+    for name in world.names:
+        world.restart(name, DOMAINS)
+    world.timing = QUICK
+    for name in world.names[:3]:
+        world.restart(name, DOMAINS)
+    world.run(1_500_000)
+    assert (world.facts("leaders"), world.facts("probation")) == (["domains"] * 4, [False] * 4)
+    assert world.facts("consent_missing")[:3] == [["n4"]] * 3
+    world.restart("n4", DOMAINS)
+    assert world.run(2_000_000, lambda: world.facts("probation") == [True] * 4)
+    for name in world.names:
+        world.crash(name)
+    world.settle()
+    assert (world.facts("probation"), world.facts("consent_missing")) == ([True] * 4, [[]] * 4)
+
+
+@pytest.mark.parametrize(
+    ("signers", "signed", "accepted"),
+    [(FOUR, TO_PROBATION, True), (("n1", "n2", "n3", "n3"), TO_PROBATION, False), (FOUR, (0, 0, 1, 2), False), ((), (), False)],
+)
+def test_a_switch_to_probation_needs_the_consent_of_every_member_to_just_that(
+    signers: tuple[str, ...], signed: tuple[int, ...], accepted: bool
+) -> None:
+    solo = Solo("n1", committee=Committee.usual("solo", 1, FOUR, DOMAINS))
+    first = solo.block(solo.genesis, 1)
+    solo.show(first)
+    plain = solo.block(first, 2)
+    assert plain.rotation is not None
+    consents = tuple(solo.notary.keyring(name).sign(consent_statement(solo.committee, signed)) for name in signers)
+    solo.show(with_fields(plain, rotation=replace(plain.rotation, consents=consents, probation=True)))
     assert any(vote.round == 2 for vote in solo.said(Vote)) is accepted

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from replica_bench import MEMBERS, Bench
 from replica_requests import ask
@@ -9,6 +11,7 @@ from replica_requests import ask
 from consensus.core import EntryKind
 from node.protocol import UnreachableMembers
 from node.replica.status import MISSED_US, SILENT_US
+from node.replica.tolerance import of_committee
 
 
 def test_the_status_shows_the_newest_own_digest() -> None:
@@ -51,3 +54,9 @@ def test_only_a_leader_shows_how_many_voters_may_still_fail() -> None:
     assert bench.replica.status(bench.now)["spare"] == 1
     bench.core.view.quorums = (("n1", "n2"),)
     assert bench.replica.status(bench.now)["spare"] == 0
+
+
+def test_a_slow_member_of_a_committee_is_named_but_has_not_failed() -> None:
+    view = replace(Bench().core.observe(), node="n1", members=("n1", "n2", "n3", "n4"))
+    health = of_committee(view, ["n2", "n4"], 3, {}, slow=["n4"])
+    assert (health.slow, health.failed, health.silent, health.spare) == (["n4"], ["n2"], ["n2"], 0)

@@ -17,7 +17,7 @@ from node.io.monitoring.metrics import Metrics, samples
 
 SHIPPED = Path(__file__).parents[4] / "docs/monitoring"
 CALM: dict[str, Any] = {
-    "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1,
+    "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1, "slow": [],
     "storage_stalled": False, "tier": "fresh",
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
@@ -28,6 +28,7 @@ WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
     "ClientsMissMember": {"missed": ["n2"]},
     "MemberSilent": {"silent": ["n2"]},
+    "MemberSlow": {"slow": ["n2"]},
     "NoSpareMember": {"spare": 0},
     "NoSpareDomain": {"critical_domains": ["A", "B"], "newly_critical_domains": ["B"]},
     "NoLeader": {"leader": None, "role": "follower"},

@@ -17,6 +17,7 @@ STATUS: dict[str, Any] = {
     "on_battery": False,
     "silent": [],
     "missed": [],
+    "slow": [],
     "spare": 1,
     "critical_domains": ["A"],
     "newly_critical_domains": [],

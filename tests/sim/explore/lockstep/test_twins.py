@@ -119,11 +119,13 @@ def test_a_vote_in_a_round_that_was_given_up_is_found(monkeypatch: pytest.Monkey
 
 def test_a_commit_rule_that_does_not_require_consecutive_rounds_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rules, "commits", lambda parent_round, child_round: True)
-    player = Player(USUAL)
-    order = Order(player.space.total, 0)
-    # About one in 2,000 scenarios reveals the bug. A search found these.
-    found = {player.play(order[place]).oracle for place in (1423, 1500, 4326)}
-    assert found & {"agreement", TERMINATION, CRASH}
+    # Only one in thousands of scenarios reveals the bug. A search found this one: (sides, who gets votes, leader) of each round.
+    rounds = [
+        ("00001", "01000", 2), ("00000", "10001", 3), ("01101", "11011", 1),
+        ("01111", "10011", 3), ("00010", "00101", 2), ("00010", "10111", 3),
+    ]  # fmt: skip
+    plans = [RoundPlan(tuple(map(int, sides)), tuple(bit == "1" for bit in hears), leader) for sides, hears, leader in rounds]
+    assert Player(USUAL).run(0, tuple(plans)).oracle in ("agreement", TERMINATION, CRASH)
 
 
 class Crashes(LedCore):
