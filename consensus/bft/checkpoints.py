@@ -285,7 +285,10 @@ class StateTransfer:
         """Index -> (certificate, block) of the targets."""
         self._sources: list[NodeId] = []
         """The peers from which the newest target's state is requested in turn."""
-        self._tries = 0
+        self._source: NodeId = ""
+        """The peer whose turn it is. Each turn takes the time `resend`, so a slow peer wastes only its own share of the time."""
+        self._turn_ends = NEVER
+        """NEVER until the first turn has begun."""
         self._ticket = 0
         """Number of the journal write (`Out.ticket`) that contains the newest target's certificate; 0 once it is durable."""
         self._vote_at = NEVER
@@ -389,11 +392,14 @@ class StateTransfer:
         if certificate is None or certificate.checkpoint.index <= max(delivered, self.target):
             return b""
         sometimes("a node is so far behind that it fetches the state of others")
-        self._targets[certificate.checkpoint.index] = (certificate, read_header(certificate))
         # This node may be among the signers, if it has lost its disk since.
         signers = [signer for signer, _ in certificate.signatures if signer != self._node]
-        self._sources = [peer for peer in dict.fromkeys((sender, *signers)) if peer in self._members]
-        self._tries = 0
+        self._sources = [peer for peer in self._members if peer == sender or peer in signers]
+        # A newer target does not change whose turn it is. Otherwise a Byzantine peer could take the first place again and again.
+        if not self._targets:
+            self._source = sender if sender in self._sources else self._sources[0]
+            self._turn_ends = NEVER
+        self._targets[certificate.checkpoint.index] = (certificate, read_header(certificate))
         return self.checkpoints.encoded()
 
     def recorded(self, ticket: int) -> None:
@@ -413,12 +419,14 @@ class StateTransfer:
             self._fetch_at = NEVER
             return
         certificate, _ = self._targets[self.target]
-        if self._tries:
+        if now >= self._turn_ends:
             sometimes("a state is requested again, from another peer")
-        peer = self._sources[self._tries % len(self._sources)]
-        self._tries += 1
-        out.install = (peer, certificate.checkpoint.meta(self._members))
-        self._fetch_at = now + self._resend
+            later = self._members[self._members.index(self._source) + 1 :]
+            self._source = next((peer for peer in later if peer in self._sources), self._sources[0])
+            self._turn_ends = NEVER
+        self._turn_ends = min(self._turn_ends, now + self._resend)
+        out.install = (self._source, certificate.checkpoint.meta(self._members))
+        self._fetch_at = self._turn_ends
 
     def reached(self, index: int, now: int) -> None:
         """Drop the targets that are not needed any more, because entries up to `index` were delivered."""

@@ -16,7 +16,8 @@ votes      collects those of all members, and makes certificates of them
 pacemaker  the current round and its timers
 pacing     lets a leader collect batches for a moment, while writes overlap
 mempool    accepts batches from clients and members
-sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members
+sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members.
+           `sources` decides whom it asks.
 reads      read barriers
 rejoining  lets a member sign again after it has lost its disk
 withheld   fetches a block that its leader has kept from this node

@@ -117,7 +117,7 @@ class Mempool:
         if self._check(kind, payload) is not None:
             if wanted:
                 # Every block that contains this batch is invalid, no matter who sent the batch.
-                for block in self._sync.got_batch(digest):
+                for block in self._sync.got_batch(digest, now):
                     self._sync.drop(block)
             else:
                 self._ignored[sender] = now + IGNORED_US
@@ -130,4 +130,4 @@ class Mempool:
         if added is not None:
             self._journal.record_soon(out, now, records.batch(sender, kind, payload))
             self._pacemaker.hurry(now)
-        return self._sync.got_batch(digest) if wanted else []
+        return self._sync.got_batch(digest, now) if wanted else []

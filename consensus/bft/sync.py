@@ -4,13 +4,15 @@
 A Byzantine member cannot exceed these bounds: At most one uncertified proposal per sender is pending. All other pending blocks
 are certified: a verified certificate shows that a quorum has voted for them. So there are no more of them than the certified
 chain has. Each peer gets a bounded number of bytes within a given time.
+
+Nor can it set the pace. What is certified is requested from its voters, who share this node's time (`sources`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from consensus.bft import chain, records
@@ -19,6 +21,7 @@ from consensus.bft.certificates import CertificateVerifier, QuorumCertificate, T
 from consensus.bft.chain import Leader
 from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadReply, ReadRequest, Rejected
+from consensus.bft.sources import Sources
 from consensus.bft.tree import TreeBlock
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
@@ -65,7 +68,14 @@ class _MissingItem:
     sources: list[NodeId]
     ask_at: int
     round: int = 0
+    holders: int = 0
+    """How many of the first `sources` are said to have it. 0 if it is not certified: only the proposer must have it then."""
     tries: int = 0
+    awaited: NodeId = ""
+    """The peer that was asked last, if the wait counts against its share of the time."""
+    asked_at: int = 0
+    asked: dict[NodeId, bytes] = field(default_factory=dict)
+    """Peer -> the block for which it was asked. That is a descendant of the missing one if other peers have sent blocks since."""
 
 
 class Synchronizer:
@@ -97,6 +107,9 @@ class Synchronizer:
         """The missing batches, by digest."""
         self._needed_by: dict[bytes, list[bytes]] = {}
         """Digest of a missing batch -> digests of the pending blocks that need it."""
+        self._sources = Sources(ledger.timing.resend)
+        self._doubted: set[NodeId] = set()
+        """Peers that have not sent a certified batch, and have yet to say whether they still have its block."""
         self._clean_at = 0
         """When to delete unneeded pending blocks, if there are many."""
 
@@ -210,7 +223,7 @@ class Synchronizer:
     # --------------------------------------------------------------------------------------- missing blocks
 
     def request(self, qc: QuorumCertificate, sources: tuple[NodeId, ...], now: int) -> None:
-        """Request the block of a verified certificate from `sources` first, then from its voters, then from the other members.
+        """Request the block of a verified certificate from `sources` and its voters, then from the other members.
         Does nothing if a block of that round or a later one is committed, or if `left_behind` is true."""
         if qc.round > self._tree.committed.block.round and not self.left_behind():
             self.request_block(qc.block, qc.round, (*sources, *(signer for signer, _ in qc.votes)), now)
@@ -222,9 +235,12 @@ class Synchronizer:
 
     def request_block(self, digest: bytes, round: int, sources: Iterable[NodeId], now: int) -> None:
         """Request a certified block of that round, unless it is pending already. `sources` are the peers to ask first."""
-        if digest not in self._blocks and not self.certify(digest):
-            self._blocks[digest] = _MissingItem(self._all_peers(sources), now, round)
-            self.deadline = min(self.deadline, now)
+        pending = self.pending.get(digest)
+        if pending is not None:
+            pending.certified = True
+            self._turn_to_voters(pending, sources, now)
+        elif digest not in self._blocks:
+            self._blocks[digest] = self._certified_item(sources, now, round)
 
     def wants_block(self, digest: bytes) -> bool:
         """Whether that block is being requested."""
@@ -243,9 +259,15 @@ class Synchronizer:
         # requested again, so no other reply would bring its ancestors.
         if self.left_behind():
             return []
+        self._doubted.discard(sender)
+        if not message.blocks:
+            return []
+        first = decode_block(message.blocks[0]).digest
+        # A Byzantine peer must not make a long reply useless by sending its first block a moment earlier.
+        known = self._count_pending(first)
         taken: list[PendingBlock] = []
         expected = b""
-        for encoded in message.blocks[:MAX_BLOCKS]:
+        for encoded in message.blocks[known:MAX_BLOCKS]:
             block = decode_block(encoded)
             if block.digest != expected and not self.wants_block(block.digest):
                 break
@@ -256,11 +278,39 @@ class Synchronizer:
                 raise Rejected("a block whose round is not above its parent's")
             taken.append(PendingBlock(block, justify, sender, False))
             expected = justify.block
+        if known or taken:
+            self._answered(sender, first, now)
+        if not taken:
+            return []
+        want = self._blocks[taken[0].block.digest]
         for pending in taken:
             self.add_pending(pending)
             if self._tree.get(pending.justify.block) is None:
                 self.request(pending.justify, (sender,), now)
-        return [taken[-1].block.digest] if taken else []
+        following = self._blocks.get(expected)
+        if want.tries and following is not None and not following.tries:
+            # The reply to the open request will bring the next blocks, too. If each block that nobody has asked for caused a new
+            # request, a Byzantine peer could fill the links of the correct ones with copies.
+            want.round = following.round
+            self._blocks[expected] = want
+        return [taken[-1].block.digest]
+
+    def _count_pending(self, digest: bytes) -> int:
+        """Return how many blocks in a row are pending, from this one to its ancestors, up to MAX_BLOCKS."""
+        count = 0
+        while count < MAX_BLOCKS and digest in self.pending:
+            digest = self.pending[digest].justify.block
+            count += 1
+        return count
+
+    def _answered(self, sender: NodeId, digest: bytes, now: int) -> None:
+        """End the request for that block, if `sender` has got one. Whatever is still missing is requested at once."""
+        for want in self._blocks.values():
+            if want.asked.get(sender) == digest:
+                self._end_wait(want, now)
+                want.asked.clear()
+                want.tries, want.ask_at = 0, now
+                self.deadline = min(self.deadline, now)
 
     # -------------------------------------------------------------------------------------- missing batches
 
@@ -287,18 +337,42 @@ class Synchronizer:
             blocks = self._needed_by.setdefault(batch, [])
             if digest not in blocks:
                 blocks.append(digest)
-            if batch not in self._batches:
-                sources = [pending.sender, pending.block.author, *(signer for signer, _ in pending.justify.votes)]
+            if batch in self._batches:
+                continue
+            sources = [pending.sender, pending.block.author, *self._voters(pending)]
+            if pending.certified:
+                self._batches[batch] = self._certified_item(sources, now + delay)
+            else:
                 self._batches[batch] = _MissingItem(self._all_peers(sources), now + delay)
                 self.deadline = min(self.deadline, now + delay)
+
+    def _voters(self, pending: PendingBlock) -> list[NodeId]:
+        """Return the voters of a block, who have stored its batches. If its certificate is not at hand, those of its parent."""
+        digest, qc = pending.block.digest, pending.justify
+        if digest in self._children:
+            qc = self.pending[self._children[digest][0]].justify
+        elif digest == self._state.high_qc.block:
+            qc = self._state.high_qc
+        return [signer for signer, _ in qc.votes]
+
+    def _turn_to_voters(self, pending: PendingBlock, voters: Iterable[NodeId], now: int) -> None:
+        """A proposal is certified. Stop relying on its author for the missing batches: it may withhold them from this node."""
+        others = [voter for voter in voters if voter != pending.block.author and voter != self._node]
+        for batch in pending.block.payload:
+            want = self._batches.get(batch)
+            if want is not None and not want.holders and others:
+                ask_at = max(now, want.asked_at + self._timing.resend // 8) if want.tries else want.ask_at
+                self._batches[batch] = self._certified_item(others, ask_at)
 
     def wants_batch(self, digest: bytes) -> bool:
         """Whether a pending block lacks that batch."""
         return digest in self._batches
 
-    def got_batch(self, digest: bytes) -> list[bytes]:
+    def got_batch(self, digest: bytes, now: int) -> list[bytes]:
         """Note that a batch has arrived. Return the digests of the pending blocks that needed it."""
-        self._batches.pop(digest, None)
+        want = self._batches.pop(digest, None)
+        if want is not None:
+            self._end_wait(want, now)
         return self._needed_by.pop(digest, [])
 
     # --------------------------------------------------------------------------------------- missing states
@@ -311,7 +385,10 @@ class Synchronizer:
     def fetch_state(self, sender: NodeId, now: int, out: Out) -> None:
         """If this node lacks blocks, fetch the state at the newest certified checkpoint. `sender` has shown a checkpoint
         certificate, so it may have deleted them."""
-        if self.behind:
+        # A Byzantine peer may keep the batches that all correct ones have deleted, and send each of them at the last moment.
+        has_deleted = sender in self._doubted and bool(self._batches)
+        self._doubted.discard(sender)
+        if self.behind or has_deleted:
             before = self._transfer.target
             target = self._transfer.add_target(sender, self._tree.committed.block.index)
             if target:
@@ -343,12 +420,16 @@ class Synchronizer:
             if want.ask_at <= now:
                 peer = self._next_peer(want, now)
                 if peer is not None:
+                    want.asked[peer] = digest
                     found.append((peer, BlockRequest(digest, MAX_BLOCKS, above)))
             due = min(due, want.ask_at)
         by_peer: dict[NodeId, list[bytes]] = {}
         blocks_too: dict[NodeId, bytes] = {}
         for digest, want in self._batches.items():
             if want.ask_at <= now:
+                if want.awaited:
+                    self._doubted.add(want.awaited)
+                    blocks_too.setdefault(want.awaited, self._needed_by[digest][0])
                 peer = self._next_peer(want, now)
                 if peer is not None:
                     by_peer.setdefault(peer, []).append(digest)
@@ -370,6 +451,17 @@ class Synchronizer:
         """Return all peers, each once, those in `sources` first."""
         return [peer for peer in dict.fromkeys((*sources, *self._committee.members)) if peer != self._node]
 
+    def _certified_item(self, holders: Iterable[NodeId], ask_at: int, round: int = 0) -> _MissingItem:
+        """Return an item that is first requested at `ask_at`, from one of `holders`."""
+        peers = [peer for peer in dict.fromkeys(holders) if peer != self._node]
+        self.deadline = min(self.deadline, ask_at)
+        return _MissingItem(self._all_peers(peers), ask_at, round, len(peers))
+
+    def _end_wait(self, want: _MissingItem, now: int) -> None:
+        if want.awaited:
+            self._sources.waited(want.awaited, want.asked_at, now)
+            want.awaited = ""
+
     def _next_peer(self, want: _MissingItem, now: int) -> NodeId | None:
         """Return the peer to ask now, and set the time of the next request. Return None if there are no peers."""
         want.ask_at = now + self._timing.resend
@@ -377,8 +469,17 @@ class Synchronizer:
             return None
         if want.tries:
             sometimes("a missing block or batch is requested again, from another peer")
+        self._end_wait(want, now)
+        if want.tries < want.holders:
+            untried = want.sources[want.tries : want.holders]
+            chosen = self._sources.least_awaited(untried) if want.tries else self._sources.choose(untried)
+            want.sources.remove(chosen)
+            want.sources.insert(want.tries, chosen)
         peer = want.sources[want.tries % len(want.sources)]
         want.tries += 1
+        want.asked_at = now
+        if want.holders:
+            want.awaited = peer
         return peer
 
 

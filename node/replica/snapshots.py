@@ -35,6 +35,10 @@ STALL_TIMEOUT_US: Final = 2_500_000
 WITNESS_STALL_TIMEOUT_US: Final = 20_000_000
 """A witness waits for the next piece of a snapshot for this many microseconds before it asks another peer. It is in no hurry, and
 its connection may be slow."""
+REPAIR_TURN_US: Final = 5_000_000
+REPAIR_BYTES_A_SECOND: Final = 5_000_000
+"""A peer has `REPAIR_TURN_US` to send the snapshot for a repair, and the time that this node's own last snapshot would take at
+this rate. Then another peer is asked, even if pieces still arrive. All links may be slow, so that one has twice the time."""
 JOURNAL_A_SNAPSHOT: Final = 8
 """A snapshot waits (`Settings.snapshot_bytes_at_most`) only until the journal has this many times the size of the last one.
 Without waiting, a busy node with a large state would write more for snapshots than for its log."""
@@ -42,7 +46,7 @@ Without waiting, a busy node with a large state would write more for snapshots t
 
 class SnapshotSearch:
     """The search for a peer's snapshot: whom this node has asked, and which offers it accepts. While pieces of a snapshot arrive,
-    from whichever peer, nobody else is asked."""
+    from whichever peer, nobody else is asked, except in a repair that takes too long (`REPAIR_TURN_US`)."""
 
     def __init__(self, digests: DigestWatch, backlog: Backlog, compaction: Compaction) -> None:
         self._digests = digests
@@ -59,6 +63,9 @@ class SnapshotSearch:
         self._pieces = 0
         self._fruitless = 0
         """Number of requests since a piece was last seen to have arrived."""
+        self._asked_at = 0
+        self._slow_turns = 0
+        """Number of peers in this search that were still sending when their time was over."""
         self._advanced_at = -NEVER
         """When a peer was asked, or when the number of fetched pieces was last seen to have grown."""
 
@@ -71,14 +78,34 @@ class SnapshotSearch:
         """Ask one peer for a snapshot of a later entry than `above`. To be called every `PACE_US` microseconds until a snapshot
         has arrived: if the peer sends nothing, or nothing more for `timeout` microseconds, a later call asks another one."""
         peers = self.peers
-        if not peers or self._advances(now, timeout):
+        if not peers:
             return
+        too_slow = self._advances(now, timeout)
+        if too_slow and (len(peers) == 1 or not self._turn_is_over(now)):
+            return
+        source = self._next_in_turn(peers, leader)
+        if too_slow:
+            self._slow_turns += 1
+            while source == self._source:
+                source = self._next_in_turn(peers, leader)
+        self._ask(source, above, False, now, effects)
+
+    def _next_in_turn(self, peers: list[NodeId], leader: NodeId | None) -> NodeId:
         # Ask the leader every second time, because it is reachable.
         source = peers[self._tries // 2 % len(peers)]
         if leader in peers and self._tries % 2 == 0:
             source = leader
         self._tries += 1
-        self._ask(source, above, False, now, effects)
+        return source
+
+    def _turn_is_over(self, now: int) -> bool:
+        """Whether the peer that sends a snapshot has had its time. A witness is in no hurry."""
+        if self._backlog.state.witness or not self._pieces:
+            return False
+        # Not the size in the offer, which a Byzantine peer may have invented.
+        newest = self._compaction.newest
+        size_bytes = newest.size if newest is not None else 0
+        return now - self._asked_at >= (REPAIR_TURN_US + size_bytes * 1_000_000 // REPAIR_BYTES_A_SECOND) << self._slow_turns
 
     def ask(self, peer: NodeId, now: int, effects: Effects) -> None:
         """Ask this peer for a snapshot of entries that this node does not know to be committed. Not for clusters with Byzantine
@@ -105,7 +132,7 @@ class SnapshotSearch:
             self._fruitless = 0  # this node has received a snapshot, or log entries, since the last request
         self._source, self._above, self._may_be_ahead = peer, above, may_be_ahead
         self._fruitless += 1
-        self._pieces, self._advanced_at = 0, now
+        self._pieces, self._advanced_at, self._asked_at = 0, now, now
         self._compaction.give_up()
         effects.peers.append((peer, StateWanted(above + 1)))
 
@@ -123,7 +150,7 @@ class SnapshotSearch:
     def stop(self) -> None:
         """Accept no more offers until a snapshot is requested again."""
         self._source = None
-        self._fruitless = 0
+        self._fruitless = self._slow_turns = 0
 
     def begin_with_leader(self) -> None:
         """Ask the leader first in the next search, instead of the peer whose turn it would be."""

@@ -3,6 +3,7 @@ hash (the *root* of the snapshot)."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from consensus.core import NEVER, NodeId, SnapshotMeta
@@ -31,6 +32,39 @@ SERVED_BYTES: Final = 8 << 20
 SERVED_EVERY_US: Final = 100_000
 """If peers may be Byzantine, each of them gets at most about `SERVED_BYTES` bytes of pieces in this many microseconds. Further
 requests in that time are ignored. Without this limit, a peer could keep the disk busy with short requests."""
+
+
+@dataclass(slots=True)
+class _AskedPeer:
+    """A peer that was asked for pieces of the current snapshot. In a BFT cluster, the core names another peer several times a
+    second. If each of them got a request each time, slow links would carry little but copies."""
+
+    piece: int = -1
+    """The piece for which it was asked last."""
+    busy_until: int = 0
+    """It gets no further request until then, unless it answers."""
+    patience: int = PIECE_TIMEOUT_US
+    repeated: bool = False
+    """Whether it was ever asked twice for a piece."""
+    answered: int = -1
+    """The piece of its last answer."""
+    denied: bool = False
+    """Whether its last answer was that it does not have the snapshot."""
+
+    def note_request(self, piece: int, now: int) -> None:
+        if self.busy_until and piece == self.piece:
+            self.repeated = True
+        self.piece, self.busy_until = piece, now + self.patience
+
+    def note_answer(self, chunk: Chunk, now: int) -> None:
+        # A second answer shows that the link is slow. Silence does not: the link may have failed for a while.
+        if self.repeated and chunk.pieces and chunk.piece == self.answered:
+            self.patience = min(2 * self.patience, MAX_PIECE_TIMEOUT)
+        if chunk.piece == self.piece:
+            self.busy_until = 0
+        elif self.busy_until:  # it is still working through earlier requests
+            self.busy_until = now + self.patience
+        self.answered, self.denied = chunk.piece, not chunk.pieces
 
 
 class Transfer:
@@ -70,7 +104,7 @@ class Transfer:
         """Peer -> (start of the current interval, bytes sent in it)."""
         self._fetching: dict[NodeId, tuple[int, int]] = {}
         """Peer -> (index of the snapshot of which it was last sent a piece, when that was)."""
-        self._asked: dict[NodeId, None] = {}
+        self._asked: dict[NodeId, _AskedPeer] = {}
         """Peers that have been asked for pieces of the current snapshot."""
         self._denying: set[NodeId] = set()
         """Those of them that have said, since the last piece arrived, that they do not have it."""
@@ -112,6 +146,11 @@ class Transfer:
         members or more: Byzantine peers alone could otherwise make this node begin again and again."""
         return self._denying >= self._asked.keys() and 3 * len(self._denying) >= len(wanted.members)
 
+    def _has_few_holders(self, wanted: SnapshotMeta) -> bool:
+        """Whether an honest peer denies having the snapshot, and those that do not deny it may all be Byzantine."""
+        denials = sum(peer.denied for peer in self._asked.values())
+        return 3 * (len(self._asked) - denials) < len(wanted.members) <= 3 * denials
+
     def timeout(self, now: int) -> list[tuple[NodeId, ChunkRequest]]:
         """Request the missing piece again, if it is due. Returns the request to send, if any."""
         if now < self.deadline:
@@ -120,14 +159,19 @@ class Transfer:
         self._repeated += 1
         return self._ask(now)
 
-    def _ask(self, now: int) -> list[tuple[NodeId, ChunkRequest]]:
+    def _ask(self, now: int, instead: NodeId | None = None) -> list[tuple[NodeId, ChunkRequest]]:
+        """Request the missing piece. `instead`: the peer to ask if `source` is still busy with an earlier request."""
         wanted = self.assembly.wanted if self.assembly is not None else None
         if self.assembly is None or wanted is None or self.source is None:
             self.deadline = NEVER
             return []
         self.deadline = now + min(self.piece_timeout << self._repeated, MAX_PIECE_TIMEOUT)
-        self._asked[self.source] = None
-        return [(self.source, ChunkRequest(self.assembly.meta.index, wanted))]
+        for name in (self.source, instead or self.source):
+            peer = self._asked.setdefault(name, _AskedPeer())
+            if not self._distrust or now >= peer.busy_until:
+                peer.note_request(wanted, now)
+                return [(name, ChunkRequest(self.assembly.meta.index, wanted))]
+        return []
 
     def receive(self, sender: NodeId, chunk: Chunk, now: int) -> list[tuple[NodeId, ChunkRequest]]:
         """Add a piece, and return the request for the next one, if any. Raises SnapshotError if the piece does not match the
@@ -138,6 +182,8 @@ class Transfer:
         if self.assembly is None or not awaited or chunk.index != self.assembly.meta.index:
             sometimes("a piece comes of a snapshot that is not being fetched")
             return []
+        if self._distrust:
+            self._asked[sender].note_answer(chunk, now)
         if chunk.pieces == 0 and self._distrust:
             sometimes("a peer denies a snapshot that a quorum has")
             self._denying.add(sender)
@@ -156,10 +202,13 @@ class Transfer:
         if not taken:
             return []
         self._denying.clear()
-        self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
+        # A Byzantine peer may offer an old snapshot that only it has kept, and send it slowly. This holds only for the first
+        # snapshot: if honest peers delete theirs early, the one that is left must be allowed to finish.
+        if self._piece_time > PIECE_TIME or not self._has_few_holders(self.assembly.meta):
+            self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
         self.piece_timeout = min(max(PIECE_TIMEOUT_US, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
         self._asked_at, self._repeated = now, 0
-        return self._ask(now)
+        return self._ask(now, sender)
 
     def complete(self) -> snapshot.Assembly | None:
         """Return the fetched snapshot if every piece has arrived, else None."""

@@ -65,6 +65,24 @@ def behind_a_liar(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     return theme
 
 
+def slow_source(rng: Random, topology: Topology, begins: list[int]) -> Theme:
+    """A node misses many blocks, and a Byzantine node then sends them as slowly as it can. There is no other fault, so the time
+    to catch up is judged (`sim.virtual.oracles.bft_catching_up`)."""
+    theme = Theme(
+        load={**_BUSY, "pause": (300_000, 700_000)},
+        timing={
+            "round": 60_000, "idle": 10_000, "backoff_most": 400_000, "resend": 200_000,
+            "snapshot_bytes": rng.choice((5_000, 8 << 20, 8 << 20, 8 << 20)), "served_bytes": 8 << 20,
+        },
+        # A round trip takes longer than the strategy waits between its messages, so it is the first that the node hears.
+        weather={"low": 1_500, "spread": 300, "bulk": 10, "loss": 0.0},
+    )  # fmt: skip
+    byzantine = _add_byzantine(theme, rng, topology, begins, ("trickle",))
+    behind = rng.choice([node for node in topology.nodes if node != byzantine])
+    theme.add("outage", begins[0], rng.randrange(1_500_000, 2_500_000), place=behind)
+    return theme
+
+
 def forked_rounds(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """In each round, one node leads and proposes a block. A Byzantine node proposes two blocks in one round, or invalid ones, or
     ones that branch off an old block, or it delays or withholds messages. Meanwhile the connections between nodes change and
@@ -124,4 +142,6 @@ def unsigned_states(rng: Random, topology: Topology, begins: list[int]) -> Theme
     return theme
 
 
-BFT_THEMES: Final = Themes(0.08, (blackouts, behind_a_liar, forked_rounds, torn_fetches, unsigned_states, hard_starts, crowd))
+BFT_THEMES: Final = Themes(
+    0.115, (blackouts, behind_a_liar, forked_rounds, torn_fetches, unsigned_states, hard_starts, crowd, *[slow_source] * 3)
+)

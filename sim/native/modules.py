@@ -22,7 +22,7 @@ _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
         "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker pacing pauses payload "
-        "reads records rejoining rotation rules signing slowness switch sync tree voter votes withheld"
+        "reads records rejoining rotation rules signing slowness sources switch sync tree voter votes withheld"
     ),
     "consensus.raft": (
         "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
@@ -46,8 +46,8 @@ _PACKAGES: Final = {
     "sim.virtual.clients": "bft_client client connection",
     "sim.virtual.disk": "memory_disk rot",
     "sim.virtual.oracles": (
-        "bft bft_chain bft_reader bft_rejoining bft_rules oracle raft raft_evidence raft_features raft_quorums raft_rules "
-        "ranking standard"
+        "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules oracle raft raft_evidence raft_features "
+        "raft_quorums raft_rules ranking standard"
     ),
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())

@@ -6,12 +6,16 @@
    final. A member that is behind must catch up first.
 3. From the same member, fetch the snapshot that the checkpoint names, as for Raft (`node.admin.backup.download`).
 
-Everything is verified as it arrives. If a member fails or is too slow, the next one is asked."""
+Everything is verified as it arrives. If a member fails, the next one is asked. Only a comparison shows whether a member is
+slow or the network is. So while steps 2 and 3 go on, other members are tried beside it, and the first complete download wins."""
 
 from __future__ import annotations
 
 import math
+from collections import Counter, deque
+from collections.abc import Callable
 from contextlib import aclosing
+from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
@@ -30,7 +34,15 @@ from node.protocol import Chunk, ChunkRequest, HistoryPart, HistoryRequest
 
 MEMBER_S: Final = 20.0
 SLOWEST_BYTES_A_SECOND: Final = 100_000
-"""A member has MEMBER_S, and the time that its verified data takes at this rate. So a Byzantine one cannot hold a backup up."""
+"""A member has MEMBER_S, and the time that the verified data of all members takes at this rate, because they may share a link."""
+RIVAL_AFTER_S: Final = 2.0
+"""After this time, one more member is asked. At most one more than may fail are asked at once, so one of them is correct."""
+TRIAL_S: Final = 1.0
+TRIAL_BYTES: Final = 4 << 20
+REST_FACTOR: Final = 3
+"""After TRIAL_S or later, a rival is dropped if an earlier member has sent TRIAL_BYTES of its snapshot meanwhile, and the rival
+less than twice as much. The next one is asked after REST_FACTOR times as long as that took. So where all are equally fast, little
+is fetched twice."""
 ATTEMPTS: Final = 3
 """How often each member is asked, whatever its failure."""
 OVERTAKEN_S: Final = 60.0
@@ -52,27 +64,106 @@ async def fetch_with(
     rounds = await _certified_rounds(dial, members, signers)
     # Those that have answered come first, the furthest before the others.
     candidates = sorted(members, key=lambda member: rounds.get(member.id, -1), reverse=True)
-    reasons: dict[str, str] = {}
-    attempt, deadline = 0, math.inf
-    while candidates:
-        attempt += 1
-        overtaken = []
-        for member in candidates:
-            reasons[member.id] = "it is too slow, or its log does not reach the newest writes"
-            with trio.move_on_after(MEMBER_S) as limit:
-                try:
-                    async with aclosing(await dial(member)) as frames:
-                        source = Source(member.id, frames, signers.committee.cluster, progress)
-                        return await _download(source, signers, max(rounds.values()), limit)
-                except (*FAILURES, ValueError) as error:
-                    reasons[member.id] = str(error) or "the connection broke"
-                    if isinstance(error, Overtaken):
-                        overtaken.append(member)
-        if attempt >= ATTEMPTS:
-            deadline = min(deadline, trio.current_time() + OVERTAKEN_S)
-            candidates = overtaken if trio.current_time() < deadline else []
-            await trio.sleep(POLL_S)
-    raise ClusterError(f"there is no backup, because no member could send one. {_listed(reasons)}", FAILED)
+    return await _Race(dial, candidates, signers, max(rounds.values()), progress).run()
+
+
+@dataclass(eq=False)
+class _Attempt:
+    """The download from one member. `earlier`: the attempts that were running when it began -> their `snapshot_bytes` then."""
+
+    member: Member
+    limit: trio.CancelScope
+    began_s: float
+    earlier: dict[_Attempt, int]
+    verified_bytes: int = 0
+    snapshot_bytes: int = 0
+    percent: int = 0
+    dropped: bool = False
+
+    def is_needless(self, running: list[_Attempt]) -> bool:
+        """Whether an earlier attempt is about as fast. Its blocks do not count: a Byzantine member may send years of them."""
+        gains = [other.snapshot_bytes - before for other, before in self.earlier.items() if other in running]
+        gained = max(gains, default=0)
+        return gained >= TRIAL_BYTES and self.verified_bytes < 2 * gained
+
+
+class _Race:
+    """Downloads from the candidates, in their order, until one has sent a history that is final up to `round`."""
+
+    def __init__(self, dial: Dial, candidates: list[Member], signers: PublicKeys, round: int, progress: Watch) -> None:
+        self._dial = dial
+        self._signers = signers
+        self._round = round
+        self._progress = progress
+        self._waiting = deque(candidates)
+        self._running: list[_Attempt] = []
+        self._rival_at_s = 0.0
+        self._failures: Counter[str] = Counter()
+        self._overtaken_until_s = math.inf
+        self._reasons: dict[str, str] = {}
+        self._result: tuple[History, Snapshot | None] | None = None
+
+    async def run(self) -> tuple[History, Snapshot | None]:
+        """Return the first complete download. Raises ClusterError."""
+        async with trio.open_nursery() as nursery:
+            while self._waiting or self._running:
+                now = trio.current_time()
+                self._drop_needless(now)
+                has_room = len(self._running) <= self._signers.committee.stop and now >= self._rival_at_s
+                if self._waiting and (has_room or not self._running):
+                    earlier = {other: other.snapshot_bytes for other in self._running}
+                    attempt = _Attempt(self._waiting.popleft(), trio.CancelScope(deadline=now + MEMBER_S), now, earlier)
+                    self._running.append(attempt)
+                    self._rival_at_s = now + RIVAL_AFTER_S
+                    nursery.start_soon(self._try, attempt, nursery.cancel_scope)
+                await trio.sleep(POLL_S)
+        if self._result is None:
+            raise ClusterError(f"there is no backup, because no member could send one. {_listed(self._reasons)}", FAILED)
+        return self._result
+
+    def _drop_needless(self, now: float) -> None:
+        for attempt in self._running:
+            if not attempt.dropped and now - attempt.began_s >= TRIAL_S and attempt.is_needless(self._running):
+                attempt.dropped = True
+                attempt.limit.cancel()
+                self._rival_at_s = now + max(RIVAL_AFTER_S, REST_FACTOR * (now - attempt.began_s))
+
+    async def _try(self, attempt: _Attempt, race: trio.CancelScope) -> None:
+        def arrived(size_bytes: int, of_snapshot: bool) -> None:
+            attempt.verified_bytes += size_bytes
+            attempt.snapshot_bytes += size_bytes if of_snapshot else 0
+            for running in self._running:
+                running.limit.deadline += size_bytes / SLOWEST_BYTES_A_SECOND
+
+        def progress(percent: int, problem: str) -> None:
+            attempt.percent = percent
+            if percent >= max(running.percent for running in self._running):
+                self._progress(percent, problem)
+
+        member, overtaken = attempt.member, False
+        reason = "it is too slow, or its log does not reach the newest writes"
+        with attempt.limit:
+            try:
+                async with aclosing(await self._dial(member)) as frames:
+                    source = Source(member.id, frames, self._signers.committee.cluster, progress)
+                    self._result = await _download(source, self._signers, self._round, arrived)
+            except (*FAILURES, ValueError) as error:
+                reason, overtaken = str(error) or "the connection broke", isinstance(error, Overtaken)
+        self._running.remove(attempt)
+        if self._result is not None:
+            race.cancel()
+        elif attempt.dropped or self._may_try_again(member, reason, overtaken):
+            self._waiting.append(member)
+
+    def _may_try_again(self, member: Member, reason: str, overtaken: bool) -> bool:
+        """Count a failure, and return whether to ask that member again."""
+        self._reasons[member.id] = reason
+        self._failures[member.id] += 1
+        if self._failures[member.id] < ATTEMPTS:
+            return True
+        if overtaken:
+            self._overtaken_until_s = min(self._overtaken_until_s, trio.current_time() + OVERTAKEN_S)
+        return overtaken and trio.current_time() < self._overtaken_until_s
 
 
 async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: PublicKeys) -> dict[str, int]:
@@ -111,12 +202,11 @@ async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: Pu
     return rounds
 
 
-async def _download(source: Source, signers: PublicKeys, round: int, limit: trio.CancelScope) -> tuple[History, Snapshot | None]:
-    """Fetch a history that is final up to `round`. Raises ValueError if something is invalid, or one of `FAILURES`."""
-
-    def arrived(size_bytes: int) -> None:
-        limit.deadline += size_bytes / SLOWEST_BYTES_A_SECOND
-
+async def _download(
+    source: Source, signers: PublicKeys, round: int, arrived: Callable[[int, bool], None]
+) -> tuple[History, Snapshot | None]:
+    """Fetch a history that is final up to `round`. `arrived` is called with each number of verified bytes, and whether they are
+    of the snapshot. Raises ValueError if something is invalid, or one of `FAILURES`."""
     await source.greet()
     history = History(signers, (await source.ask_until_done(HistoryRequest(0), HistoryPart)).checkpoint)
     meta = history.checkpoint.checkpoint.meta(signers.committee.members) if history.checkpoint else None
@@ -129,12 +219,12 @@ async def _download(source: Source, signers: PublicKeys, round: int, limit: trio
         for encoded in part.blocks:
             batches = list(islice(remaining, len(decode_block(encoded).payload)))
             history.add(encoded, batches)
-            arrived(len(encoded) + sum(map(len, batches)))
+            arrived(len(encoded) + sum(map(len, batches)), False)
         if not part.blocks:
             await trio.sleep(POLL_S)
     if meta is None:
         return history, None
-    assembly = await source.pieces(meta, arrived)
+    assembly = await source.pieces(meta, lambda size_bytes: arrived(size_bytes, True))
     return history, (assembly.manifest, assembly.chunks)
 
 

@@ -7,7 +7,8 @@ One node is enough, and it need not lead. There are three steps:
 2. Ask for a snapshot that is at least as recent. The node takes one if it has none.
 3. Fetch the pieces, and check each against the snapshot's root.
 
-If a node fails in any step, the next one is asked."""
+If a node fails in any step, the next one is asked. So it is if a node sends slowly; the fastest of such nodes is asked again at
+the end. Nodes are not tried side by side, as in `bft_download`, because each of them would have to write a snapshot."""
 
 from __future__ import annotations
 
@@ -52,6 +53,9 @@ BARRIER_S: Final = 10.0
 BUSY_S: Final = 1800.0
 """How long a node may answer that it is busy. A snapshot of a large state takes minutes on a slow disk."""
 POLL_S: Final = 0.05
+SLOW_AFTER_S: Final = 10.0
+SLOW_BYTES_A_SECOND: Final = 1_000_000
+"""A node is slow if it has sent pieces for SLOW_AFTER_S or longer, and on average at less than this rate."""
 OFFERS: Final = 5
 """How often a node is asked for a snapshot, if it removes each before it is fetched. It keeps one whose transfer has begun."""
 
@@ -71,6 +75,14 @@ class NodeUnusable(Exception):
 
 class Overtaken(NodeUnusable):
     """The node does not have what it has named, as when it has just compacted its journal. It is worth asking it again."""
+
+
+class _Slow(NodeUnusable):
+    """The node sends so slowly that the others are worth a try."""
+
+    def __init__(self, bytes_a_second: float) -> None:
+        super().__init__(f"it sends only {bytes_a_second:,.0f} bytes a second")
+        self.bytes_a_second = bytes_a_second
 
 
 FAILURES: Final = (NodeUnusable, HandshakeError, FrameError, SnapshotError, trio.BrokenResourceError)
@@ -104,8 +116,11 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
     candidates = deque(members)
     postponed: set[str] = set()
     reasons: dict[str, str] = {}
-    while candidates:
-        member = candidates.popleft()
+    slow: dict[Member, float] = {}
+    while candidates or slow:
+        patient = not candidates or (len(candidates) == 1 and not slow)
+        member = candidates.popleft() if candidates else max(slow, key=slow.__getitem__)
+        slow.pop(member, None)
         try:
             frames = await dial(member)
             try:
@@ -118,9 +133,11 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
                     candidates.append(member)
                     continue
                 index = await source.confirmed_index(status["uptime_us"], barrier_s)
-                return await source.snapshot(index)
+                return await source.snapshot(index, patient=patient)
             finally:
                 await frames.aclose()
+        except _Slow as error:
+            slow[member] = error.bytes_a_second
         except FAILURES as error:
             reasons[member.id] = str(error) or "the connection broke"
     listed = ". ".join(f"{node}: {reason}" for node, reason in sorted(reasons.items()))
@@ -168,20 +185,31 @@ class Source:
             await trio.sleep(POLL_S)
         raise NodeUnusable(f"no majority has confirmed within {barrier_s:.0f} s that its state is up to date")
 
-    async def snapshot(self, index: int) -> Assembly:
-        """Fetch a snapshot of entry `index` or later. Raises SnapshotError if a piece does not match its hash."""
+    async def snapshot(self, index: int, *, patient: bool = True) -> Assembly:
+        """Fetch a snapshot of entry `index` or later. Raises SnapshotError if a piece does not match its hash. Unless `patient`,
+        a slow node counts as unusable."""
         for _ in range(OFFERS - 1):
             with contextlib.suppress(Overtaken):
-                return await self._offered_snapshot(index)
-        return await self._offered_snapshot(index)
+                return await self._offered_snapshot(index, patient)
+        return await self._offered_snapshot(index, patient)
 
-    async def _offered_snapshot(self, index: int) -> Assembly:
+    async def _offered_snapshot(self, index: int, patient: bool) -> Assembly:
         offer = await self.ask_until_done(StateWanted(index), StateOffer)
         if offer.index < index:
             raise NodeUnusable(f"it offers the state after entry {offer.index}, but entry {index} is needed")
-        return await self.pieces(SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size))
+        began_s, received_bytes = trio.current_time(), 0
 
-    async def pieces(self, meta: SnapshotMeta, arrived: Callable[[int], None] = lambda size_bytes: None) -> Assembly:
+        def arrived(size_bytes: int) -> None:
+            nonlocal received_bytes
+            received_bytes += size_bytes
+            took_s = trio.current_time() - began_s
+            if not patient and took_s >= SLOW_AFTER_S and received_bytes < min(offer.size, took_s * SLOW_BYTES_A_SECOND):
+                raise _Slow(received_bytes / took_s)
+
+        meta = SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size)
+        return await self.pieces(meta, arrived)
+
+    async def pieces(self, meta: SnapshotMeta, arrived: Callable[[int], None]) -> Assembly:
         """Fetch the snapshot with this description. `arrived` is called with the size of each new chunk. Raises SnapshotError."""
         assembly = Assembly(meta, Identity(self._cluster, self._node), lazy=True)
         received_bytes = 0

@@ -21,6 +21,7 @@ from sim.faults.byzantine.rewind import Rewind
 from sim.faults.byzantine.scheming import Schemer
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
 from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
+from sim.faults.byzantine.trickle import Trickle
 
 _STATES: Final = 64
 """How many snapshot transfers are remembered."""
@@ -188,6 +189,6 @@ class AnyLie(Whimsical):
     of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
-_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping)
+_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping, Trickle)
 STRATEGIES: Final[dict[str, type[Strategy]]] = {kind.name: kind for kind in _KINDS}
 """Name -> strategy, for all strategies."""

@@ -22,6 +22,7 @@ from node.storage.compaction import UNREADABLE
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
+from sim.virtual.oracles.bft_catching_up import CatchingUp
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_reader import CHECKPOINT, COMMANDS, OPENING, Reader
 from sim.virtual.oracles.bft_rejoining import Rejoins
@@ -206,6 +207,7 @@ BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (
     TrueAges,
     Chain,
     Rejoins,
+    CatchingUp,
     Checkpoints,
     Blame,
 )

@@ -15,7 +15,7 @@ from consensus.bft.block import Block, batch_digest, decode_block
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate
 from consensus.bft.chain import leader_of
 from consensus.bft.checkpoints import StateTransfer
-from consensus.bft.messages import Batch, BlockRequest, Certificates, CheckpointVote, Proposal
+from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, CheckpointVote, Proposal
 from consensus.bft.signing import checkpoint_statement
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, EntryKind, Out, SnapshotMeta, entry_position
@@ -125,6 +125,21 @@ def test_a_state_is_fetched_only_if_a_quorum_has_signed_its_hash() -> None:
     assert solo.installs == []
     assert solo.core.rejected["invalid certificate"] == 3
     show(solo, "n3", good)
+    assert solo.installs
+
+
+def test_a_member_fetches_a_state_if_one_peer_has_deleted_a_batch_although_another_may_still_send_it() -> None:
+    solo = Solo("n1", timing=TIMING)
+    blocks = grown(solo, 3)
+    solo.give("n2", Certificates(1, solo.qc(blocks[-1]).encode(), b"", b""))
+    solo.give("n2", Blocks([block.encoded for block in reversed(blocks)]))
+    (silent,) = {peer for peer, message in solo.now if type(message) is BatchRequest}
+    solo.now.clear()
+    solo.pass_time(TIMING.resend)
+    assert (silent, BlockRequest(blocks[0].digest, 1, 0)) in solo.now
+    assert not solo.core.sync.behind
+    solo.give(silent, Certificates(1, b"", b"", certificate(solo, blocks[1]).encode()))
+    solo.sync()
     assert solo.installs
 
 
@@ -314,13 +329,13 @@ def apply(transfer: StateTransfer, *blocks: Block) -> None:
         transfer.applied(block.index, STATE)
 
 
-def fetch(transfer: StateTransfer, block: Block, sender: str = "b") -> Out:
-    """Start to fetch the state after `block`, at time 0."""
+def fetch(transfer: StateTransfer, block: Block, sender: str = "b", now: int = 0) -> Out:
+    """Start to fetch the state after `block`."""
     out = Out()
     transfer.checkpoints.offer(certificate_of(block))
     assert transfer.add_target(sender, 0)
     transfer.recorded(1)
-    transfer.persisted(1, 0, out)
+    transfer.persisted(1, now, out)
     return out
 
 
@@ -434,6 +449,13 @@ def test_a_state_is_requested_again_only_when_the_resend_time_has_passed(transfe
     assert out.install is None, "later writes to the journal cause no request"
     assert timeout(transfer, RESEND - 1).install is None
     assert timeout(transfer, RESEND).install == ("c", meta_of(ONE))
+
+
+def test_a_newer_target_neither_gives_its_sender_the_first_place_nor_prolongs_a_turn(transfer: StateTransfer) -> None:
+    fetch(transfer, ONE, "b")
+    assert timeout(transfer, RESEND).install == ("c", meta_of(ONE))
+    assert fetch(transfer, TWO, "b", now=RESEND + 1).install == ("c", meta_of(TWO))
+    assert timeout(transfer, 2 * RESEND).install == ("d", meta_of(TWO))
 
 
 def test_fetching_goes_on_until_the_log_reaches_the_newest_target(transfer: StateTransfer) -> None:

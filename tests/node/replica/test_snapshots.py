@@ -448,6 +448,24 @@ def test_commands_cause_a_snapshot_if_they_exceed_the_limit_and_the_rest_is_over
     assert parts.schedule.is_due(now, "") is due
 
 
+@pytest.mark.parametrize("leader", [None, "a"])
+@pytest.mark.parametrize(("witness", "turns"), [(False, [(0, "a"), (5, "b"), (15, "a"), (35, "b")]), (True, [(0, "a")])])
+def test_a_repair_leaves_a_peer_that_sends_slowly_and_gives_the_next_one_twice_the_time(
+    leader: str | None, witness: bool, turns: list[tuple[int, str]]
+) -> None:
+    parts = Parts(("me", "a", "b"), witness=witness)
+    manifest = make_manifest(ME, 9, 1, bytes(32), ["me", "a", "b"], [b"state"] * 100)
+    asked: list[tuple[int, str]] = []
+    for second in range(40):
+        now, effects = second * 1_000_000, Effects()
+        parts.search.ask_in_turn(5, leader, now, effects)
+        asked += [(second, peer) for peer, _ in effects.peers]
+        source, piece = asked[-1][1], parts.compaction.fetched_pieces
+        parts.compaction.offered(source, manifest.meta, now, effects)
+        parts.compaction.receive(source, Chunk(9, piece, 101, b"state" if piece else manifest.encode()), now, effects)
+    assert asked == turns
+
+
 def after_a_large_snapshot(at_most: int) -> Parts:
     parts = Parts(settings=replace(SETTINGS, snapshot_bytes_at_most=at_most))
     parts.state.machine.apply([append(b"k", bytes(BYTES))])

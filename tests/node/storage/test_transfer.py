@@ -389,3 +389,50 @@ def test_a_corrupt_snapshot_is_noted_as_damage_and_a_missing_one_changes_nothing
         far.serve("you", ChunkRequest(index, 0), 0)
         noted.append(far.damaged)
     assert noted == [False, True, True]
+
+
+def fetch_in_turn(piece_us: dict[str, int], pieces: int = 20) -> tuple[int, int]:
+    """Fetch a snapshot while the core names another peer five times a second. Each peer sends one piece after the other, and
+    needs these times for each. Returns how long it took, and the number of requests."""
+    far, wanted, _ = source(chunks=[b"piece"] * (pieces - 1))
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    peers, free_at = list(piece_us), dict.fromkeys(piece_us, 0)
+    under_way: dict[int, list[tuple[str, ChunkRequest]]] = {}
+    requests = 0
+    for now in range(0, 1_000_000_000, 10_000):
+        asked = [] if now % 200_000 else here.fetch(peers[now // 200_000 % len(peers)], wanted, now)
+        for peer, request in under_way.pop(now, []):
+            asked += here.receive(peer, served(far, request), now)
+        if here.complete() is not None:
+            return now, requests
+        for peer, request in asked + here.timeout(now):
+            requests += 1
+            free_at[peer] = max(now, free_at[peer]) + piece_us[peer]
+            under_way.setdefault(free_at[peer], []).append((peer, request))
+    raise AssertionError("the snapshot is never complete")
+
+
+@pytest.mark.parametrize("piece_us", [900_000, 5_000_000])
+def test_slow_links_are_not_filled_with_copies_although_the_core_names_another_peer_all_the_time(piece_us: int) -> None:
+    took, requests = fetch_in_turn(dict.fromkeys("abc", piece_us))
+    assert took < 1.6 * 20 * piece_us
+    assert requests <= 3 * 20 + 30, "one for each peer and piece, and some until the speed of the links is known"
+
+
+@pytest.mark.parametrize("slow_us", [190_000, 900_000, 100_000_000])
+def test_a_slow_peer_that_is_asked_first_wastes_only_its_share_of_the_time(slow_us: int) -> None:
+    took, _ = fetch_in_turn({"slow": slow_us, "b": 10_000, "c": 10_000}, pieces=100)
+    assert took <= 1.5 * 100 * 10_000 + 200_000
+
+
+def test_a_snapshot_that_only_one_peer_of_three_has_kept_is_given_up_although_its_pieces_arrive() -> None:
+    chunks = [b"piece"] * 100
+    old = make_manifest(ME, 9, 1, bytes(32), FOUR, chunks)
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    for peer in "abc":
+        here.fetch(peer, old.meta, 0)
+    for peer in "ab":
+        here.receive(peer, Chunk(9, 0, 0, b""), 0)
+    for piece, data in enumerate([old.encode(), *chunks[: STALLED // PIECE_TIME]]):
+        here.receive("c", Chunk(9, piece, 101, data), piece * PIECE_TIME)
+    assert here.fetch("a", of_four(12), STALLED) == [("a", ChunkRequest(12, 0))]

@@ -16,6 +16,7 @@ from consensus.bft import core as cores
 from consensus.bft import rules
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.core import BftCore
+from consensus.bft.sources import Sources
 from consensus.bft.voter import Voter
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
 from node.state.blocks import PLACES
@@ -101,6 +102,19 @@ def test_a_member_rejoins_through_power_cuts_beside_one_that_replays_the_past(ki
     assert (result.outcome, result.text) == ("ok", "")
     assert result.notes["rejoins"] == 1
     assert not result.lost
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("stays", [False, True])
+def test_a_member_that_stays_with_a_slow_source_is_reported(stays: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if stays:
+        monkeypatch.setattr(Sources, "choose", lambda self, candidates: candidates[0])
+    slow = Fault(0, "byzantine", 100_000, 7_000_000, {"node": "n2", "variant": "trickle"})
+    dark = Fault(1, "outage", 200_000, 1_700_000, {"place": "n4"})
+    timing = {"round": 60_000, "idle": 10_000, "backoff_most": 400_000}
+    result, _ = run(slow, dark, duration=7_000_000 if stays else 3_000_000, timing=timing, load=Load())
+    assert result.oracle == ("catching up" if stays else "")
+    assert result.notes["timed catch-ups"]
 
 
 @pytest.mark.medium

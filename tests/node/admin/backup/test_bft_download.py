@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -129,6 +129,46 @@ async def test_there_is_no_backup_without_a_quorum(autojump_clock: MockClock) ->
 async def test_there_is_no_backup_if_nobody_proves_the_newest_writes(autojump_clock: MockClock) -> None:
     with pytest.raises(ClusterError, match="a: it is too slow, or its log does not reach the newest writes"):
         await fetch(ScriptedMember(committed=WRITES), behind(), behind(), ScriptedMember("down"))
+
+
+PIECES, MIB = 200, 1 << 20
+
+
+async def race(monkeypatch: pytest.MonkeyPatch, **piece_s: Callable[[], float]) -> int:
+    """Fetch a large state from members that need these times for a piece. Returns how many pieces they have sent together."""
+    sent = 0
+
+    async def download(source: Any, signers: Any, round: int, arrived: Callable[[int, bool], None]) -> tuple[History, None]:
+        nonlocal sent
+        for _ in range(PIECES):
+            await trio.sleep(piece_s[source._node]())
+            sent += 1
+            arrived(MIB, True)
+        return History(SIGNERS, b""), None
+
+    monkeypatch.setattr(bft_download, "_download", download)
+    await fetch(ScriptedMember(certified=WRITES + 1, delay_s=0.001), ScriptedMember(), ScriptedMember(), ScriptedMember())
+    return sent
+
+
+@pytest.mark.parametrize(("quick_until_s", "slow_s"), [(0, 10), (0, 0.5), (8, 10)])
+async def test_a_member_that_is_asked_first_and_sends_slowly_does_not_set_the_pace(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, quick_until_s: int, slow_s: float
+) -> None:
+    def first() -> float:
+        return 0.1 if trio.current_time() < quick_until_s else slow_s
+
+    await race(monkeypatch, a=first, b=lambda: 0.1, c=lambda: 0.1, d=lambda: 0.1)
+    assert trio.current_time() < quick_until_s + PIECES * 0.1 + 3
+
+
+@pytest.mark.parametrize("piece_s", [0.1, pytest.param(2, marks=pytest.mark.medium)])
+async def test_if_all_members_are_equally_fast_the_first_one_finishes_and_little_is_fetched_twice(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, piece_s: float
+) -> None:
+    sent = await race(monkeypatch, **dict.fromkeys("abcd", lambda: piece_s))
+    assert trio.current_time() < PIECES * piece_s + 1
+    assert sent < 1.3 * PIECES
 
 
 def test_a_child_of_a_later_round_than_the_next_makes_nothing_final() -> None:

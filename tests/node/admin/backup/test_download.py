@@ -32,6 +32,7 @@ class ScriptedNode:
     role: str = "follower"
     fault: str = ""
     barrier_s: float = 1.0
+    piece_s: float = 0.0
     pieces_sent: int = 0
     answers: list[Any] = field(default_factory=list)
     began_s: float = 0.0
@@ -42,6 +43,7 @@ class ScriptedNode:
 
     async def receive(self) -> list[Any]:
         await trio.sleep(float("inf") if self.fault == "hangs" else 0.001)
+        await trio.sleep(self.piece_s * sum(type(answer) is Chunk for answer in self.answers))
         if self.fault == "ends" and self.pieces_sent == 2:
             return []
         answers, self.answers = self.answers, []
@@ -106,6 +108,15 @@ async def test_a_node_without_a_majority_sends_no_backup(autojump_clock: MockClo
 
 async def test_a_node_that_has_removed_the_offered_snapshot_is_asked_for_its_next(autojump_clock: MockClock) -> None:
     assert (await fetch(ScriptedNode(fault="compacts"))).manifest.index == NEW_INDEX
+
+
+@pytest.mark.parametrize(("piece_s", "sent"), [((25, 0), [2, 3]), ((25, 8, 20), [2, 5, 2]), ((25,), [3])])
+async def test_a_slow_node_is_left_for_the_next_and_if_all_are_slow_the_fastest_sends_the_backup(
+    autojump_clock: MockClock, piece_s: tuple[int, ...], sent: list[int]
+) -> None:
+    nodes = [ScriptedNode(piece_s=seconds) for seconds in piece_s]
+    assert list((await fetch(*nodes)).chunks) == CHUNKS
+    assert [node.pieces_sent for node in nodes] == sent
 
 
 async def test_the_leader_is_asked_last(autojump_clock: MockClock) -> None:
