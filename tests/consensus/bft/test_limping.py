@@ -17,6 +17,7 @@ from consensus.bft.messages import BlockRequest, Blocks, Certificates, Proposal,
 from consensus.bft.timing import Timing
 from consensus.bft.withheld import PATIENCE_US
 from consensus.core import EntryKind, entry_payload
+from sim.bench.wan.network import ROUND_TRIPS_MS
 from sim.cores import Cluster
 from sim.faults.byzantine.keys import Notary
 
@@ -180,6 +181,10 @@ def on_a_line(*places_ms: int) -> Callable[[str, str], int]:
     return lambda source, dest: 500 + 1000 * abs(places_ms[int(source[1:])] - places_ms[int(dest[1:])])
 
 
+def in_regions(*regions: str) -> Callable[[str, str], int]:
+    return lambda source, dest: int(500 * ROUND_TRIPS_MS[regions[int(source[1:])]][regions[int(dest[1:])]])
+
+
 def busy_machine() -> Callable[[str, str], int]:
     rng = Random(1)
     return lambda source, dest: rng.randrange(200, 8_000) + (rng.randrange(200_000) if rng.random() < 0.02 else 0)
@@ -188,13 +193,19 @@ def busy_machine() -> Callable[[str, str], int]:
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "delay",
-    [on_a_line(0, 0, 40, 40), on_a_line(0, 40, 0, 40), on_a_line(0, 30, 70, 130), on_a_line(0, 45, 140, 35), busy_machine()],
+    [
+        on_a_line(0, 0, 40, 40),
+        on_a_line(0, 40, 0, 40),
+        on_a_line(0, 30, 70, 130),
+        in_regions("us-east-1", "eu-central-1", "ap-northeast-1", "eu-west-1"),
+        busy_machine(),
+    ],
     ids=["two sites", "two sites in turn", "four regions", "one region is far", "busy"],
 )
 def test_nobody_is_slow_on_a_wide_network_or_a_busy_machine(delay: Callable[[str, str], int]) -> None:
     run = Run(delay=delay)
     for _ in range(20):
-        run.write(0.5)
+        run.write(0.7)
         assert not any(run.slow().values())
 
 
@@ -212,6 +223,15 @@ def test_a_pause_to_collect_batches_is_not_taken_for_slowness_and_hides_none() -
     write_steadily(late, 2)
     assert not any(healthy.slow().values())
     assert late.slow()["m00"] == [LIMPER]
+
+
+@pytest.mark.medium
+def test_a_leader_is_not_slow_because_it_is_the_only_one_that_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    run = Run(delay=lambda *_: 2_000)
+    for name in run.names[:3]:
+        monkeypatch.setattr(run.cores[name]._pacing, "propose_at", lambda parent, now: now)
+    write_steadily(run, 2)
+    assert not any(run.slow().values())
 
 
 def test_leaders_that_wait_for_work_are_not_slow() -> None:
