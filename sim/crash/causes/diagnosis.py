@@ -91,9 +91,16 @@ def _what_was_not_synced(difference: Difference, view: View) -> tuple[str, str]:
     call, file = view.history.calls[difference.call], view.names.get(difference.name)
     if call.op in (Op.WRITE, Op.RESIZE):
         return "it was not synced", f"an fsync of {difference.name}"
-    if file and file.pieces and file.pieces[0].call < difference.call:
-        return "neither it nor its folder was synced", f"an fsync of the file, and then one of {in_words(call.folder)},"
+    first_write = min((piece.call for piece in file.pieces), default=None) if file else None
+    if first_write is not None and _is_promised_with(first_write, difference, view):
+        return "neither it nor its folder was synced", f"an fsync of the file and of {in_words(call.folder)}"
     return "its folder was not synced", f"an fsync of {in_words(call.folder)}"
+
+
+def _is_promised_with(write: int, difference: Difference, view: View) -> bool:
+    """Whether a write came before the change of a name, or at least before the acknowledgement that followed it."""
+    acknowledgement = view.history.acknowledgement_after(write, view.position)
+    return write < difference.call or (acknowledgement is not None and acknowledgement == difference.acknowledgement)
 
 
 def _participle(call: Call, name: str) -> str:

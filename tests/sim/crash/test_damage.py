@@ -100,6 +100,13 @@ def test_a_file_that_is_lost_with_its_name_is_rebuilt_from_the_trace(program):
     assert program.repaired() == {"head": b"new"}
 
 
+def test_a_new_file_that_was_written_before_the_acknowledgement_needs_both_syncs(program):
+    program.call(Op.CREATE, "log", "a")
+    program.write("log", "a", 0, b"1")
+    program.acknowledge()
+    assert program.explain() == ["log was created before acknowledgement 1, but neither it nor its folder was synced."]
+
+
 def test_a_rename_that_has_overtaken_its_data(program):
     replace_head(program, synced=False)
     program.sync(".", "top", type=FileType.FOLDER)

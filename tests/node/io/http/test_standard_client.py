@@ -196,7 +196,8 @@ async def test_the_program_in_the_documentation_prints_what_the_documentation_sa
     assert len(program.splitlines()) <= 15
     pairs = re.findall(r"(\d+):(\d+)", re.findall(r"model observe (.*)", page)[0])
     interactions = [{"user": int(user), "item": int(item)} for user, item in pairs]
-    node = Node(RealCluster(tmp_path, 1, machine="ranking", ranking={"model": 3, "rules": 2}).load("n1"))  # as `cluster up` makes it
+    settings = {"model": 3, "rules": 2}  # those of `cluster up`
+    node = Node(RealCluster(tmp_path, 1, machine="ranking", ranking=settings).load("n1"))
 
     def run() -> str:
         assert node.config.http is not None
