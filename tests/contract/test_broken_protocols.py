@@ -135,7 +135,7 @@ class SendsToItself(FixedLeader):
         super().timeout(now, out)
 
 
-def run_tests(kind: Any) -> None:
+def run_tests(kind: Any, bft_seeds: int = 3) -> None:
     """Run a short version of the conformance tests."""
 
     def make(node: str, members: Sequence[str], rng: random.Random) -> Any:
@@ -146,7 +146,7 @@ def run_tests(kind: Any) -> None:
             return kind(node, committee(members), notary(tuple(members), 0).keyring(node), rng, timing)
         return kind(node, members, rng)
 
-    for seed in range(3 if issubclass(kind, BftCore) else 8):
+    for seed in range(bft_seeds if issubclass(kind, BftCore) else 8):
         bench = Bench(make, 3, seed)
         bench.settle()
         for token, node in enumerate(bench.hosts.values()):
@@ -185,7 +185,7 @@ def run_tests(kind: Any) -> None:
 )
 def test_a_protocol_that_breaks_a_rule_fails_with_the_name_of_that_rule(kind: Any, words: str) -> None:
     with pytest.raises(AssertionError, match=words):
-        run_tests(kind)
+        run_tests(kind, bft_seeds=20)  # it ends at the first seed that shows the mistake, and not every seed does
 
 
 @pytest.mark.parametrize("kind", [FixedLeader, RaftCore, BftCore])
