@@ -1,7 +1,12 @@
 """Check whether a history of a register or of a key-value store is linearizable.
 
-Exit codes: 0 linearizable, 1 not linearizable, 2 unreadable or ambiguous input, or no client operation in it, 3 undecided
-within the limits of time and memory, 4 an error in the checker itself.
+\b
+Exit codes:
+  0  The history is linearizable.
+  1  It is not linearizable.
+  2  The input is unreadable or ambiguous, or has no client operation.
+  3  The checker ran out of time or memory before it could decide.
+  4  The checker itself failed.
 """
 
 from __future__ import annotations
@@ -238,26 +243,28 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
 @click.command(TOOL, help=__doc__)
 @click.argument(
     "file",
-    help="A history in EDN (Jepsen, Maelstrom, Knossos, Porcupine) or JSON lines, Jepsen's history.txt or log, this "
-    "project's history.jsonl, or the folder of a test. It may be packed. `-` reads standard input.",
+    help="The history. This can be EDN (from Jepsen, Maelstrom, Knossos or Porcupine), JSON lines, Jepsen's history.txt or log, "
+    "this project's history.jsonl, or the folder of a test. The file may be compressed, and `-` reads standard input.",
 )
 @click.option("--model", type=click.Choice(list(MODELS)), required=True, help="The data type that the clients used.")
 @click.option("--format", "form", type=click.Choice(FORMATS), help="Format of FILE.  [default: detected]")
-@click.option("--initial", metavar="VALUE", help="First value of the register, or of every key, in EDN or JSON.  [default: nil]")
+@click.option(
+    "--initial", metavar="VALUE", help="Value of the register or of every key at the start, in EDN or JSON.  [default: nil]"
+)
 @click.option(
     "--order",
     type=click.Choice(ORDERS),
-    help="What gives the order of events.  [default: the lines, but the times must not change the verdict]",
+    help="Order the events by their lines or by their times.  [default: by lines, if both give the same verdict]",
 )
 @click.option(
     "--budget",
     default=60.0,
     type=Finite(0, min_open=True),
     show_default=True,
-    help="Time limit in seconds, after which the result is undecided.",
+    help="Give up after this many seconds, with the result `undecided`.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
-@click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="Also draw the history, to this HTML file.")
+@click.option("--picture", type=click.Path(path_type=Path, dir_okay=False), help="Also draw the history in this HTML file.")
 def main(
     file: str,
     model: str,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -20,13 +20,15 @@ from sim.report.facts import RunFacts, Violation
 from sim.virtual import plan as plans
 from sim.virtual.faults import catalogue
 from sim.virtual.plan import Plan, unusual
-from sim.virtual.result import OK, RunResult
+from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
 SEEDS_FOLDER: Final = "partition-seeds-"
 """Prefix of the temporary folder in which `ridethrough partition replay N --mutant NAME` stores the plan of seed N, as
 `seed-N.json`."""
+FAILURES: Final = {VIOLATION: "violation", CRASH: "crash", LIVENESS: "liveness failure"}
+"""Outcome of a run -> what it is called in a sentence."""
 
 
 @dataclass(slots=True)
@@ -127,9 +129,18 @@ def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
 def verdict_lines(result: RunResult) -> list[str]:
     """Returns the outcome of a run as text, with the error if it failed."""
     if result.outcome == OK:
-        return [f"ok after {result.at / 1e6:.3f} s: {result.operations} operations, {result.messages} messages"]
-    first, *rest = result.text.splitlines() or [""]
-    return [f"{result.outcome} at {result.at / 1e6:.6f} s, {result.oracle}: {first}", *(f"  {line}" for line in rest)]
+        return [f"The run passed every check. It ended after {seconds(result.at)}."]
+    return [f"The run ended in a {describe_failure(result)}:", *(f"  {line}" for line in result.text.splitlines())]
+
+
+def describe_failure(result: RunResult) -> str:
+    """Returns how and when a run failed, for example `violation at 4.333964 s, found by the oracle "raft log"`."""
+    return f"{FAILURES[result.outcome]} at {result.at / 1e6:.6f} s{found_by(result.outcome, result.oracle)}"
+
+
+def found_by(outcome: str, oracle: str) -> str:
+    """Returns the words that name an oracle after a failure, or nothing if its name would only repeat the outcome."""
+    return "" if oracle == outcome else f', found by the oracle "{oracle}"'
 
 
 # --------------------------------------------------------------------------------------------------------------- plans in words
@@ -140,41 +151,43 @@ def seconds(us: int) -> str:
     return f"{us / 1e6:.3f} s"
 
 
+def counted(count: int, noun: str) -> str:
+    """Returns a number with its noun, such as `1 node` or `5 nodes`."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def describe_fault(fault: Fault) -> str:
     """Returns one line with a fault's time, kind and parameters."""
     kind = catalogue.KINDS.get(fault.kind)
     title = kind.title if kind else "unknown kind of fault"
-    params = ", ".join(f"{key} {_value(key, value)}" for key, value in fault.params.items())
+    params = _assignments(fault.params)
     when = f"{fault.at / 1e6:8.3f} to {fault.until / 1e6:.3f} s"
     return f"{when}  #{fault.number} {counted_as(fault)}: {title}" + (f" ({params})" if params else "")
 
 
-def _value(key: str, value: Any) -> str:
-    if isinstance(value, list):
-        return "[" + " ".join(_value(key, one) for one in value) + "]"
-    return f"{value:,}" if type(value) is int else str(value)
+def _assignments(values: Mapping[str, Any]) -> str:
+    return ", ".join(f"{key}={value}" for key, value in values.items())
 
 
 def describe_plan(plan: Plan) -> list[str]:
-    """Returns a description of a plan, one line per topic. Settings with default values are left out."""
+    """Returns a description of a plan. Settings with default values are left out."""
+    repair = f"Then a majority of the nodes is repaired, and {seconds(plan.quorum)} later the rest."
     lines = [
-        f"seed {plan.seed}, {plan.protocol} with {plan.machine}: {plan.nodes} nodes, {plan.clients} clients, faults for "
-        f"{seconds(plan.duration)}"
-        + (
-            f", then {seconds(plan.quorum)} with only a majority healthy"
-            if plan.quorum
-            else ", no phase with only a majority healthy"
-        )
+        f"Seed {plan.seed} runs {plan.protocol} with the state machine {plan.machine}, on {counted(plan.nodes, 'node')} with "
+        f"{counted(plan.clients, 'client')}.",
+        f"Faults may occur for {seconds(plan.duration)}. {repair if plan.quorum else 'Then everything is repaired.'}",
     ]
     usual = Plan(plan.seed)
-    tables = {"weather": unusual(plan.weather), "load": unusual(plan.load), "timing": plan.timing, "settings": plan.settings}
-    for name, values in tables.items():
-        if values:
-            lines.append(f"{name}: {', '.join(f'{key} {value}' for key, value in values.items())}")
-    for name in ("founders", "witnesses", "votes", "drift", "coded", "committee", "over_budget", "oracles"):
-        if getattr(plan, name) != getattr(usual, name):
-            lines.append(f"{name.replace('_', ' ')}: {getattr(plan, name)}")
-    if not plan.schedule:
-        lines.append("no faults")
-    lines += [describe_fault(fault) for fault in plan.schedule]
-    return lines
+    names = ("founders", "witnesses", "votes", "drift", "coded", "committee", "over_budget", "oracles")
+    tables = {
+        "network (weather)": unusual(plan.weather),
+        "clients (load)": unusual(plan.load),
+        "protocol (timing)": plan.timing,
+        "nodes (settings)": plan.settings,
+        "cluster": {name: getattr(plan, name) for name in names if getattr(plan, name) != getattr(usual, name)},
+    }
+    if any(tables.values()):
+        lines.append("These values of the plan differ from the defaults (times are in microseconds):")
+        lines += [f"  {name:17}  {_assignments(values)}" for name, values in tables.items() if values]
+    lines.append(f"The plan has {counted(len(plan.schedule), 'fault')}:" if plan.schedule else "The plan has no faults.")
+    return [*lines, *map(describe_fault, plan.schedule)]

@@ -126,7 +126,7 @@ _UNTIL_STARTED: Final = required(WAIT, "time until it is started")
 ENTRIES: Final = (
     # -------------------------------------------------------------------------------------------------------------- links
     Entry(
-        "partition", "links", "links between nodes are cut, in one of the shapes",
+        "partition", "links", "links between nodes are cut",
         params={
             "shape": SHAPE,
             "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),

@@ -87,8 +87,8 @@ def lines(found: Divergence | None, *, names: tuple[str, str] = ("failing", "pas
         yield "the two runs do not differ"
         return
     half = max((width - 17) // 2, 20)
-    what = f" in {', '.join(found.differs)}" if found.differs else ", where one of them ends"
-    yield f"{found.common:,} events in common; the first difference is at {seconds(found.at)} s{what}"
+    where = "" if found.differs else ", where one of them ends"
+    yield f"The two runs begin to differ at {seconds(found.at)} s{where}. That is event {found.common + 1:,}, marked with !:"
     yield f"{'seconds':>12}  | {names[0]:<{half}}| {names[1]}"
     for moment in found.before:
         yield _line(found, "=", moment, moment, half)

@@ -22,7 +22,7 @@ from sim.cli.command_line import Finite
     show_default=True,
     help="Length of the history that is checked by log index.",
 )
-@click.option("--seed", default=1, type=click.IntRange(0), show_default=True, help="Decides the histories.")
+@click.option("--seed", default=1, type=click.IntRange(0), show_default=True, help="Seed for the generated histories.")
 @click.option(
     "--budget",
     default=10.0,
@@ -34,7 +34,8 @@ from sim.cli.command_line import Finite
 def check(operations: int, seed: int, budget: float, as_json: bool) -> None:
     """Measure how long the linearizability checkers take.
 
-    One uses the log index in the replies and checks a long history. The other searches for an order and checks short ones."""
+    The first checker uses the log index in each reply, and gets one long history. The second has to search for an order of the
+    operations, and gets several short histories."""
     result = check_bench.run(operations, seed, budget, Console(stderr=True).print)
     problems = check_bench.failures(result)
     if as_json:

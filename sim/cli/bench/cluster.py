@@ -26,22 +26,25 @@ from sim.local.folder.ports import NoPorts
 
 
 @click.command()
-@click.option("--protocol", default=RAFT, type=click.Choice(PROTOCOLS), show_default=True, help="The protocol.")
-@click.option("--nodes", type=click.IntRange(1, 10), help="Number of nodes.  [default: 3; with bft 4]")
-@click.option("--size", default=256, type=click.IntRange(1, 60_000), show_default=True, help="Bytes of a value.")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 120), show_default=True, help="Length of each load.")
+@click.option("--protocol", default=RAFT, type=click.Choice(PROTOCOLS), show_default=True, help="Protocol to measure.")
+@click.option("--nodes", type=click.IntRange(1, 10), help="Number of nodes.  [default: 3, or 4 with bft]")
+@click.option("--size", default=256, type=click.IntRange(1, 60_000), show_default=True, help="Size of a value in bytes.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 120), show_default=True, help="How long each load runs.")
 @click.option(
-    "--in-flight", multiple=True, type=click.IntRange(1, 4096), help="Updates in flight. May be repeated.  [default: 1 and 1000]"
+    "--in-flight",
+    multiple=True,
+    type=click.IntRange(1, 4096),
+    help="Keep this many updates in flight. May be repeated.  [default: 1 and 1000]",
 )
 @folder_option
 @json_option
 def cluster(
     protocol: str, nodes: int | None, size: int, seconds: float, in_flight: tuple[int, ...], folder: Path | None, as_json: bool
 ) -> None:
-    """Measure throughput and latency of one cluster, once.
+    """Measure throughput and latency of one cluster, without repetitions.
 
-    With bft, also with a stopped node and with a signature for each update, and beside a Raft cluster that tolerates as many
-    stopped nodes. `throughput` has more loads, competitors and repetitions."""
+    A BFT cluster is also measured with one node stopped, and with a separate signature for each update. It is compared with a
+    Raft cluster that tolerates as many stopped nodes. For more loads, competitors and repetitions, use `throughput`."""
     in_flight = in_flight or (1, 1000)
     contenders = plan(protocol, nodes_of(protocol, nodes), size, in_flight)
     try:

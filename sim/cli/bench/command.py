@@ -16,9 +16,9 @@ SECTIONS: Final = {
         Entry("compare", "sim.cli.bench.throughput", "Compare two saved results, and report what became slower."),
     ),
     "Throughput and latency": (
-        Entry("throughput", "sim.cli.bench.throughput", "Measure clusters under several loads, beside competitors."),
-        Entry("cluster", "sim.cli.bench.cluster", "Measure one cluster, once."),
-        Entry("payload", "sim.cli.bench.throughput", "Measure values of different sizes."),
+        Entry("throughput", "sim.cli.bench.throughput", "Measure our clusters and competitors under several loads."),
+        Entry("cluster", "sim.cli.bench.cluster", "Measure one cluster quickly, without repetitions."),
+        Entry("payload", "sim.cli.bench.throughput", "Measure throughput with values of different sizes."),
         Entry("scale", "sim.cli.bench.throughput", "Measure clusters of different sizes."),
         Entry("wan", "sim.cli.bench.wan", "Measure clusters that span regions."),
         Entry("staleness", "sim.cli.bench.outages", "Measure how old the answers of each replica are."),
@@ -26,7 +26,7 @@ SECTIONS: Final = {
     "Outages": (
         Entry("failover", "sim.cli.bench.outages", "Measure the outage after the leader is killed."),
         Entry("recovery", "sim.cli.bench.outages", "Measure the restart after a crash of all nodes."),
-        Entry("timeouts", "sim.cli.bench.outages", "Compare election time-outs."),
+        Entry("timeouts", "sim.cli.bench.outages", "Measure how the election timeout affects outages."),
         Entry("soak", "sim.cli.bench.outages", "Run full load for a long time, with regular power cuts."),
     ),
     "The ranking model": (
@@ -36,7 +36,7 @@ SECTIONS: Final = {
     ),
     SELF_CHECKS: (
         Entry("targets", "sim.cli.bench.throughput", "Say which of the project's performance targets are met."),
-        Entry("reproduce", "sim.cli.bench.reproduce", "Measure the results of published papers again."),
+        Entry("reproduce", "sim.cli.bench.reproduce", "Repeat the experiments of published papers."),
         Entry("check", "sim.cli.bench.check", "Measure how long the linearizability checkers take."),
     ),
 }
@@ -44,4 +44,4 @@ SECTIONS: Final = {
 
 @click.group("bench", cls=TaskGroup, sections=SECTIONS, context_settings=HELP)
 def main() -> None:
-    """Run benchmarks. All except `compare` and `reproduce` also print the machine and the versions."""
+    """Run benchmarks. Results are printed together with the hardware and the versions that they were measured on."""

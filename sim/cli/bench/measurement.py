@@ -32,19 +32,22 @@ TABLES: Final = tuple(f".{kind}" for kind in FORMATS)
 PLOTS: Final = (".svg", ".pdf")
 
 engine_option = click.option(
-    "--engine", metavar="ADDRESS", help="Run the repetitions on the dask.distributed cluster with this scheduler."
+    "--engine", metavar="ADDRESS", help="Run the repetitions on the Dask cluster whose scheduler has this address."
 )
 out_option = click.option(
     "--out", "files", multiple=True, type=click.Path(path_type=Path),
-    help="Also write the results here, by the ending: .json, .csv, .parquet, .svg or .pdf. May be repeated.",
+    help="Also write the results to this file, which must end in .json, .csv, .parquet, .svg or .pdf. May be repeated.",
 )  # fmt: skip
 folder_option = click.option(
     "--folder",
     type=click.Path(path_type=Path, exists=True, file_okay=False, writable=True),
-    help="Folder for the nodes' data.  [default: the temp folder]",
+    help="Folder for the nodes' data.  [default: a temporary folder]",
 )
 from_option = click.option(
-    "--from", "source", type=click.Path(path_type=Path), help="Measure nothing, but take the results from this file of --out."
+    "--from",
+    "source",
+    type=click.Path(path_type=Path),
+    help="Do not measure, but show the results that --out saved in this file.",
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 
@@ -168,7 +171,7 @@ def measurement_options(command: Callable[..., None]) -> Callable[..., None]:
         command(Measurement(seconds, repeat, folder, files, as_json, engine), **rest)
 
     options = (
-        click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Length of each load."),
+        click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="How long each load runs."),
         click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions."),
         folder_option,
         engine_option,

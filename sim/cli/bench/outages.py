@@ -32,23 +32,27 @@ PEERS = ("etcd", "nats")
 """Competitors that these commands can measure. PySyncObj is not one of them: its load runs inside the leader's process, which the
 commands kill."""
 
-peer_option = click.option("--peer", "peers", default="", type=Names(PEERS), help="Competitors: etcd,nats.")
+peer_option = click.option(
+    "--peer", "peers", default="", type=Names(PEERS), help="Also measure these competitors: etcd, nats, or etcd,nats."
+)
 plot_option = click.option(
     "--plot", "image", type=click.Path(path_type=Path), help="Draw the result into this .svg or .pdf file."
 )
-nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="Number of nodes.  [default: 3; with bft 4]")
+nodes_option = click.option("--nodes", type=click.IntRange(3, 10), help="Number of nodes.  [default: 3, or 4 with bft]")
 
 
 @click.command()
 @protocol_option
 @peer_option
 @nodes_option
-@click.option("--rate", default=200.0, type=Finite(1, 100_000), show_default=True, help="Updates a second.")
+@click.option("--rate", default=200.0, type=Finite(1, 100_000), show_default=True, help="Updates to send each second.")
 @measurement_options
 def failover(
     measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...], nodes: int | None, rate: float
 ) -> None:
-    """Kill the leader under load. The column `gap ms` says how long no update was acknowledged."""
+    """Kill the leader of a cluster under load, and measure the outage.
+
+    The column `gap ms` says for how long no update was acknowledged."""
     loads = (Load(rate=rate, failover=True),)
     contenders = [Contender(one, nodes_of(one, nodes), 256, loads) for one in (*protocols, *peers)]
     measurement.finish(*measurement.run(contenders))
@@ -63,20 +67,27 @@ def _check_image(image: Path | None, as_json: bool) -> None:
 
 
 @click.command("timeouts")
-@click.option("--election", "elections", multiple=True, type=click.IntRange(3, 10_000), help="Time-out in ms. May be repeated.")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 3600), show_default=True, help="Full load before each leader is killed.")
-@click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True, help="Leaders to kill for each time-out.")
+@click.option(
+    "--election",
+    "elections",
+    multiple=True,
+    type=click.IntRange(3, 10_000),
+    help="Election timeout to try, in ms. May be repeated.",
+)
+@click.option(
+    "--seconds", default=8.0, type=Finite(0.5, 3600), show_default=True, help="How long the load runs before a leader is killed."
+)
+@click.option("--repeat", default=5, type=click.IntRange(1, 1000), show_default=True, help="Leaders to kill for each timeout.")
 @plot_option
 @folder_option
 @json_option
 def timeouts_(
     elections: tuple[int, ...], seconds: float, repeat: int, image: Path | None, folder: Path | None, as_json: bool
 ) -> None:
-    """Compare election time-outs: how long is the outage after a leader's death, and how many elections begin although the leader
-    is alive?
+    """Measure how the election timeout affects three Raft nodes under full load.
 
-    Three nodes under full load. A time-out is good if a shorter one would cause many more elections, and a longer one only longer
-    outages."""
+    A short timeout ends the outage after a leader's death sooner, but it also starts elections while the leader is alive. The
+    table shows both effects for each timeout."""
     _check_image(image, as_json)
     try:
         environment = describe_machine(folder)
@@ -94,7 +105,7 @@ def timeouts_(
 
 
 @click.command("soak")
-@click.option("--minutes", default=60.0, type=Finite(0.2, 10_080), show_default=True, help="Length of the test.")
+@click.option("--minutes", default=60.0, type=Finite(0.2, 10_080), show_default=True, help="How long the test runs.")
 @click.option(
     "--cut-every", "every_s", default=20.0, type=Finite(3, 3600), show_default=True, help="Seconds with power between two cuts."
 )
@@ -104,8 +115,8 @@ def timeouts_(
 def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | None, as_json: bool) -> None:
     """Put a cluster under full load for a long time, with regular power cuts.
 
-    Exits with 1 if memory, open files or disk use kept growing, if updates failed or stood still, or if the nodes differ at the
-    end."""
+    The exit code is 1 if memory, open files or disk use kept growing, if updates failed or stalled, or if the nodes differ at
+    the end."""
     _check_image(image, as_json)
     if every_s + 2 * soak.DARK_S >= 60 * minutes:
         fail(2, f"a test of {60 * minutes:g} s would end before its first power cut; lower --cut-every", as_json)
@@ -143,7 +154,7 @@ def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | Non
 def recovery(
     protocols: tuple[str, ...], peers: tuple[str, ...], nodes: int | None, repeat: int, folder: Path | None, as_json: bool
 ) -> None:
-    """Measure the time from the start of all nodes after a crash until the first acknowledged update."""
+    """Kill all nodes, start them again, and measure the time until the first update is acknowledged."""
     for protocol in protocols:
         check_protocol(protocol, nodes_of(protocol, nodes), as_json)
     try:
@@ -161,13 +172,13 @@ def recovery(
 
 @click.command()
 @click.option("--nodes", default=3, type=click.IntRange(1, 10), show_default=True, help="Number of nodes.")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Length of the measurement.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="How long to measure.")
 @folder_option
 @json_option
 def staleness(nodes: int, seconds: float, folder: Path | None, as_json: bool) -> None:
     """Measure how old the answers of each replica are, if a client reads without a consistency guarantee.
 
-    An answer is as old as the first update that it misses, counted from that update's acknowledgement."""
+    The age of an answer is the time since the oldest update that it lacks was acknowledged."""
     try:
         environment = describe_machine(folder)
         found = measure_staleness(nodes, seconds, folder)

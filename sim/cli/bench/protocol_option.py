@@ -20,7 +20,7 @@ def protocols_option(*default: str) -> Callable[[F], F]:
     """Returns the option. The command gets `protocols`, each once."""
     return click.option(
         "--protocol", "protocols", multiple=True, default=default, show_default=True, callback=_split, metavar="NAMES",
-        help="The protocols: raft, bft, or your own as module:Class; with commas, or repeated.",
+        help="Protocols to measure, separated by commas: raft, bft, or your own as module:Class. May be repeated.",
     )  # fmt: skip
 
 

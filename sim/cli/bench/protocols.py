@@ -35,11 +35,11 @@ IMAGE: Final = "benchmarks-protocols.svg"
 
 @click.command("protocols")
 @protocols_option(RAFT, PAXOS, BFT)
-@click.option("--seconds", default=3.0, type=Finite(1, 600), show_default=True, help="Length of each load.")
+@click.option("--seconds", default=3.0, type=Finite(1, 600), show_default=True, help="How long each load runs.")
 @click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions.")
 @click.option(
     "--page", "to", type=click.Path(path_type=Path),
-    help="Write the table as a marked section of this Markdown page, whose other text stays, and the plot to ../images.",
+    help="Write the results into a marked section of this Markdown page, and the plot into ../images.",
 )  # fmt: skip
 @folder_option
 @from_option
@@ -49,9 +49,9 @@ def protocols_(
     protocols: tuple[str, ...], seconds: float, repeat: int, to: Path | None, folder: Path | None, source: Path | None,
     files: tuple[Path, ...], as_json: bool,
 ) -> None:  # fmt: skip
-    """Compare protocols in one table and plot: throughput, failover, and latency across regions.
+    """Compare the throughput, failover time and latency across regions of several protocols, in one table and one plot.
 
-    `throughput`, `failover` and `wan` have more options for each of these."""
+    To measure one of these with more options, use the command `throughput`, `failover` or `wan`."""
     check_files(files, as_json)
     if to is not None:
         _check_page(to, as_json)

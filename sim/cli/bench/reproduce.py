@@ -22,24 +22,25 @@ UNITS: Final = {elections.NAME: "ms without a leader", partitions.NAME: "s witho
 @click.command()
 @click.argument("experiments", nargs=-1, type=click.Choice(EXPERIMENTS), help="The experiments to run.  [default: all]")
 @click.option(
-    "--seed", default=1, type=click.IntRange(0), show_default=True, help="Decides all random choices of the simulations."
+    "--seed", default=1, type=click.IntRange(0), show_default=True, help="Seed for all random choices of the simulations."
 )
 @click.option(
     "--plot",
     "picture",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="For `elections`: draw the times into this .svg file.",
+    help="Plot the times of the experiment `elections` in this .svg file.",
 )
 @click.option(
     "--latencies",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="For `regions`: measured round trips, as JSON.  [default: computed from cable routes]",
+    help="JSON file with measured round trips for the experiment `regions`.  [default: computed from cable routes]",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def reproduce(experiments: Sequence[str], seed: int, picture: Path | None, latencies: Path | None, as_json: bool) -> None:
-    """Measure published results again, on virtual time: elections (Raft), partitions (Omni-Paxos), regions (HotStuff).
+    """Repeat the experiments of three papers in the simulator, and compare the results with the published ones.
 
-    Without an argument: all three. Exits with 1 if a result is outside its tolerance and the difference is not explained."""
+    `elections` is from the paper on Raft, `partitions` from Omni-Paxos, and `regions` is about HotStuff. The exit code is 1 if a
+    result is outside its tolerance and the difference has no explanation."""
     chosen = [name for name in EXPERIMENTS if name in (experiments or EXPERIMENTS)]
     if picture is not None and elections.NAME not in chosen:
         fail(2, "--plot draws the elections, and they were not asked for", as_json)

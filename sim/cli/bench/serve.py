@@ -31,16 +31,25 @@ IMAGE: Final = "images/benchmarks-serve.svg"
 @click.command()
 @click.option(
     "--items", "sizes", multiple=True, default=(10_000, 200_000), type=click.IntRange(100, 1_000_000), show_default=True,
-    help="Items of the model. May be repeated.",
+    help="Number of items in the model. May be repeated.",
 )  # fmt: skip
 @click.option(
     "--rate", "rates", multiple=True, type=Finite(10, 100_000),
-    help="Offered requests a second. May be repeated.  [default: five, up to the rate of the scoring loop alone]",
+    help="Send this many requests a second. May be repeated.  [default: five rates, up to what one core can score]",
 )  # fmt: skip
-@click.option("--seconds", default=2.0, type=Finite(0.1, 60), show_default=True, help="Length of each load.")
-@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Repetitions of the closed loops.")
+@click.option("--seconds", default=2.0, type=Finite(0.1, 60), show_default=True, help="How long each load runs.")
 @click.option(
-    "--page", "to", type=click.Path(path_type=Path), help="Write a marked section of this Markdown page, and ../images."
+    "--repeat",
+    default=3,
+    type=click.IntRange(1, 100),
+    show_default=True,
+    help="How often to repeat the loads without a fixed rate.",
+)
+@click.option(
+    "--page",
+    "to",
+    type=click.Path(path_type=Path),
+    help="Write the results into a marked section of this Markdown page, and the plot into ../images.",
 )
 @folder_option
 @out_option
@@ -50,9 +59,10 @@ def serve(
     sizes: tuple[int, ...], rates: tuple[float, ...], seconds: float, repeat: int, to: Path | None, folder: Path | None,
     files: tuple[Path, ...], source: Path | None, as_json: bool,
 ) -> None:  # fmt: skip
-    """Measure rank requests over HTTP while the model learns, beside uvicorn and the scoring loop alone.
+    """Measure rank requests over HTTP while the model learns.
 
-    Takes about eight minutes. Exits with 1 if a system gave no answer from the model, or the cluster did not learn."""
+    For comparison, the command also measures a uvicorn server, and the scoring code without any server. It takes about eight
+    minutes. The exit code is 1 if a system gave no answer from the model, or if the cluster did not learn."""
     check_files(files, as_json)
     if to is not None:
         for path in (to, _image_of(to)):

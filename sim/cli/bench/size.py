@@ -20,16 +20,17 @@ _ROWS = click.IntRange(1000, 1 << 24)
 
 
 @click.command()
-@click.option("--users", default=1_000_000, type=_ROWS, show_default=True, help="Users of the large model.")
-@click.option("--items", default=200_000, type=_ROWS, show_default=True, help="Items of the large model.")
-@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="Time for writes after each step.")
+@click.option("--users", default=1_000_000, type=_ROWS, show_default=True, help="Number of users in the large model.")
+@click.option("--items", default=200_000, type=_ROWS, show_default=True, help="Number of items in the large model.")
+@click.option("--seconds", default=8.0, type=Finite(0.5, 600), show_default=True, help="How long to write after each step.")
 @folder_option
 @json_option
 def size(users: int, items: int, seconds: float, folder: Path | None, as_json: bool) -> None:
     """Measure elections, latency of writes and memory with a small and a large ranking model.
 
-    For each, three nodes import the same number of rows, publish the model and replace a follower, while a client sends 100
-    writes a second. Takes about six minutes, 4 GB of memory and 10 GB of disk space. Exits with 1 if a write failed."""
+    With each model, three nodes import the same number of rows, publish the model and replace a follower, while a client sends
+    100 writes a second. This takes about six minutes, 4 GB of memory and 10 GB of disk space. The exit code is 1 if a write
+    failed."""
     from node.admin.errors import ClusterError
     from node.admin.model.importing import ImportStopped
     from node.io.client.types import ClientError

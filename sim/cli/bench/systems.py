@@ -30,17 +30,19 @@ _VOID: Final = "Void: the table proves nothing, because no drill has passed or f
 
 @click.command("systems")
 @click.argument(
-    "names", nargs=-1, help="Systems, as for `ridethrough drill run --system`.  [default: all shipped ones that are installed]"
+    "names", nargs=-1, help="Programs to test, named as for `drill run --system`.  [default: all known ones that are installed]"
 )
 @click.option("--seed", default=1, type=click.IntRange(0, MAX_SEED), show_default=True, help="The seed of the drills.")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the drills.  [default: runs/<time>-systems]")
-@click.option("--page", "to", type=click.Path(path_type=Path), help="Write the table as a marked section of this Markdown page.")
+@click.option(
+    "--page", "to", type=click.Path(path_type=Path), help="Write the table into a marked section of this Markdown page."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | None, as_json: bool) -> None:
     """Cut the power and the network of other programs, and compare them in a table.
 
-    Exit code 1 if a system has broken its promise, also before Ctrl-C; 3 if no drill could run; 4 if all drills were void;
-    130 if interrupted."""
+    The exit code is 1 if a program has broken its promise, even if you interrupt the command afterwards. It is 3 if no drill
+    could run, 4 if all drills were void, and 130 after an interruption."""
     for name in names:
         if name not in lookup.SHIPPED:
             try:

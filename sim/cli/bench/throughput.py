@@ -39,7 +39,11 @@ SECTION: Final = "ridethrough bench targets"
 
 protocol_option = protocols_option(RAFT)
 peer_option = click.option(
-    "--peer", "peers", default="", type=Names(tuple(PEERS)), help=f"Competitors, with commas: {', '.join(PEERS)}."
+    "--peer",
+    "peers",
+    default="",
+    type=Names(tuple(PEERS)),
+    help=f"Also measure these competitors, separated by commas: {', '.join(PEERS)}.",
 )
 
 
@@ -47,21 +51,31 @@ peer_option = click.option(
 @protocol_option
 @peer_option
 @click.option(
-    "--nodes", multiple=True, type=click.IntRange(1, 10), help="Number of nodes. May be repeated.  [default: 3; with bft 4]"
+    "--nodes", multiple=True, type=click.IntRange(1, 10), help="Number of nodes. May be repeated.  [default: 3, or 4 with bft]"
 )
 @click.option(
-    "--size", "sizes", multiple=True, type=click.IntRange(1, 60_000), help="Bytes of a value. May be repeated.  [default: 256]"
+    "--size",
+    "sizes",
+    multiple=True,
+    type=click.IntRange(1, 60_000),
+    help="Size of a value in bytes. May be repeated.  [default: 256]",
 )
-@click.option("--in-flight", multiple=True, type=click.IntRange(1, 4096), help="Updates in flight. May be repeated.")
-@click.option("--reads", multiple=True, type=click.IntRange(1, 4096), help="Linearizable reads in flight. May be repeated.")
-@click.option("--rate", multiple=True, type=Finite(1, 1_000_000), help="Updates a second at fixed times. May be repeated.")
+@click.option(
+    "--in-flight", multiple=True, type=click.IntRange(1, 4096), help="Keep this many updates in flight. May be repeated."
+)
+@click.option(
+    "--reads", multiple=True, type=click.IntRange(1, 4096), help="Keep this many linearizable reads in flight. May be repeated."
+)
+@click.option(
+    "--rate", multiple=True, type=Finite(1, 1_000_000), help="Send this many updates a second, at fixed times. May be repeated."
+)
 @click.option(
     "--per-signature",
     multiple=True,
     type=click.IntRange(1, MANY),
-    help="With bft: most updates under one signature. May be repeated.",
+    help="Let a BFT client sign up to this many updates together. May be repeated.",
 )
-@click.option("--dark", is_flag=True, help="Repeat the loads with one node stopped, in our clusters of four or more nodes.")
+@click.option("--dark", is_flag=True, help="Repeat the loads with one node stopped, in our own clusters of at least four nodes.")
 @measurement_options
 def throughput(
     measurement: Measurement,
@@ -75,10 +89,10 @@ def throughput(
     per_signature: tuple[int, ...],
     dark: bool,
 ) -> None:
-    """Measure throughput and latency of clusters, beside competitors in the same run.
+    """Measure throughput and latency of our clusters, and optionally of competitors in the same run.
 
-    Real processes on this machine. Each update is on the disks of a majority before it is acknowledged. Without any load given:
-    1 and 1000 updates in flight."""
+    The nodes are real processes on this machine, and each update is on the disks of a majority before it is acknowledged. If you
+    give none of --in-flight, --reads and --rate, the loads are 1 and 1000 updates in flight."""
     loads = chosen_loads(in_flight, reads, rate)
     sizes = sizes or (256,)
     try:
@@ -126,7 +140,7 @@ def contender(
 @peer_option
 @measurement_options
 def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
-    """Measure values of 16 to 16,384 bytes with 1000 updates in flight."""
+    """Measure throughput and latency for values of 16 to 16,384 bytes, with 1000 updates in flight."""
     loads = chosen_loads((1000,), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, None, size, loads, (MANY,), False) for size in SIZES for system in systems]
@@ -138,9 +152,10 @@ def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[s
 @peer_option
 @measurement_options
 def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str, ...]) -> None:
-    """Measure 3 to 9 real nodes, and simulated ones: up to 31 of Raft, which is its limit, and 201 of your own protocols.
+    """Measure clusters of 3 to 9 real nodes, and larger simulated ones.
 
-    All real nodes share this machine's processors. Each simulated node has its own."""
+    The real nodes share this machine's processors, while each simulated node has its own. Raft is simulated with up to 31 nodes,
+    which is its limit, and your own protocols with up to 201."""
     loads = chosen_loads((1, 1000), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, count, 256, loads, (MANY,), False) for count in NODES for system in systems]
@@ -171,17 +186,17 @@ def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
 
 
 @click.command()
-@click.option("--long", is_flag=True, help="Also 5 and 7 nodes and other sizes; needs hours with --seconds 60 --repeat 5.")
+@click.option("--long", is_flag=True, help="Also measure 5 and 7 nodes, and more sizes of values. This can take hours.")
 @click.option(
     "--page",
     "to",
     type=click.Path(path_type=Path),
-    help="Write the results as a marked section of this Markdown page, whose other text stays, and the plots to ../images.",
+    help="Write the results into a marked section of this Markdown page, and the plots into ../images.",
 )
 @from_option
 @measurement_options
 def targets(measurement: Measurement, long: bool, to: Path | None, source: Path | None) -> None:
-    """Measure Raft beside its competitors and BFT beside Raft, and say which targets are met."""
+    """Compare our Raft with its competitors and our BFT with our Raft, and say which performance targets are met."""
     if to is not None:
         for path in (to, *images_of(to)):
             check_output(path, measurement.as_json)
@@ -252,14 +267,17 @@ def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
 
 
 @click.command("compare")
-@click.argument("old", type=click.Path(path_type=Path), help="The earlier result, a JSON file of --out.")
+@click.argument("old", type=click.Path(path_type=Path), help="The earlier result, a JSON file that --out has written.")
 @click.argument("new", type=click.Path(path_type=Path), help="The later result.")
-@click.option("--threshold", default=5.0, type=Finite(0, 1000), show_default=True, help="Percent that may be lost.")
+@click.option(
+    "--threshold", default=5.0, type=Finite(0, 1000), show_default=True, help="Tolerate a slowdown of this many percent."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def compare_(old: Path, new: Path, threshold: float, as_json: bool) -> None:
     """Compare two JSON results of `throughput` or `targets`.
 
-    Exits with 1 if a figure is slower by more than the threshold, even at the better end of its 95 % confidence interval."""
+    The exit code is 1 if a figure is slower by more than the threshold, even at the better end of its 95 % confidence
+    interval."""
     changes = compare(read_runs(old, as_json), read_runs(new, as_json), threshold / 100)
     if not changes:
         fail(2, "the two results have no load in common", as_json)

@@ -36,24 +36,24 @@ _option = partial(click.option, show_default=True)
 
 @click.command()
 @protocols_option(*PROTOCOLS)
-@_option("--regions", default=REGIONS, help="The region of each member, with commas; the leader is in the first.")
+@_option("--regions", default=REGIONS, help="The region of each member, separated by commas. The leader is in the first.")
 @_option(
     "--client", "clients", multiple=True, help="The client's region. May be repeated.  [default: each member's region in turn]"
 )
 @_option(
     "--latencies",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help=f"Measured round trips, as JSON.  [default: {network.SOURCE}]",
+    help=f"JSON file with the round trips between the regions.  [default: {network.SOURCE}]",
 )
 @_option("--jitter", default=2.0, type=Finite(0, 100), help="Mean additional delay of a message, in percent.")
 @_option("--asymmetry", default=0.0, type=Finite(0, 90), help="Percent by which one direction is slower and the other faster.")
 @_option("--outliers", default=0.1, type=Finite(0, 100), help="Percent of the messages that are late by --outlier-ms.")
 @_option("--outlier-ms", default=200.0, type=Finite(0, 60_000), help="Additional delay of an outlier.")
-@_option("--sync-ms", default=1.0, type=Finite(0.001, 1000), help="Time of a write to disk.")
-@_option("--timeout-ms", default=1000, type=click.IntRange(10, 60_000), help="Time-out of a Raft election and of a BFT round.")
-@_option("--rate", default=20.0, type=Finite(0.1, 10_000), help="Updates a second.")
-@_option("--seconds", default=20.0, type=Finite(0.5, 600), help="Virtual length of each run.")
-@_option("--repeat", default=5, type=click.IntRange(1, 1000), help="Repetitions, each with another seed.")
+@_option("--sync-ms", default=1.0, type=Finite(0.001, 1000), help="How long a write to disk takes.")
+@_option("--timeout-ms", default=1000, type=click.IntRange(10, 60_000), help="Timeout of a Raft election and of a BFT round.")
+@_option("--rate", default=20.0, type=Finite(0.1, 10_000), help="Updates to send each second.")
+@_option("--seconds", default=20.0, type=Finite(0.5, 600), help="Simulated length of each run.")
+@_option("--repeat", default=5, type=click.IntRange(1, 1000), help="Number of repetitions, each with another seed.")
 @_option("--seed", default=1, type=click.IntRange(0, 2**31), help="Seed of the first repetition.")
 @engine_option
 @out_option
@@ -64,7 +64,7 @@ def wan(
 ) -> None:  # fmt: skip
     """Measure the latency of updates in clusters that span regions.
 
-    The real protocol cores run on virtual time, with measured round trips between the regions."""
+    The real protocol code runs in the simulator, with round trips that were measured between the regions."""
     check_files(files, as_json)
     members = tuple(region.strip() for region in regions.split(",") if region.strip())
     if not 1 <= len(members) <= MAX_MEMBERS:

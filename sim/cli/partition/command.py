@@ -1,9 +1,17 @@
-"""Test protocols in simulated clusters. A seed determines a whole run with all its faults.
+"""Test protocols in simulated clusters. One number, the seed, determines a whole run with all its faults.
 
-To partition a running cluster of real nodes, use `ridethrough cluster partition`.
+Begin with `ridethrough partition explore`. To partition a running cluster of real nodes, use `ridethrough cluster partition`.
 
-Exit codes: 0 all checks passed, 1 a check failed, 2 bad input, 3 the cluster made no progress, 4 void (the runs prove nothing,
-for example because no fault had an effect), 5 a crash, 130 interrupted, 141 standard output was closed.
+\b
+Exit codes:
+    0  All checks passed.
+    1  A check failed.
+    2  The input was invalid.
+    3  The cluster made no progress.
+    4  The runs prove nothing (void), as when no fault had an effect.
+    5  The tested code or the simulator crashed.
+  130  The command was interrupted.
+  141  Standard output was closed.
 """
 
 from __future__ import annotations
@@ -27,7 +35,7 @@ EXIT_CLOSED: Final = 141
 
 SECTIONS: Final = {
     "Find a bug": (
-        Entry("explore", "sim.cli.partition.explore", "Run many seeds, and check each run with all oracles."),
+        Entry("explore", "sim.cli.partition.explore", "Simulate many runs with random faults, and check each."),
         Entry("exhaust", "sim.cli.partition.exhaust", "Visit every state that a small cluster can reach."),
         Entry("conform", "sim.cli.partition.conform", "Test your protocol, machine or disk against its contract."),
         Entry("list", "sim.cli.partition.listing", "List the known faults, oracles, scenarios and so on."),
@@ -35,14 +43,14 @@ SECTIONS: Final = {
     "Understand a failure": (
         Entry("replay", "sim.cli.partition.single_run", "Run one seed or a saved plan, and show it in detail."),
         Entry("shrink", "sim.cli.partition.single_run", "Find a smaller plan that fails in the same way."),
-        Entry("debug", "sim.cli.partition.single_run", "Stop a run at any moment, look at it, and step on or back."),
+        Entry("debug", "sim.cli.partition.single_run", "Stop a run at any moment, inspect it, and step through it."),
     ),
     "Test with Byzantine nodes": (
         Entry("twins", "sim.cli.partition.lockstep", "Test BFT with nodes that run twice under the same key."),
         Entry("byzzfuzz", "sim.cli.partition.lockstep", "Test BFT with a node that sends changed messages."),
     ),
     SELF_CHECKS: (
-        Entry("mutants", "sim.cli.partition.mutants", "Remove one safeguard at a time; the checks must notice."),
+        Entry("mutants", "sim.cli.partition.mutants", "Add one bug at a time, and see whether the checks find it."),
         Entry("sweep", "sim.cli.partition.sweep", "List the changed conditions that no unit test notices."),
         Entry("disk", "sim.cli.partition.disk", "Test our storage and simulated disk against a real ext4."),
     ),

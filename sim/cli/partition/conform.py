@@ -21,15 +21,15 @@ from sim.virtual import subjects
 
 
 @click.command()
-@click.option("--protocol", metavar="MODULE:CLASS", help="Your protocol, a consensus.core.Core.")
-@click.option("--machine", metavar="MODULE:CLASS", help="Your state machine, a node.machine.Machine.")
-@click.option("--disk", metavar="MODULE:CLASS", help="Your disk, a node.disk.Disk.")
+@click.option("--protocol", metavar="MODULE:CLASS", help="Test this protocol, a consensus.core.Core.")
+@click.option("--machine", metavar="MODULE:CLASS", help="Test this state machine, a node.machine.Machine.")
+@click.option("--disk", metavar="MODULE:CLASS", help="Test this disk, a node.disk.Disk.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @click.argument("arguments", nargs=-1, metavar="[-- OPTIONS OF PYTEST]", help="Passed on to pytest.")
 def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> None:
-    """Test whether your own protocol, state machine or disk keeps its contract. Needs pytest.
+    """Test whether your own protocol, state machine or disk keeps its contract. This needs pytest.
 
-    Exit codes: 0 all tests passed, 1 a test failed, 2 bad input."""
+    The exit code is 0 if all tests passed, 1 if a test failed, and 2 if the input was invalid."""
     specs = {suite: spec for suite, spec in given.items() if spec is not None}
     if not specs:
         fail("name what to test: --protocol, --machine or --disk, as module:Class", as_json)

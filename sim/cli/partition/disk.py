@@ -31,18 +31,19 @@ SHOWN: Final = 10
 
 @click.command()
 @click.option("--cuts", type=click.IntRange(1), help=f"How often the power is cut.  [default: {OWN_CUTS}]")
-@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Decides what is written, and when to cut.")
-@click.option("--jobs", type=click.IntRange(1, 64), help="Disks at the same time.  [default: two per core]")
-@click.option("--without-fdatasync", is_flag=True, help="As a control: nodes do not sync their files, so most cuts must fail.")
+@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Seed for the writes and the cuts.")
+@click.option("--jobs", type=click.IntRange(1, 64), help="Number of disks tested at once.  [default: two per core]")
+@click.option("--without-fdatasync", is_flag=True, help="As a control, let the nodes skip their syncs. Most cuts must then fail.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def disk(cuts: int | None, seed: int, jobs: int | None, without_fdatasync: bool, as_json: bool, **options: Any) -> None:
-    """Cut the power of a real ext4 file system under Ridethrough's own journal and snapshots. Needs root, FUSE and loop devices.
+    """Cut the power of a real ext4 file system under Ridethrough's own journal and snapshots.
 
-    What the real disk loses is compared with what the simulated disk of `explore` can lose. To test another program, use
-    `ridethrough crash-test`.
+    This also checks that the simulated disk of `explore` can lose data in every way in which the real disk does. It needs root,
+    FUSE and loop devices. To test another program, use `ridethrough crash-test`.
 
-    Exit codes: 0 no promise was broken, 1 a promise was broken or the simulated disk cannot lose the same, 2 bad input, or this
-    machine lacks something. With --without-fdatasync: 0 if most cuts broke a promise, 1 otherwise."""
+    The exit code is 0 if no promise was broken. It is 1 if one was, or if the real disk lost data in a way that the simulated
+    disk cannot. It is 2 if the input was invalid or this machine lacks something. With --without-fdatasync it is 0 if most cuts
+    broke a promise, and 1 otherwise."""
     given = [name for name, value in options.items() if value is not None]
     if not {"system", "run", "check"}.intersection(given):
         if given:

@@ -34,23 +34,25 @@ INCOMPLETE: Final = 4
 @click.command()
 @click.argument("names", nargs=-1, metavar="[SCOPE|MODULE:NAME]...", help="Scopes from --list, or your own.  [default: all]")
 @click.option("--protocol", metavar="MODULE:CLASS", help="Search your own protocol, in scopes that begin with empty disks.")
-@click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="Time limit for each scope.")
+@click.option("--seconds", type=Finite(min=0, min_open=True), default=600.0, show_default=True, help="Time limit for a scope.")
 @click.option(
-    "--jobs", type=click.IntRange(1, 64), default=None, help="Scopes searched at the same time.  [default: one per core]"
+    "--jobs", type=click.IntRange(1, 64), default=None, help="How many scopes to search at once.  [default: one per core]"
 )
 @click.option("--list", "listed", is_flag=True, help="Only list the built-in scopes.")
 @click.option(
-    "--mutant", "mutants", multiple=True, metavar="NAME", help="Search the code without one safeguard. May be repeated."
+    "--mutant", "mutants", multiple=True, metavar="NAME", help="Search the code with this deliberate bug. May be repeated."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def exhaust(
     names: tuple[str, ...], protocol: str | None, seconds: float, jobs: int | None, listed: bool, mutants: tuple[str, ...],
     as_json: bool,
 ) -> None:  # fmt: skip
-    """Visit every state that a small cluster can reach, in one or more scopes (default: all).
+    """Visit every state that a small cluster can reach, by trying every order of events.
 
-    A scope is a prepared cluster with limits on what may happen. Exit codes: 0 every search is complete and found nothing, 1 a
-    property does not hold, 2 bad input, 4 a search was not completed in time, 5 a process that searched has died."""
+    Each search has a scope, which is a prepared cluster together with limits on what may happen in it.
+
+    The exit code is 0 if every search was completed and found nothing, 1 if a search found a violation, 2 if the input was
+    invalid, 4 if a search ran out of time, and 5 if a worker process died."""
     if mutants:
         exit_as_mutant(mutants, as_json)
     known = _built_in(protocol)

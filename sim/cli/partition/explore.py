@@ -42,35 +42,35 @@ BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineE
 
 
 @click.command()
-@click.option("--seeds", type=click.IntRange(min=1), help="Number of seeds.  [default: 100, or as many as --minutes allows]")
+@click.option("--seeds", type=click.IntRange(min=1), help="How many seeds to run.  [default: 100, or no limit with --minutes]")
 @click.option("--first", type=click.IntRange(0, 1 << 63), default=0, show_default=True, help="The first seed.")
-@click.option("--jobs", type=click.IntRange(1, 1024), help="Worker processes.  [default: one per core]")
-@click.option("--minutes", type=Finite(min=0, min_open=True), help="Start no more seeds after this time.")
+@click.option("--jobs", type=click.IntRange(1, 1024), help="Number of worker processes.  [default: one per core]")
+@click.option("--minutes", type=Finite(min=0, min_open=True), help="Start no more seeds after this many minutes.")
 @click.option(
     "--stop-after",
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="Stop after this many failures of any kind; 0: run all seeds.",
+    help="Stop after this many failures of any kind. With 0, all seeds are run.",
 )
 @click.option(
     "--complete/--no-complete",
     default=None,
-    help="Void unless every kind of fault had an effect and every mark (rare branch) was reached.  [default: only for "
-    f"raft, with all kinds of faults and at least {campaigns.COMPLETE_FROM:,} seeds]",
+    help="Call the campaign void unless every kind of fault had an effect and every mark (a rare branch of the code) was "
+    f"reached.  [default: on for raft with all kinds of faults and at least {campaigns.COMPLETE_FROM:,} seeds]",
 )
-@click.option("--guided", is_flag=True, help="Make new plans from earlier ones that reached rare branches of the code.")
+@click.option("--guided", is_flag=True, help="Derive new runs from earlier ones that reached rare branches of the code.")
 @click.option(
     "--corpus",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="FOLDER",
     help="Like --guided, but begin with the plans in this folder, and add those that reach something new.",
 )
+@click.option("--engine", metavar="ADDRESS", help="Run the seeds on the Dask cluster whose scheduler has this address.")
 @click.option(
-    "--engine", metavar="ADDRESS", help="Use the dask.distributed cluster with this scheduler, instead of local processes."
-)
-@click.option(
-    "--out", type=click.Path(path_type=Path), help="Folder for trace hashes, a table of the seeds, summary and reports."
+    "--out",
+    type=click.Path(path_type=Path),
+    help="Write the summary, a table of the seeds, their trace hashes and the reports of failures to this empty folder.",
 )
 @click.option(
     "--format",
@@ -78,7 +78,7 @@ BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineE
     type=Names(FORMATS),
     default=CSV,
     show_default=True,
-    help=f"Formats of the table of the seeds, with commas: {', '.join(FORMATS)}.",
+    help=f"File formats for the table of the seeds, separated by commas: {', '.join(FORMATS)}.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 @click.option(
@@ -86,7 +86,7 @@ BAD_INPUT: Final = (ScheduleError, FaultError, SubjectError, TableError, EngineE
     "as_mutants",
     multiple=True,
     metavar="NAME|FILE",
-    help="Test the code with this change: a mutant of the catalogue, or FILE.toml with your own. May be repeated.",
+    help="Test the code with a deliberate bug: one of the command `mutants`, or your own in FILE.toml. May be repeated.",
 )
 @shared.plan_options
 def explore(
@@ -94,7 +94,10 @@ def explore(
     guided: bool, corpus: Path | None, engine: str | None, out: Path | None, formats: tuple[str, ...], as_json: bool,
     as_mutants: tuple[str, ...], **asked: Any,
 ) -> None:  # fmt: skip
-    """Run many seeds and check each run with all oracles."""
+    """Simulate a cluster many times with random faults, and check every run.
+
+    Each run is determined by a number, its seed, so a failure can be repeated exactly with `replay`. The checks that watch a run
+    are called oracles, and all runs together are a campaign."""
     if as_mutants:
         if engine:
             fail("--engine cannot be used with --mutant, because its workers run the unchanged code", as_json)
@@ -140,7 +143,7 @@ def explore(
         fail(str(error), as_json)
     if corpus is not None:
         try:
-            say([f"{save(corpus, summary.kept)} new plans in {corpus}"], as_json)
+            say([f"Added {save(corpus, summary.kept)} new plans to {corpus}"], as_json)
         except OSError as error:
             echo(f"partition: cannot write to --corpus {corpus}: {error}", err=True)
     finish(summary, out, as_json)
@@ -195,12 +198,12 @@ def write_results(
         seed = result.plan.seed
         report = write(folder / f"seed-{seed}", replay(request, result.plan, replays[seed]))
         folders[seed] = str(report)
-        say([f"report of seed {seed}: {report}"], as_json)
+        say([f"The report of seed {seed} is {report}"], as_json)
     found = {**summary.as_json(replays, folders), "native": native.active()}
     if folder is not None:
         folder.mkdir(parents=True, exist_ok=True)
         rows = "".join(f"{seed} {trace_hash}\n" for seed, trace_hash in summary.hashes)
         (folder / "hashes.txt").write_text(rows, encoding="utf-8")
         (folder / "summary.json").write_text(json.dumps({"format": 1, **found}, indent=1) + "\n", encoding="utf-8")
-        say([f"all results are in {folder}"], as_json)
+        say([f"All results are in {folder}"], as_json)
     return found

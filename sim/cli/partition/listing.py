@@ -79,8 +79,8 @@ TOPICS: Final[dict[str, Callable[[], dict[str, str]]]] = {
 def list_(topic: str | None, as_json: bool) -> None:
     """List the known faults, oracles, scenarios and so on.
 
-    Oracles are checks that watch a run. Marks are rarely taken branches that are counted; they are listed with their places in
-    the code."""
+    Shapes are the ways in which a network can be partitioned. Oracles are the checks that watch a run. Marks are rare branches
+    of the code, and a campaign counts how often it reaches each."""
     found = {name: TOPICS[name]() for name in ([topic] if topic else TOPICS)}
     if as_json:
         echo(json.dumps(found[topic] if topic else found))

@@ -50,16 +50,12 @@ EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
     type=click.Choice(TABLES),
     default="raft",
     show_default=True,
-    help="Mutants of this protocol; `local`: mutants that run as real processes and are attacked by probes.",
+    help="Run the mutants of this protocol. Those of `local` run as real processes.",
 )
 @click.option("--only", "names", multiple=True, metavar="NAME", help="Run only this mutant. May be repeated.")
 @click.option("--random", "count", type=click.IntRange(1, 1000), help="Change this many randomly chosen conditions instead.")
 @click.option(
-    "--draw",
-    type=click.IntRange(min=0),
-    default=0,
-    show_default=True,
-    help="With --random: determines which conditions are chosen.",
+    "--draw", type=click.IntRange(min=0), default=0, show_default=True, help="Seed with which --random chooses the conditions."
 )
 @click.option(
     "--exhaust",
@@ -67,7 +63,7 @@ EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
     type=Finite(min=0),
     default=SCOPE_S,
     show_default=True,
-    help="With --random: seconds for each scope of the command `exhaust`, if no seed catches a mutant of Raft; 0: none.",
+    help="If no seed catches a random mutant of Raft, search each scope of `exhaust` for this many seconds. 0 skips that.",
 )
 @click.option("--list", "list_only", is_flag=True, help="Only list the mutants and what each removes.")
 @click.option("--show", "shown", multiple=True, metavar="NAME", help="Only print this mutant as a unified diff.")
@@ -80,7 +76,7 @@ EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
     type=click.IntRange(min=0),
     default=USUAL.stop,
     show_default=True,
-    help="Stop a mutant after this many detections; 0: never.",
+    help="Go on to the next mutant after this many catches. With 0, all seeds are run.",
 )
 @click.option(
     "--budget", type=Finite(min=1), default=USUAL.budget, show_default=True, help="Maximum number of seconds per mutant."
@@ -88,16 +84,15 @@ EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
 @click.option(
     "--guided",
     is_flag=True,
-    help="Compare random with guided exploration: search with both, until --stop detections or for --budget seconds of"
-    " processor time each.",
+    help="Compare random with guided exploration. Each searches until it has --stop catches or has used --budget seconds of CPU.",
 )
 @click.option(
     "--corpus",
     type=click.Path(path_type=Path, file_okay=False, exists=True),
     metavar="FOLDER",
-    help="With --guided: guided searches begin with the plans in this folder.",
+    help="Begin the searches of --guided with the plans in this folder.",
 )
-@click.option("--jobs", type=click.IntRange(1, 256), help="Mutants to run in parallel.  [default: one per core]")
+@click.option("--jobs", type=click.IntRange(1, 256), help="How many mutants to run at once.  [default: one per core]")
 @click.option("--markdown", is_flag=True, help="Print the table in Markdown.")
 @click.option("--out", type=click.Path(path_type=Path), metavar="DIR", help="Also write the results as a table to this folder.")
 @click.option(
@@ -106,7 +101,7 @@ EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
     type=Names(FORMATS),
     default=CSV,
     show_default=True,
-    help=f"Formats of the table of --out, with commas: {', '.join(FORMATS)}.",
+    help=f"File formats for the table of --out, separated by commas: {', '.join(FORMATS)}.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 def mutants(
@@ -114,29 +109,25 @@ def mutants(
     shown: tuple[str, ...], first: int, seeds: int, stop: int, budget: float, guided: bool, corpus: Path | None,
     jobs: int | None, markdown: bool, out: Path | None, formats: tuple[str, ...], as_json: bool,
 ) -> None:  # fmt: skip
-    """Remove one safeguard at a time from the code, and test whether the checks catch it.
+    """Add one bug at a time to the code, and test whether the checks catch it.
 
-    Each mutant is this project's source without one safeguard, and runs in its own process. Each seed determines one simulated
-    run with its faults. A mutant counts as caught if a check reports a violation. A run without progress counts only if the
-    safeguard is for liveness. If no seed shows anything, mutants of the Raft protocol also run in small clusters in which every
-    order of events is tried (see the command `exhaust`). If no check notices a mutant, but a node raises an exception or a run
-    does not end, the results say so. They also say if no run has reached a mutant's changed code. As a control, the unchanged
-    source runs the same seeds and must pass all of them.
+    A mutant is this project's source without one safeguard. It is simulated with one seed after the other, and counts as caught
+    if a check reports a violation. A run without progress counts only if the safeguard is there to ensure progress. If no seed
+    catches a mutant of Raft, it is also searched with `exhaust`. As a control, the unchanged source must pass the same seeds.
+    Wherever a NAME is expected, you can give mutants of your own as FILE.toml, or one of them as FILE.toml:NAME.
 
-    Your own mutants are given as FILE.toml, or FILE.toml:NAME for one of them, wherever a NAME is expected.
+    With `--protocol local`, the mutants run as real nodes, and probes test them from outside. Each probe has its own time limit,
+    so --first, --seeds, --stop and --budget have no effect.
 
-    With `--protocol local`, mutants run as real nodes, and probes attack them from outside. `--first`, `--seeds`, `--stop` and
-    `--budget` have no effect then, because each probe has its own time limit.
+    With --random, randomly chosen conditions in the protocol and the node are negated or removed. Any failed run or unit test
+    then counts as a catch. A mutant that behaves like the original code in all runs is listed, but does not count as missed.
 
-    With `--random`, conditions of the protocol and of the node are negated or removed at random. Every failed run counts then,
-    and every failed unit test. Mutants that behave like the original code in all runs are listed, but do not count as missed.
+    With --guided, the command measures how quickly random runs and guided runs find each mutant. Neither is steered to the rare
+    situations in which the mutant matters. --seeds has no effect, there is no control, and the exit code is 0.
 
-    With `--guided`, each mutant is searched for in two ways, with random plans and with plans made from earlier ones. No plan is
-    restricted to the rare situations in which a mutant matters. `--seeds` has no effect, there is no control, and the exit code
-    is 0.
-
-    Exit codes: 0 every mutant was noticed and the control passed; 1 a mutant was missed or the control failed, also before
-    Ctrl-C; 2 bad input; 4 void, because a mutant never ran or was not tested (with `--random`: every mutant); 130 interrupted."""
+    The exit code is 0 if every mutant was noticed and the control passed. It is 1 if a mutant was missed or the control failed,
+    even if you interrupt the command afterwards. It is 2 if the input was invalid, 4 if a mutant never ran or was not tested
+    (with --random, if none was), and 130 after an interruption."""
     if corpus is not None and not guided:
         raise click.UsageError("--corpus needs --guided")
     if out is not None and (guided or count is not None):
@@ -277,7 +268,7 @@ def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
         code = subprocess.run([*module_command("sim.selfcheck.mutants.import_hook"), *words], check=False).returncode
     finally:
         signal.signal(signal.SIGINT, before)
-    echo(f"this was a mutant, without this safeguard: {'; '.join(mutant.removes for mutant in chosen)}", err=True)
+    echo(f"Note that --mutant removed this safeguard: {'; '.join(mutant.removes for mutant in chosen)}.", err=True)
     return code
 
 
@@ -299,7 +290,7 @@ def add_mutant_option(command: click.Command) -> None:
             exit_as_mutant(as_mutants, bool(asked.get("as_json")))
         return run(**asked)
 
-    text = "Test the code without one safeguard. May be repeated."
+    text = "Test the code with this deliberate bug. May be repeated."
     command.params.append(click.Option(["--mutant", "as_mutants"], multiple=True, metavar="NAME", help=text))
     command.callback = run_as_mutant
 
@@ -315,8 +306,8 @@ def with_mutant_option(command: Callable[..., Any]) -> Callable[..., Any]:
         "as_mutants",
         multiple=True,
         metavar="NAME|FILE",
-        help="Run this mutant (the code without one safeguard), on the plan that `mutants` uses for the seed, or on the "
-        "one that `explore` uses if you give an option such as --protocol.",
+        help="Run the code with this deliberate bug. The seed then gives the same run as in the command `mutants`. To get the "
+        "run of `explore` instead, add an option such as --protocol.",
     )
     @functools.wraps(command)
     def wrapped(*arguments: Any, as_mutants: tuple[str, ...], what: str, **asked: Any) -> Any:

@@ -50,34 +50,34 @@ class OwnFolder(click.ParamType[OwnCode]):
 
 _PLUGIN_OPTIONS = (
     click.option("--plugin", "plugins", multiple=True, metavar="MODULE", help="Import this module first. May be repeated."),
-    click.option("--plugin-fault", "plugin_faults", multiple=True, metavar="MODULE:NAME", help="An additional kind of fault."),
+    click.option("--plugin-fault", "plugin_faults", multiple=True, metavar="MODULE:NAME", help="Add your own kind of fault."),
     click.option(
         "--on-crash", type=click.Choice(["stop", "go-on"]), default="stop", show_default=True,
-        help="If a node raises an exception, end the run, or only that node's process.",
+        help="If a node raises an exception, `stop` ends the run, and `go-on` ends only that node's process.",
     ),
-    click.option("--project-client", is_flag=True, help="Use the real client, not a lightweight one; several times slower."),
+    click.option("--project-client", is_flag=True, help="Use the real client, which is much slower than the usual one."),
     # `sim.cli.partition.native_choice` reads this option before anything else is imported. It is declared here so that click
     # accepts it.
-    click.option(SWITCH, is_flag=True, expose_value=False, help="Do not use compiled modules (the native build)."),
+    click.option(SWITCH, is_flag=True, expose_value=False, help="Run the simulator as plain Python, without compiling it."),
 )  # fmt: skip
 
 _PLAN_OPTIONS = (
-    click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="The protocol."),
+    click.option("--protocol", default=USUAL.protocol, show_default=True, metavar="raft|bft|MODULE:CLASS", help="What to test."),
     click.option(
         "--machine", metavar="mixed|kv|ranking|MODULE:CLASS",
-        help="The state machine. With mixed, a third of the seeds run the ranking model, and the others the key-value store.  "
-        "[default: mixed; kv with code of your own or --project-client]",
+        help="State machine to replicate. With mixed, a third of the seeds run the ranking model, and the rest run kv.  "
+        "[default: mixed, but kv with code of your own or --project-client]",
     ),
-    click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5; with bft 4, sometimes 6 or 7]"),
+    click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5, or 4 to 7 with bft]"),
     click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64), help="Number of clients."),
     click.option("--fault", "kinds", multiple=True, metavar="KIND", help="Use only this kind of fault. May be repeated."),
     click.option("--without", multiple=True, metavar="KIND", help="Leave out this kind of fault. May be repeated."),
-    click.option("--over-budget", is_flag=True, help="Allow more damage than the protocol tolerates."),
-    click.option("--members", is_flag=True, help="Change the members of the cluster in every run, not only in some (Raft only)."),
-    click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="An additional oracle (invariant checker)."),
+    click.option("--over-budget", is_flag=True, help="Damage more nodes than the protocol promises to survive."),
+    click.option("--members", is_flag=True, help="Change Raft's members in every run, and not only in some."),
+    click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="Add your own check to every run."),
     click.option(
         "--theme", "themes", multiple=True, metavar="MODULE:NAME",
-        help="Draw all faults with this function, which returns a sim.faults.themes.Theme; several: one for each seed.",
+        help="Let this function choose the faults (see sim.faults.themes.Theme). If repeated, each seed uses one of them.",
     ),
     click.option(
         "--own", type=OwnFolder(), default=OwnCode(), metavar="FOLDER",

@@ -17,10 +17,10 @@ from node.io.terminal import echo
 from sim.cli import command_line
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.coverage import all_places
-from sim.explore.failure_kinds import examples
-from sim.explore.replay import seconds
+from sim.explore.failure_kinds import GRAVEST_FIRST, examples
+from sim.explore.replay import FAILURES, counted, describe_failure, found_by, seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import CHECKS_OF, OK, VIOLATION, RunResult
+from sim.virtual.result import ANSWERS_JUDGED, OK, VIOLATION, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -40,11 +40,14 @@ EVERY_S: Final = 5
 """Seconds between two lines of progress if standard error is not a terminal."""
 SHOWN: Final = 10
 """How many failing seeds are shown with their full error text. The kinds of failure share this number, and `LISTED`."""
-DIVERGED: Final = ("diverged", "repaired")
-"""Names of two counters: node states found to be damaged by an injected fault, and repairs of such states. They are printed on a
-separate line, because among the other counts they would look like failures."""
 LISTED: Final = 50
 """How many failing seeds are listed."""
+FEW: Final = 10
+"""Faults without an effect and marks that were not reached are named if there are at most this many. A short campaign leaves
+dozens of them, which would bury its result."""
+UNDECIDED: Final = "general checker: undecided"
+OF_RUNS: Final = "runs "
+"""The counts (`Summary.notes`) that are printed, because they limit what a passed run proves: one name, and a prefix."""
 
 
 def beginning(campaign: Campaign, engine: str, code: str, modules: str) -> list[str]:
@@ -57,27 +60,27 @@ def beginning(campaign: Campaign, engine: str, code: str, modules: str) -> list[
         seeds = f"seeds {campaign.first} to {campaign.first + campaign.seeds - 1}"
     if campaign.minutes:
         seeds += f", for {campaign.minutes:g} minutes" + ("" if campaign.seeds >= FOR_EVER else " at most")
+    faults = ", ".join(options.kinds) or "all kinds"
     rows = {
         "protocol": options.protocol,
-        "machine": options.machine,
-        "nodes": options.nodes,
-        "clients": options.clients,
-        "faults": ", ".join(options.kinds) or "all",
-        "without": ", ".join(options.without) or "none",
-        "over budget": "yes" if options.over_budget else "no",
-        "members change": "in every run" if options.members else "in some runs",
-        "extra oracles": ", ".join(options.oracles) or "none",
-        "own fault themes": ", ".join(options.themes) or "none",
-        "plugins": ", ".join((*request.plugins, *request.faults)) or "none",
-        "on a crash": request.on_crash.replace("_", " "),
-        "stop after": f"{campaign.stop_after} failures" if campaign.stop_after else "all seeds",
-        "plans": f"guided, {len(campaign.corpus)} from the corpus" if campaign.guided else "random",
-        "complete": "every fault must have an effect, every mark be reached" if campaign.complete else "not required",
-        "engine": engine,
-        "sources": code,
+        "state machine": "mixed (key-value store or ranking model)" if options.machine == "mixed" else options.machine,
+        "cluster": f"{counted(options.nodes, 'node')} and {counted(options.clients, 'client')}",
+        "faults": f"{faults} except {', '.join(options.without)}" if options.without else faults,
+        "damage": "may be more than the protocol tolerates" if options.over_budget else "",
+        "members": "change in every run" if options.members else "",
+        "your oracles": ", ".join(options.oracles),
+        "your themes": ", ".join(options.themes),
+        "your plugins": ", ".join((*request.plugins, *request.faults)),
+        "an exception": "" if request.on_crash == "stop" else "ends only the node that raised it, not the run",
+        "stops after": counted(campaign.stop_after, "failure") if campaign.stop_after else "",
+        "plans": f"guided, starting with {len(campaign.corpus)} from the corpus" if campaign.guided else "",
+        "required": "every kind of fault has an effect, and every mark is reached" if campaign.complete else "",
+        "runs on": engine,
+        "hash of the code": code,
         "modules": modules,
     }
-    return [seeds, *(f"  {name:16} {value}" for name, value in rows.items())]
+    heading = f"Simulating {seeds}. Each seed is one run of a cluster, with random faults."
+    return [heading, *(f"  {name:16}  {value}" for name, value in rows.items() if value)]
 
 
 @contextmanager
@@ -112,7 +115,7 @@ def progress(console: Console) -> Iterator[Callable[[Progress], None]]:
 
 def _rate(now: Progress) -> str:
     failed = f", {now.failures} failed" if now.failures else ""
-    return f"{now.seeds / max(now.seconds, 1e-9):.1f} seeds/s{failed}"
+    return f"{now.seeds / max(now.seconds, 1e-9):.1f} seeds a second{failed}"
 
 
 def _describe_progress(now: Progress) -> str:
@@ -124,98 +127,107 @@ def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
     """Returns which part of a run `--around` has shown, and why."""
     lasted = result.at / 1e6
     if at_s is not None:
-        return f"shown: {around_ms:g} ms before and after {at_s:g} s; the run lasted {lasted:.3f} s"
+        return f"These are the {around_ms:g} ms before and after {at_s:g} s. The run lasted {lasted:.3f} s."
     if result.outcome != OK:
-        return f"shown: {around_ms:g} ms before and after the failure at {result.at / 1e6:.3f} s; --at S shows another time"
+        return f"These are the {around_ms:g} ms before and after the failure at {lasted:.3f} s. Use --at to see another time."
     return (
-        f"shown: the last {around_ms:g} ms of {lasted:.3f} s, because this run did not fail; --at S shows another time, "
-        "and without --around everything is shown"
+        f"These are the last {around_ms:g} ms of {lasted:.3f} s, because this run did not fail. Use --at to see another time, "
+        "or leave out --around to see everything."
     )
 
 
 def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     """Returns the results of a campaign as lines of text. `replays`: failing seed -> the command that replays it."""
-    options = summary.request.options
-    if is_plugin(options.protocol):  # its author cares for their own marks, and for the faults that they have chosen
-        coverage = [*(_faults(summary) if options.kinds else _faults_in_brief(summary)), *_own_marks(summary)]
-    else:
-        coverage = [*_faults(summary), *_marks(summary, summary.places())]
-    return [*coverage, *_figures(summary), *_failures(summary, replays), *_kinds(summary), *_verdict(summary)]
+    paragraphs = (
+        [*_activity(summary), *_faults(summary), *_marks(summary), *_limits(summary)],
+        _failures(summary, replays),
+        [*_kinds(summary), *_failing(summary), *_verdict(summary)],
+    )
+    return [line for paragraph in paragraphs if paragraph for line in ("", *paragraph)]
 
 
-def _faults_in_brief(summary: Summary) -> list[str]:
-    effects = summary.faults().values()
-    return [f"faults: {sum(map(bool, effects))} of {len(effects)} kinds took effect, {sum(effects):,} times; --json has each"]
-
-
-def _own_marks(summary: Summary) -> list[str]:
-    own = {name: place for name, place in summary.places().items() if name not in all_places()}
-    return _marks(summary, own) if own else ["marks: none; consensus.marks.sometimes counts the rare branches of your code"]
+def _activity(summary: Summary) -> list[str]:
+    """Returns what the simulated clusters did, so that a reader can see that the runs were not idle."""
+    rates, operations, notes = summary.rates(), summary.operations or [0], summary.notes
+    lines = [
+        f"Ran {counted(summary.seeds, 'seed')} in {summary.wall_s:.1f} s ({rates['seeds_per_second']:.1f} a second), which "
+        f"simulated {summary.virtual_us / 1e6:,.0f} s. The hash of all their traces is {summary.digest()}.",
+        f"Clients started {sum(operations):,} operations (at least {min(operations):,} in every run), and "
+        f"{summary.acknowledged:,} were acknowledged.",
+        f"The nodes elected a leader {notes['leaders']:,} times. The network dropped {summary.dropped:,} of "
+        f"{summary.messages:,} messages.",
+    ]
+    if ranking := summary.machines["ranking"]:
+        lines.append(f"The ranking model ran in {counted(ranking, 'seed')}, and {notes[ANSWERS_JUDGED]:,} answers were checked.")
+    if recovery := summary.recovery():
+        lines.append(
+            f"Once a majority was healthy again, all clients made progress within {seconds(recovery['p50'])} in half of the "
+            f"runs, and within {seconds(recovery['max'])} in all."
+        )
+    if notes["diverged"]:
+        # A state that differs for any other reason is a violation, and the run fails.
+        lines.append(
+            f"The fault `memory` damaged states on purpose. Nodes noticed a difference {notes['diverged']:,} times, and "
+            f"repaired {counted(notes['repaired'], 'state')}."
+        )
+    return lines
 
 
 def _faults(summary: Summary) -> list[str]:
-    lines = ["faults that took effect: number of effects, number of times scheduled"]
-    lines += [f"  {name:32} {n:>12,} {summary.drawn[name]:>9,}" for name, n in summary.faults().items() if n]
-    never = summary.without_effect()
-    lines.append(f"faults without any effect: {', '.join(never) if never else 'none'}")
+    """Returns which faults had an effect. Whoever has chosen kinds of faults gets a table of them."""
+    effects, never = summary.faults(), summary.without_effect()
+    lines = [f"{len(effects) - len(never)} of {len(effects)} kinds of faults had an effect (--json has the counts of each)."]
+    chosen = bool(summary.request.options.kinds)
+    if chosen and len(never) < len(effects):
+        lines.append(f"  {'fault':32} {'scheduled':>9} {'effects':>12}")
+        lines += [f"  {name:32} {summary.drawn[name]:>9,} {count:>12,}" for name, count in effects.items() if count]
+    if never and (chosen or len(never) <= FEW):
+        lines.append(f"  These never had an effect: {', '.join(never)}")
     return lines
 
 
-def _marks(summary: Summary, places: Mapping[str, str]) -> list[str]:
-    lines = ["marks (rare branches of the code) reached: number of times, name, place in the code"]
-    lines += [f"  {summary.marks[name]:>12,}  {name}  [{place}]" for name, place in places.items() if summary.marks[name]]
-    unreached = [name for name in places if not summary.marks[name]]
-    if unreached:
-        lines.append(f"marks never reached: {len(unreached)} of {len(places)}")
-        lines += [f"{'':14}  {name}  [{places[name]}]" for name in unreached]
+def _marks(summary: Summary) -> list[str]:
+    """Returns which marks were reached. A user's own marks are listed one by one, and ours only if few are missing."""
+    places, built_in = summary.places(), all_places()
+    own = {name: place for name, place in places.items() if name not in built_in}
+    lines = []
+    if is_plugin(summary.request.options.protocol):  # its author does not care for the marks of our node
+        if not own:
+            return ["Your code has no marks. To count how often a rare branch is taken, call consensus.marks.sometimes in it."]
     else:
-        lines.append(f"marks never reached: none of {len(places)}")
-    return lines
-
-
-def _figures(summary: Summary) -> list[str]:
-    rates, operations, recovery = summary.rates(), summary.operations or [0], summary.recovery()
-    counts = {name: count for name, count in sorted(summary.notes.items()) if name not in DIVERGED}
-    notes = ", ".join(f"{name} {count:,}" for name, count in counts.items() if not name.startswith(CHECKS_OF))
-    checks = ", ".join(
-        f"{name.removeprefix(CHECKS_OF)} {count:,}" for name, count in counts.items() if name.startswith(CHECKS_OF)
-    )
-    machines = ", ".join(f"{name} {count:,}" for name, count in sorted(summary.machines.items()))
-    lines = [
-        f"seeds by state machine: {machines or 'none'}",
-        *([f"checks of the ranking machine's promises: {checks}"] if checks else []),
-        f"{summary.seeds:,} seeds in {summary.wall_s:.1f} s: {rates['seeds_per_second']:.1f} per second; per second of processor "
-        f"time: {rates['seeds_per_core_second']:.1f}",
-        f"simulated time: {summary.virtual_us / 1e6:,.0f} s in {summary.core_s:.1f} s of CPU time "
-        f"({rates['virtual_over_real']:,.0f} times faster than real time)",
-        f"messages: {summary.messages:,}, {rates['messages_per_second']:,.0f} per second; dropped {summary.dropped:,}",
-        f"client operations per seed: minimum {min(operations):,}, mean {sum(operations) / len(operations):,.1f}; acknowledged "
-        f"in total: {summary.acknowledged:,}",
-        f"counts: {notes or 'none'}; nodes that refused to start: {summary.lost:,}",
-    ]
-    diverged, repaired = (summary.notes[name] for name in DIVERGED)
-    if diverged:
-        # A state that differs for any other reason is a violation, and the run fails.
+        unreached = summary.unreached()
         lines.append(
-            f"states damaged by the injected fault `memory`: nodes detected {diverged:,} divergences and repaired {repaired:,}"
+            f"The runs reached {len(places) - len(unreached)} of {len(places)} marks, which are rare branches of the code "
+            "(--json has the counts of each)."
         )
-    if recovery:
-        message = ", ".join(f"{name} {seconds(us)}" for name, us in recovery.items())
-        lines.append(f"time from a healed quorum until every client made progress: {message}")
-    lines.append(_failing(summary))
-    lines.append(f"hash over the traces of all seeds: {summary.digest()}")
+        if len(unreached) <= FEW:
+            lines += [f"  Never reached: {name}  [{places[name]}]" for name in unreached if name not in own]
+    if own:
+        lines.append("This is how often the runs reached your own marks:")
+        lines += [f"  {summary.marks[name]:>12,}  {name}  [{place}]" for name, place in own.items()]
     return lines
 
 
-def _failing(summary: Summary) -> str:
-    """Returns the share of failing seeds, and how many seeds it takes to see a failure, with confidence intervals."""
+def _limits(summary: Summary) -> list[str]:
+    """Returns in how many runs something could not be checked as usual."""
+    lines = [f"Number of {name}: {count:,}." for name, count in sorted(summary.notes.items()) if name.startswith(OF_RUNS)]
+    if summary.notes[UNDECIDED]:
+        lines.append(f"Number of runs in which the general linearizability checker gave up: {summary.notes[UNDECIDED]:,}.")
+    if summary.lost:
+        lines.append(f"Number of nodes that faults have damaged or removed for good: {summary.lost:,}.")
+    return lines
+
+
+def _failing(summary: Summary) -> list[str]:
+    """Returns the share of failing seeds, and how many seeds it takes to see a failure."""
     found = summary.failing()
-    interval = f"{found['low']:.2%} to {found['high']:.2%}"
-    text = f"share of failing seeds: {found['share']:.2%}, 95 % confidence interval {interval} (Wilson)"
     if found["until_first"] is None:
-        return text
-    least, most = found["until_first_low"], found["until_first_high"]
-    return f"{text}; the first failure takes {found['until_first']:.1f} seeds on average, {least:.1f} to {most:.1f}"
+        bound = f"With 95% confidence, fewer than {found['high']:.2%} of all possible seeds would fail."
+        return [] if summary.void() or summary.guided else [bound]
+    return [
+        f"{found['share']:.2%} of the seeds failed (95% confidence interval: {found['low']:.2%} to {found['high']:.2%}), "
+        f"so it takes about {found['until_first']:.1f} seeds to find a failure."
+    ]
 
 
 def _failures(summary: Summary, replays: Mapping[int, str]) -> list[str]:
@@ -226,15 +238,15 @@ def _failures(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     shown = {result.plan.seed for result in examples(kinds, SHOWN)}
     for result in listed:
         seed = result.plan.seed
-        lines.append(f"seed {seed}: {result.outcome} at {result.at / 1e6:.6f} s, {result.oracle}")
+        lines.append(f"Seed {seed}: {describe_failure(result)}")
         if result.text in told:
-            lines.append(f"    the same as seed {told[result.text]}")
+            lines.append(f"    The message is the same as for seed {told[result.text]}.")
         elif seed in shown:
             told[result.text] = seed
             lines += [f"    {line}" for line in result.text.splitlines()]
-        lines.append(f"    {replays[seed]}")
+        lines.append(f"    To replay it: {replays[seed]}")
     if len(summary.failures) > len(listed):
-        lines.append(f"and {len(summary.failures) - len(listed):,} more failed seeds; summary.json lists all of them")
+        lines.append(f"{counted(len(summary.failures) - len(listed), 'more seed')} failed. summary.json lists all of them.")
     return lines
 
 
@@ -243,13 +255,15 @@ def _kinds(summary: Summary) -> list[str]:
     kinds = summary.kinds()
     lines = []
     if len(kinds) > 1:
-        lines.append("kinds of failure, safety first: number of seeds, outcome, oracle, first seed")
+        lines.append(f"There were {len(kinds)} kinds of failure. The most serious comes first:")
+        lines.append(f"  {'seeds':>7}  {'first seed':>10}  failure")
         for (outcome, name), runs in kinds.items():
-            lines.append(f"  {len(runs):>7,}  {outcome:9}  {name}  (seed {runs[0].plan.seed})")
+            failure = name if name.startswith(f"{outcome}:") else FAILURES[outcome] + found_by(outcome, name)
+            lines.append(f"  {len(runs):>7,}  {runs[0].plan.seed:>10}  {failure}")
     if summary.next_seed is not None and not summary.outcomes[VIOLATION]:
         lines.append(
-            f"--stop-after ended the campaign before seed {summary.next_seed}, without a violation so far; the other seeds may "
-            "have one, so run them without it"
+            f"--stop-after ended the campaign before seed {summary.next_seed}, without a violation so far. The remaining seeds "
+            "may have one, so run them without that option."
         )
     return lines
 
@@ -261,12 +275,13 @@ def _verdict(summary: Summary) -> list[str]:
         if not summary.failures:
             return [*lines, f"FAILED: a worker process died; nothing else failed in {summary.seeds:,} seeds"]
     if summary.interrupted:
-        lines.append("interrupted: not every seed of the range was run")
+        lines.append("The campaign was interrupted before all seeds had run.")
         if not summary.failures:
             return [*lines, f"INTERRUPTED: nothing failed in {summary.seeds:,} seeds"]
     if summary.failures:
-        counts = ", ".join(f"{count} {name}" for name, count in sorted(summary.outcomes.items()))
-        return [*lines, f"FAILED: {len(summary.failures)} of {summary.seeds:,} seeds ({counts})"]
+        counts = {FAILURES[outcome]: summary.outcomes[outcome] for outcome in GRAVEST_FIRST if summary.outcomes[outcome]}
+        endings = " or ".join(f"a {name} ({count:,})" if len(counts) > 1 else f"a {name}" for name, count in counts.items())
+        return [*lines, f"FAILED: {len(summary.failures)} of {summary.seeds:,} seeds ended in {endings}"]
     void = summary.void()
     if void:
         return [*lines, "VOID: nothing failed, but the campaign proves nothing, because", *(f"  {reason}" for reason in void)]

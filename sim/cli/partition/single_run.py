@@ -25,7 +25,7 @@ from sim.cli.partition.output import fail, say
 from sim.explore.debug import language
 from sim.explore.debug.language import CommandError
 from sim.explore.failure_kinds import signature
-from sim.explore.replay import TracedRun, as_command, describe_plan, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.replay import TracedRun, as_command, counted, describe_plan, plan_line, replay, replay_line, verdict_lines, write
 from sim.explore.request import Request, check, check_plan
 from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS
@@ -80,15 +80,13 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
 
 @click.command("replay")
 @click.argument("what", metavar="SEED|PLAN.json", help="A seed, or a file with a saved plan.")
-@click.option("--trace", "show_trace", is_flag=True, help="Print every event, with a column for each node.")
+@click.option("--trace", "show_trace", is_flag=True, help="Print every event of the run, with a column for each node.")
+@click.option("--around", type=Finite(min=0), metavar="MS", help="Limit --trace to this many ms before and after the failure.")
+@click.option("--at", type=Finite(min=0), metavar="S", help="Centre --around on this second instead of the failure.")
+@click.option("--kind", "moments", multiple=True, help="Limit --trace to events of this kind. May be repeated.")
+@click.option("--node", "at_nodes", multiple=True, help="Limit --trace to events of this node. May be repeated.")
 @click.option(
-    "--around", type=Finite(min=0), metavar="MS", help="With --trace: only events at most this long before or after the failure."
-)
-@click.option("--at", type=Finite(min=0), metavar="S", help="With --around: events near this time, instead of the failure.")
-@click.option("--kind", "moments", multiple=True, help="With --trace: only events of this kind. May be repeated.")
-@click.option("--node", "at_nodes", multiple=True, help="With --trace: only events of this node. May be repeated.")
-@click.option(
-    "--report", type=click.Path(path_type=Path), metavar="DIR", help="Write plan, history, trace and report.html to this folder."
+    "--report", type=click.Path(path_type=Path), metavar="DIR", help="Write report.html and the run's other files to this folder."
 )
 @click.option(
     "--save",
@@ -96,7 +94,7 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
     metavar="PLAN.json",
     help="Write the plan to a file that can be edited and replayed.",
 )
-@click.option("--hash-only", is_flag=True, help="Print only the trace hash.")
+@click.option("--hash-only", is_flag=True, help="Print only the hash of the run's trace.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @shared.plan_options
 @with_mutant_option
@@ -104,7 +102,10 @@ def replay_(
     what: str, show_trace: bool, around: float | None, at: float | None, moments: tuple[str, ...], at_nodes: tuple[str, ...],
     report: Path | None, save: Path | None, hash_only: bool, as_json: bool, **asked: Any,
 ) -> None:  # fmt: skip
-    """Run one seed, or a saved plan, and show the run in detail."""
+    """Run one seed, or a saved plan, and show the run in detail.
+
+    A plan describes one run: the cluster, its load and its faults. A seed gives the same plan as in `explore` only with the same
+    options, so copy the command that `explore` has printed."""
     if at is not None and around is None:
         raise click.UsageError("--at needs --around MS: how long before and after this time events are shown")
     if hash_only and report is not None:
@@ -137,17 +138,19 @@ def replay_(
 
 def _print_result(run: TracedRun, report: Path | None, as_json: bool) -> None:
     result = run.result
-    effects = ", ".join(f"{name} {count:,}" for name, count in result.bites.items() if count)
+    effects = ", ".join(f"{name} ({count:,})" for name, count in result.bites.items() if count)
     lines = [
         *describe_plan(result.plan),
-        f"faults that took effect: {effects or 'none'}",
-        f"trace hash {result.trace_hash}; {len(run.trace.moments):,} events; {result.operations} operations, "
-        f"{result.acknowledged} acknowledged; {result.messages:,} messages, {result.dropped:,} dropped",
+        "",
+        f"These faults had an effect (how often): {effects}." if effects else "No fault had an effect.",
+        f"Clients started {result.operations:,} operations, and {result.acknowledged:,} were acknowledged. The network dropped "
+        f"{result.dropped:,} of {result.messages:,} messages.",
+        f"The trace has {len(run.trace.moments):,} events, and its hash is {result.trace_hash}.",
         *verdict_lines(result),
-        run.command,
+        f"To replay it: {run.command}",
     ]
     if report is not None:
-        lines.append(f"report: {report}")
+        lines.append(f"The report is {report}")
     say(lines, as_json)
     if as_json:
         echo(json.dumps({**run.as_json(), "report": str(report) if report else None}))
@@ -156,22 +159,22 @@ def _print_result(run: TracedRun, report: Path | None, as_json: bool) -> None:
 @click.command()
 @click.argument("what", metavar="SEED|PLAN.json", help="A seed, or a file with a saved plan.")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-shrunk-<seed>]")
-@click.option("--budget", type=Finite(min=0), default=120.0, show_default=True, help="Seconds to spend.")
+@click.option("--budget", type=Finite(min=0), default=120.0, show_default=True, help="Stop shrinking after this many seconds.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 @shared.plan_options
 @with_mutant_option
 def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: Any) -> None:
     """Find a smaller plan that still fails in the same way, and a similar plan that passes.
 
-    A plan describes one run: the cluster, its load and its faults. The output shows where the two runs begin to differ."""
+    A plan describes one run: the cluster, its load and its faults. The output ends with the point at which the failing run and
+    the passing run begin to differ."""
     request = shared.request(**asked)
     began = time.perf_counter()
 
     def watch(step: Reduction) -> None:
         faults, parties, us, odd = size(step.plan)
         echo(
-            f"{time.perf_counter() - began:6.1f} s, {step.tried:4} runs: {faults:2} faults, {parties:2} nodes and clients, "
-            f"{us / 1e6:6.3f} s, {odd:2} non-default settings: {step.description}",
+            f"{time.perf_counter() - began:7.1f}  {step.tried:5}  {faults:6}  {parties:17}  {us / 1e6:10.3f} s  {odd:16}",
             err=True,
         )
 
@@ -180,6 +183,8 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         say([as_command(line, "shrink"), *describe_plan(plan)], as_json)
         if out is not None:
             out.mkdir(parents=True, exist_ok=True)
+        echo(f"\nLooking for smaller plans that still fail, for at most {budget:g} s. Each one found gets a row.", err=True)
+        echo("seconds   runs  faults  nodes and clients        length  unusual settings", err=True)
         shrunk = Shrinker(request, budget, watch).shrink(plan)
         shrunk.neighbour = nearest_passing(request, shrunk.result)
         folder = out or Path("runs") / f"{time.strftime('%Y%m%d-%H%M%S')}-shrunk-{plan.seed}"
@@ -191,7 +196,7 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
         (folder / "divergence.txt").write_text("\n".join(_neighbour_lines(near)) + "\n", encoding="utf-8")
         (folder / "passing-plan.json").write_text(plans.dumps(near.plan) + "\n", encoding="utf-8")
     lines = _shrunk_lines(shrunk, run.result, time.perf_counter() - began)
-    say([*lines, f"report: {report}", command], as_json)
+    say([*lines, "", f"The report is {report}", f"To replay the smallest plan: {command}"], as_json)
     if as_json:
         found = {
             **run.as_json(), "signature": list(signature(run.result)), "tried": shrunk.tried, "exhausted": shrunk.exhausted,
@@ -209,22 +214,31 @@ def shrink(what: str, out: Path | None, budget: float, as_json: bool, **asked: A
 def _shrunk_lines(shrunk: Shrunk, result: RunResult, seconds: float) -> list[str]:
     """Describe how far a plan was shrunk, the run of the smallest plan, and the nearest plan that passes."""
     original, near = shrunk.original, shrunk.neighbour
-    cut_short = "; the time in --budget was over before all simplifications were tried" if shrunk.exhausted else ""
+    cut_short = " The time ran out, so a larger --budget may give a smaller plan." if shrunk.exhausted else ""
     before, after = size(original.plan), size(result.plan)
+    rows = {
+        "": ("before", "after"),
+        "faults": (before[0], after[0]),
+        "nodes and clients": (before[1], after[1]),
+        "time until the failure": (f"{original.at / 1e6:.3f} s", f"{result.at / 1e6:.3f} s"),
+        "client operations": (original.operations, result.operations),
+        "unusual settings": (before[3], after[3]),
+    }
     return [
-        f"shrunk in {shrunk.tried} runs, {seconds:.1f} s{cut_short}",
-        f"faults {before[0]} -> {after[0]}; nodes and clients {before[1]} -> {after[1]}; virtual time "
-        f"{original.at / 1e6:.3f} s -> {result.at / 1e6:.3f} s; operations {original.operations} -> "
-        f"{result.operations}; non-default settings {before[3]} -> {after[3]}",
+        "",
+        f"Shrinking took {counted(shrunk.tried, 'run')} and {seconds:.1f} s.{cut_short}",
+        *(f"  {name:22}  {old:>9}  {new:>9}" for name, (old, new) in rows.items()),
+        "",
         *describe_plan(result.plan),
         *verdict_lines(result),
-        *(_neighbour_lines(near) if near else ["no passing plan was found that differs in only one point"]),
-        f"trace hash {result.trace_hash}",
+        f"The hash of its trace is {result.trace_hash}.",
+        "",
+        *(_neighbour_lines(near) if near else ["No single change that was tried makes this plan pass."]),
     ]
 
 
 def _neighbour_lines(near: Neighbour) -> list[str]:
-    return [f"nearest passing run: {near.description}", *divergence_lines(near.divergence)]
+    return [f"The most similar plan that passes has one change: {near.description}.", *divergence_lines(near.divergence)]
 
 
 # ----------------------------------------------------------------------------------------------------------------- the debugger
@@ -244,16 +258,16 @@ REPEATED: Final = ("step", "next")
     "commands",
     multiple=True,
     metavar="TEXT",
-    help="Run these commands, separated by semicolons, and exit. May be repeated.",
+    help="Run these debugger commands, separated by semicolons, and exit. May be repeated.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object for each command, each on a line of its own.")
 @shared.plan_options
 @with_mutant_option
 def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> None:
-    """Stop a run at any moment or condition, look at every node, and step on or back.
+    """Stop a run at any moment or condition, look at every node, and step forwards or backwards.
 
-    The command `help` lists all commands. Without --command, they are read from standard input. An invalid command ends the
-    debugger with exit code 2, except at a terminal.
+    Type `help` in the debugger to see its commands. Without --command, it reads them from standard input. An invalid command
+    ends the debugger with exit code 2, unless you typed it at a terminal.
 
     Example: debug 17 --command "until leader; show; back 3; messages" """
     # Imported only here, because its classes inherit from the simulator's. Other commands may use a compiled simulator, and an

@@ -87,11 +87,15 @@ def _line(verdict: Verdict) -> str:
 @click.argument(
     "files", nargs=-1, metavar="[FILE]...", help="Source files whose conditions are changed.  [default: all of the protocol]"
 )
-@click.option("--protocol", type=click.Choice(sorted(conditions.SOURCES)), default="raft", show_default=True, help="Its code.")
+@click.option(
+    "--protocol", type=click.Choice(sorted(conditions.SOURCES)), default="raft", show_default=True, help="Protocol to change."
+)
 @click.option("--tests", multiple=True, metavar="PATH", help="Run only these tests. May be repeated.")
-@click.option("--budget", type=Finite(min=0), default=3.0, show_default=True, help="Seconds of tests for each change.")
-@click.option("--again", type=click.Path(path_type=Path), metavar="JSON", help="Only the survivors in this output of --json.")
-@click.option("--jobs", type=click.IntRange(1, 256), help="Changes to try in parallel.  [default: one per core]")
+@click.option("--budget", type=Finite(min=0), default=3.0, show_default=True, help="Test each change for this many seconds.")
+@click.option(
+    "--again", type=click.Path(path_type=Path), metavar="JSON", help="Retry the survivors in this saved output of --json."
+)
+@click.option("--jobs", type=click.IntRange(1, 256), help="How many changes to try at once.  [default: one per core]")
 @click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output.")
 def sweep(
     files: tuple[str, ...], protocol: str, tests: tuple[str, ...], budget: float, again: Path | None, jobs: int | None,
@@ -99,11 +103,11 @@ def sweep(
 ) -> None:  # fmt: skip
     """Change every condition in turn, and list the changes that no unit test notices.
 
-    These are the changes from which `mutants --random` draws: in the protocol, and in the part of a node that does no I/O. With
-    FILE, such as node/requests/queries.py, only the conditions in that file are changed. A change that is listed in
-    tests/mutants/equivalent/ is no bug, and no test may fail because of it.
+    This covers the protocol and the part of a node that does no I/O, which is also where `mutants --random` makes its changes.
+    If you name a FILE, such as node/requests/queries.py, only its conditions are changed. The changes that are listed in
+    tests/mutants/equivalent/ are known to be harmless, and no test may fail because of them.
 
-    Exit codes: 0 every change was noticed or is no bug, 1 otherwise, 2 bad input."""
+    The exit code is 0 if every change was noticed or is harmless, 1 if not, and 2 if the input was invalid."""
     if not installation.IS_CHECKOUT:
         fail(installation.needs_checkout("sweep"), as_json)
     from sim.selfcheck.mutants import unit_tests  # needs pytest, which only a checkout has

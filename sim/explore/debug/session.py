@@ -63,7 +63,7 @@ class Session:
         lines = [f"event {run.position:,} at {seconds(run.timeline.now)} s" if run.position else "before the first event", *shows]
         data: dict[str, Any] = {"event": run.position, "at": run.timeline.now, "shows": shows}
         if run.result is not None:
-            lines += ["the run has ended", *verdict_lines(run.result)]
+            lines += verdict_lines(run.result)
             data |= {name: getattr(run.result, name) for name in ("outcome", "oracle", "text", "nodes")}
         return Answer(lines, data)
 

@@ -209,21 +209,27 @@ def test_recovery_times_are_given_as_percentiles() -> None:
     assert summary.recovery() == {"p50": 51, "p90": 91, "p99": 100, "max": 100}
 
 
-def test_states_damaged_by_an_injected_fault_are_reported_with_this_cause_and_not_among_the_counts() -> None:
+def test_states_damaged_by_an_injected_fault_are_reported_with_this_cause() -> None:
     summary = summary_of(result_of(1, notes={"leaders": 1, "diverged": 4_894, "repaired": 7}))
     lines = ending(summary, {})
     (line,) = [line for line in lines if "4,894" in line]
-    assert line.startswith("states damaged by the injected fault `memory`")
-    (counts,) = [line for line in lines if line.startswith("counts: ")]
-    assert "diverged" not in counts
-    assert "states damaged" not in "".join(ending(summary_of(result_of(1)), {}))
+    assert line.startswith("The fault `memory` damaged states on purpose")
+    assert "damaged states" not in "".join(ending(summary_of(result_of(1)), {}))
+
+
+def test_the_output_names_missing_marks_only_if_they_are_few_and_always_says_what_limits_a_pass() -> None:
+    missing, *others = summary_of().places()
+    nearly = summary_of(result_of(1, marks=dict.fromkeys(others, 1), notes={"runs that reported their loss": 2}))
+    assert any(line.startswith(f"  Never reached: {missing}  [") for line in ending(nearly, {}))
+    assert "Number of runs that reported their loss: 2." in ending(nearly, {})
+    assert missing not in "".join(ending(summary_of(result_of(1)), {}))
 
 
 def test_the_output_says_which_part_of_a_run_is_shown_and_why() -> None:
     green, red = result_of(1, at=11_320_000), result_of(1, VIOLATION, at=2_000_000)
-    assert window(green, 50, None).startswith("shown: the last 50 ms of 11.320 s, because this run did not fail")
-    assert window(red, 50, None).startswith("shown: 50 ms before and after the failure at 2.000 s")
-    assert window(green, 50, 60.0).endswith("after 60 s; the run lasted 11.320 s")
+    assert window(green, 50, None).startswith("These are the last 50 ms of 11.320 s, because this run did not fail")
+    assert window(red, 50, None).startswith("These are the 50 ms before and after the failure at 2.000 s")
+    assert window(green, 50, 60.0).endswith("after 60 s. The run lasted 11.320 s.")
 
 
 # ----------------------------------------------------------------------------------------------------------------- run_campaign

@@ -75,8 +75,9 @@ def test_each_kind_is_shown_and_gets_a_report_safety_first(
     assert [len(found[key]) for key in ("violations", "crashes", "liveness")] == [2, 2, 96]
     places = [printed.err.index(f"    {failure(seed).text}\n") for seed in (80, 90, 70, 75, 0)]
     assert places == sorted(places)
-    assert "and 50 more failed seeds" in printed.err
-    assert "96  liveness   liveness  (seed 0)\nFAILED: 100 of 100" in printed.err
+    assert "50 more seeds failed" in printed.err
+    assert "96           0  liveness failure\n" in printed.err
+    assert "FAILED: 100 of 100 seeds ended in a violation (2) or a crash (2) or a liveness failure (96)" in printed.err
 
 
 def test_from_python_the_failures_come_by_kind_safety_first(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:

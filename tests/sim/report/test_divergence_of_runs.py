@@ -59,7 +59,7 @@ def test_the_runs_stand_side_by_side_with_what_they_share_before() -> None:
     b.tell(20, "drop", "n1", "n2", id=1, why="cut")
     a.tell(31, "write", "n2", bytes=4)
     text = list(lines(divergence(a, b), names=("seed 5", "seed 5 without #2"), width=140))
-    assert text[0] == "1 events in common; the first difference is at 0.000020 s in at, kind"
+    assert text[0] == "The two runs begin to differ at 0.000020 s. That is event 2, marked with !:"
     assert text[1].split("|")[1:] == [" seed 5" + " " * 55, " seed 5 without #2"]
     assert text[2].count("n1->n2 AppendEntries n=1") == 2
     assert text[2].startswith("    0.000010 =|")

@@ -147,7 +147,7 @@ def test_a_campaign_whose_faults_never_have_an_effect_is_void(tmp_path: Path) ->
     done = partition("explore", "--seeds", "2", "--jobs", "1", *asked, cwd=tmp_path)
     assert done.returncode == 4, done.stderr
     assert "fault 'idle' was requested and never had an effect" in done.stdout
-    assert "faults without any effect: idle" in done.stdout
+    assert "These never had an effect: idle" in done.stdout
     assert not (tmp_path / "runs").exists()
 
 
