@@ -347,3 +347,8 @@ def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
 def kinds() -> dict[int, str]:
     """Return the table as kind -> class name, for documents and tests."""
     return {kind: entry[0].__name__ for kind, entry in sorted(_by_kind.items())}
+
+
+def plugin_classes() -> list[type]:
+    """Return the message classes that plugins have registered."""
+    return [cls for cls, kind in _kind_of.items() if kind >= FIRST_PLUGIN_KIND]

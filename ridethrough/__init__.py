@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from consensus.core import EntryKind, entry_position
     from consensus.marks import sometimes
     from consensus.quorum import has_majority
+    from consensus.seat import Seat
     from node import Consistency, Disk, Machine, QueryError
     from node.io.client import (
         BadCommand,
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     from sim.drill import DrillResult, run_drill
     from sim.explore import CampaignResult, Failure, run_campaign
     from sim.faults import Fault, Params, Theme, Topology
+    from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy
     from sim.grid import GridResult, run_grid
     from sim.local import ClusterError, ClusterStatus, LocalCluster, WaitTimeout
     from sim.report import export as export_run
@@ -82,16 +84,17 @@ if TYPE_CHECKING:
     )
 
 __all__ = [
-    "NEVER", "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "BadCommand", "BadQuery", "CampaignResult", "Changed", "Client",
-    "ClientError", "ClientSettings", "ClusterError", "ClusterStatus", "Consistency", "Core", "CoreView", "Course", "CrashResult",
-    "CrashTestError", "Declined", "Disk", "DrillResult", "EntryKind", "Failure", "Fault", "Feed", "GridResult", "Host", "Kind",
-    "KvMachine", "LocalCluster", "Machine", "MachineSubject", "ModelSettings", "NoDiskSpace", "NotDone", "Operation", "Oracle",
-    "Out", "OutcomeUnknown", "Overloaded", "Params", "Plan", "ProtocolSubject", "QueryError", "QueryFailed", "Ranking",
-    "RankingMachine", "RankingSettings", "Record", "Refusal", "RefusalCode", "Refused", "Role", "Running", "Scenario",
-    "ScenarioError", "SessionLost", "Signing", "SnapshotMeta", "SyncClient", "SyncFeed", "System", "SystemNode", "Theme",
-    "Topology", "WaitTimeout", "World", "__version__", "audit_folders", "check_history", "encode_entry", "entry_position",
-    "export_run", "has_majority", "load_history", "load_scenario", "open_client", "open_feed", "reached_by_majority",
-    "read_history", "read_verdict", "register", "run_campaign", "run_crash_test", "run_drill", "run_grid", "sometimes",
+    "NEVER", "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "BadCommand", "BadQuery", "ByzantineContext", "ByzantineStrategy",
+    "CampaignResult", "Changed", "Client", "ClientError", "ClientSettings", "ClusterError", "ClusterStatus", "Consistency",
+    "Core", "CoreView", "Course", "CrashResult", "CrashTestError", "Declined", "Disk", "DrillResult", "EntryKind", "Failure",
+    "Fault", "Feed", "GridResult", "Host", "Kind", "KvMachine", "LocalCluster", "Machine", "MachineSubject", "ModelSettings",
+    "NoDiskSpace", "NotDone", "Operation", "Oracle", "Out", "OutcomeUnknown", "Overloaded", "Params", "Plan", "ProtocolSubject",
+    "QueryError", "QueryFailed", "Ranking", "RankingMachine", "RankingSettings", "Record", "Refusal", "RefusalCode", "Refused",
+    "Role", "Running", "Scenario", "ScenarioError", "Seat", "SessionLost", "Signing", "SnapshotMeta", "SyncClient", "SyncFeed",
+    "System", "SystemNode", "Theme", "Topology", "WaitTimeout", "World", "__version__", "audit_folders", "check_history",
+    "encode_entry", "entry_position", "export_run", "has_majority", "load_history", "load_scenario", "open_client", "open_feed",
+    "reached_by_majority", "read_history", "read_verdict", "register", "run_campaign", "run_crash_test", "run_drill", "run_grid",
+    "sometimes",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # or type checkers would accept any name

@@ -39,7 +39,13 @@ PUBLIC = {
         "ActiveFault Course Host Kind MachineSubject Oracle Plan ProtocolSubject Running TURN TURN_US UNTIL_THE_END World"
     ),
 }
-OF_MODULES = {"consensus.core": "EntryKind entry_position", "consensus.marks": "sometimes", "consensus.quorum": "has_majority"}
+OF_MODULES = {
+    "consensus.core": "EntryKind entry_position",
+    "consensus.marks": "sometimes",
+    "consensus.quorum": "has_majority",
+    "consensus.seat": "Seat",
+    "sim.faults.byzantine.base": "ByzantineContext ByzantineStrategy",
+}
 """Public names that only `ridethrough` exports, by the module that defines them."""
 PAGE = (ROOT / "docs/reference/python-api.md").read_text()
 LISTED = [

@@ -13,6 +13,10 @@ from node.effects import Effects
 from node.storage.segment import MAX_KIND
 
 _BYTES: Final = (bytes, bytearray, memoryview)
+NO_STATE_TRANSFER: Final = (
+    "cannot fetch a snapshot: a Byzantine protocol of your own has no state transfer, so leave `out.install` and `out.lender` "
+    "alone, and let a member that is behind ask its peers for blocks"
+)
 
 
 class ProtocolError(Exception):

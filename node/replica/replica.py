@@ -53,7 +53,7 @@ from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
-from node.replica.output_check import MessageCheck, check_pairs, check_records
+from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, OptionalFields, StatusFields
@@ -161,7 +161,8 @@ class Replica:
         )
         compaction.rotate = recovered.outdated
         self.space = Space(disk, gate, compaction, settings.snapshot_bytes)
-        at_checkpoints = abilities.snapshots_at_checkpoints
+        # A snapshot that a replica takes by itself is of no use to peers that cannot trust it.
+        at_checkpoints = abilities.snapshots_at_checkpoints or signed
         self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, at_checkpoints)
         self._to_apply = backlog.entries
         sized = state.abilities.block_size
@@ -584,6 +585,8 @@ class Replica:
             for token, refusal in out.refused_reads:
                 self.queries.refused(token, refusal, now)
             out.refused_reads.clear()
+        if self._plugin_check is not None and self.signed.required and (out.install or out.lender):
+            raise ProtocolError(NO_STATE_TRANSFER)
         if out.install is not None:
             peer, meta = out.install
             out.install = None

@@ -26,6 +26,7 @@ from node.io.config import plugins
 from sim.explore.machines import MIXED, family
 from sim.explore.swarm import Options, drawable, usual_nodes
 from sim.faults.fault import Fault, label
+from sim.virtual import subjects
 from sim.virtual.faults import catalogue
 
 # ----------------------------------------------------------------------------------------------------------------------- faults
@@ -43,11 +44,12 @@ def counted_as(fault: Fault) -> str:
 
 def menu(options: Options) -> list[str]:
     """Returns every label that can be drawn with these options: a kind, or a kind with one of its variants."""
-    return [one for name in drawable(options) for one in _labels(name)]
+    strategies = subjects.protocol(options.protocol).strategy_names
+    return [one for name in drawable(options) for one in _labels(name, strategies if name == "byzantine" else ())]
 
 
-def _labels(kind: str) -> list[str]:
-    return [f"{kind} {variant}" for variant in catalogue.KINDS[kind].variants] or [kind]
+def _labels(kind: str, variants: tuple[str, ...] = ()) -> list[str]:
+    return [f"{kind} {variant}" for variant in variants or catalogue.KINDS[kind].variants] or [kind]
 
 
 OFTEN: Final = 0.5
@@ -64,6 +66,8 @@ SELDOM: Final[dict[str, float]] = {
     "rot segment header": 0.25,
     "rot snapshot head": 0.1,
     "sync error": 0.25,
+    "twins": 0.2,
+    "amnesia": 0.2,
     **{f"byzantine {strategy}": 0.2 for strategy in catalogue.KINDS["byzantine"].variants},
 }
 """The same for faults that have an effect less often. Values are at most half of the measured share (`fault_seeds` of `explore

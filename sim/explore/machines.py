@@ -61,7 +61,7 @@ def with_machine(plan: Plan) -> Plan:
     if rng.random() < QUICK_DIGESTS_SHARE:
         settings["digest"] = 50_000
     # A BFT client needs equal answers from several nodes, so it has no use for cheaper ones.
-    if rng.random() < OVERLOAD_SHARE and plan.protocol != "bft":
+    if rng.random() < OVERLOAD_SHARE and not subjects.protocol(plan.protocol).byzantine:
         settings["model"] = 30_000
     load = replace(plan.load, batch=min(plan.load.batch, RANKING_BATCH))
     return replace(plan, machine=machine, settings=settings, load=load)

@@ -23,6 +23,7 @@ from sim.explore.machines import family
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
+from sim.virtual import subjects
 from sim.virtual.plan import Plan
 from sim.virtual.result import ANSWERS_JUDGED, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
@@ -152,7 +153,7 @@ class Summary:
         if not self.seeds:
             return ["no seed was run"]
         reasons = []
-        if not self.notes["leaders"]:
+        if not self.notes["leaders"] and not subjects.protocol(self.request.options.protocol).byzantine:
             reasons.append("no leader was ever elected")
         if not self.acknowledged:
             reasons.append("no operation was ever acknowledged")

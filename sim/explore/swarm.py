@@ -47,7 +47,7 @@ MIXED_SHARE: Final = 0.15
 commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
 hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
 ROUNDS: Final = 4
-WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5}
+WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 
 
@@ -78,7 +78,10 @@ class Options:
 
 def usual_nodes(protocol: str) -> int:
     """Returns the default of `Options.nodes` for a protocol."""
-    return 0 if protocol == "bft" else Options().nodes
+    try:
+        return 0 if subjects.protocol(protocol).byzantine else Options().nodes
+    except subjects.SubjectError:
+        return Options().nodes  # whoever uses the protocol reports the error
 
 
 def budget(nodes: int) -> int:
@@ -195,7 +198,7 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     expendable = names[subject.vital :]
     damageable = rng.sample(expendable, min(max_damaged, len(expendable)))
     # Byzantine nodes are chosen among the damageable nodes, so both count towards the same budget.
-    return Topology(names, places, damageable, damageable[: subject.liars(plan.nodes)])
+    return Topology(names, places, damageable, damageable[: subject.liars(plan.nodes)], subject.strategy_names)
 
 
 def _with_shortcuts(plan: Plan) -> Plan:
@@ -343,7 +346,7 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
     if not options.kinds:
-        known = [name for name in known if name != LIMP]
+        known = [name for name in known if name not in (LIMP, *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:

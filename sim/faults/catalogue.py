@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from node.io.schema import shown, suggest, texts
-from sim.faults import shapes
+from sim.faults import shapes, twins
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.fault import FaultError
+from sim.faults.fault import FaultError, Params, Topology
 from sim.faults.rules import (
     FLAG,
     LINKS,
@@ -36,6 +36,7 @@ from sim.faults.rules import (
     SHAPE,
     SHARE,
     WAIT,
+    Rule,
     Rules,
     one_of,
     optional,
@@ -121,6 +122,17 @@ _REJOIN: Final = {
 }
 _NO_REBOOT: Final = 'Campaigns set "reboot" to false in 60 % of these faults'
 _UNTIL_STARTED: Final = required(WAIT, "time until it is started")
+
+AMNESIA: Final = "amnesia"
+_OF_PLUGINS: Final = (
+    "Only with protocols that tolerate Byzantine nodes. With the built-in one, it is drawn only if you ask for it"
+)
+
+
+def _unknown_strategy(value: Any, params: Params, topology: Topology | None) -> str:
+    known = topology.strategies if topology is not None and topology.strategies else tuple(STRATEGIES)
+    return one_of(*known).wrong(value, params, topology)
+
 
 # fmt: off
 ENTRIES: Final = (
@@ -366,7 +378,7 @@ ENTRIES: Final = (
     ),
     Entry(
         "byzantine", "process", "a node is Byzantine",
-        params={"node": NAME, "variant": required(one_of(*STRATEGIES), "its strategy")},
+        params={"node": NAME, "variant": Rule(_unknown_strategy, meaning="its strategy")},
         scenario=InScenarios("liar", "for the whole run", table="liars"),
         variants=tuple(STRATEGIES), lies=True, note="Only with protocols that tolerate Byzantine nodes",
     ),
@@ -400,6 +412,23 @@ ENTRIES: Final = (
             "late": required(PACE, "by how much"),
         },
         variants=LIMPS, note="Drawn besides other faults in 5 % of the runs, and lasts for seconds",
+    ),
+    Entry(
+        twins.KIND, "process", "a node runs twice under the same key, while partitions change",
+        params={
+            "node": NAME,
+            "partitions": Rule(
+                twins.problem, fitted=twins.fitted,
+                meaning="partitions that take turns. Each lists its sides with bars between them, and `n1'` is the twin of `n1`",
+            ),
+            "pace": required(PACE, "how long each partition lasts"),
+        },
+        lies=True, note=_OF_PLUGINS,
+    ),
+    Entry(
+        AMNESIA, "disk", "a node forgets its disk again and again, and goes on signing. It counts as Byzantine",
+        params={"node": NAME, "pace": required(PACE, "time between two restarts with an empty journal")},
+        lies=True, note=_OF_PLUGINS,
     ),
 )
 # fmt: on

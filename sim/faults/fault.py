@@ -33,6 +33,8 @@ class Topology:
     protocol tolerates."""
     liars: Sequence[str] = ()
     """Nodes of `damageable` that may be Byzantine, if the protocol tolerates Byzantine nodes. They count as damaged."""
+    strategies: Sequence[str] = ()
+    """The names of the strategies that a Byzantine node can have. Empty: those against the built-in protocol."""
 
 
 @dataclass(slots=True, frozen=True)

@@ -34,10 +34,10 @@ from node.io.server.http_thread import Caller
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node, now_us
 from node.requests.queries import OWN
+from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies
 from sim.faults.byzantine.naming import ByzantineSetupError, strategy_name
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
 
 WRITE_S: Final = 0.25
 """Seconds between two writes of the counts to `lies.json`. A power cut loses what was counted since the last write."""
@@ -47,7 +47,7 @@ BY_ITSELF: Final = "of its own accord"
 log = structlog.get_logger()
 
 
-def make_strategy(config: NodeConfig, core: BftCore, name: str, seed: int) -> Strategy:
+def make_strategy(config: NodeConfig, core: BftCore, name: str, seed: int) -> ByzantineStrategy:
     """Create a strategy with the keys and committee of the node that `config` describes. Raises SigningKeyError."""
     assert config.committee is not None
     key = keys.load_key(config.committee.key)

@@ -46,7 +46,7 @@ _PACKAGES: Final = {
     "sim.virtual.clients": "bft_client client connection",
     "sim.virtual.disk": "memory_disk rot",
     "sim.virtual.oracles": (
-        "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules oracle raft raft_evidence raft_features "
+        "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules byzantine oracle raft raft_evidence raft_features "
         "raft_quorums raft_rules ranking standard"
     ),
 }

@@ -134,7 +134,7 @@ class BaseWorld(ClientWorld):
     def able_to_serve(self) -> list[str]:
         """Returns the nodes with a correct state: not lost, not diverged, and no witnesses."""
         unable = {*self.lost(), *self.diverged, *self.witnesses}
-        return [name for name in self.names if name not in unable]
+        return [name for name in self.names if name not in unable and self.hosts[name].judged]
 
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""

@@ -63,7 +63,7 @@ class Environment:
         self.quorum, self.budget, self.may_lie = _tolerated(self.protocol, plan)
         """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
         self.power = PowerTree(plan.power_paths)
-        self.topology = Topology(self.names, self.power.places(), self.names)
+        self.topology = Topology(self.names, self.power.places(), self.names, strategies=self.protocol.strategy_names)
         """The nodes and the places in the power supply that the parameters of faults may name."""
         self.observers = Observers()
 

@@ -55,7 +55,7 @@ def check_state_records(world: BaseWorld) -> None:
     if not is_plugin(world.plan.protocol):
         return
     for host in world.hosts.values():
-        if host.replica is None:
+        if host.replica is None or not host.judged:
             continue
         try:
             check_records(host.replica.core.state_records(), "`state_records()`")
@@ -118,7 +118,9 @@ def _check_states(world: BaseWorld, state: NodeState, last: int) -> None:
     digest = state.digest()
     for host in world.hosts.values():
         replica = host.replica
-        if replica is None or replica.state.applied_index != last or host.name in (*world.diverged, *world.witnesses):
+        if replica is None or replica.state.applied_index != last or not host.judged:
+            continue
+        if host.name in (*world.diverged, *world.witnesses):
             continue
         if replica.state.digest() != digest:
             raise Violation("final states", f"{host.name} does not have the state that results from the log", [host.name])
@@ -128,8 +130,8 @@ def _check_states(world: BaseWorld, state: NodeState, last: int) -> None:
 
 def _check_snapshots(world: BaseWorld, log: list[bytes]) -> None:
     """Check that every node has taken a snapshot recently. Otherwise its journal would fill the disk. Protocols whose log says
-    when to take snapshots are not checked, because they do not use `snapshot_bytes`."""
-    if not _overdue(world, log):
+    when to take snapshots, as that of every Byzantine protocol does, are not checked: they do not use `snapshot_bytes`."""
+    if world.protocol.byzantine or not _overdue(world, log):
         return
     # A disk may still be busy with a snapshot that it began while it was slow.
     world.timeline.run_until(world.timeline.now + SLOW_SNAPSHOT_US, lambda: not _overdue(world, log))

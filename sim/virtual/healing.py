@@ -54,9 +54,8 @@ class Healing:
         replicated log can give correct answers; it can only detect the error. An undamaged node diverges if it installs a damaged
         node's snapshot before a comparison of state hashes reveals the error."""
         world = self._world
-        # Only BFT protocols set `protocol.leader`. Their nodes accept a snapshot only if a quorum has signed it, so a diverged
-        # leader alone does no harm.
-        leader_diverged = world.protocol.leader is None and world.leader() in world.diverged
+        # With BFT, nodes accept a snapshot only if a quorum has signed it, so a diverged leader alone does no harm.
+        leader_diverged = not world.protocol.byzantine and world.leader() in world.diverged
         return len(world.diverged) > world.budget or leader_diverged
 
     def divergence_is_detected(self) -> bool:
@@ -178,6 +177,7 @@ class Healing:
             if name in healthy or world.hosts[name].lost:
                 continue
             stays_byzantine = name in world.byzantine and rng.random() < 0.6
+            stays_byzantine = stays_byzantine and world.byzantine[name] in world.topology.strategies  # twins have no strategy
             what = stay_byzantine(world, name, rng) if stays_byzantine else add_permanent_fault(world, name, healthy, rng)
             troubles.append(f"{name} {what}")
         world.tell_phase("quorum", f"healthy: {', '.join(healthy)}; {', '.join(troubles)}")
@@ -379,7 +379,8 @@ class Healing:
         return [
             host.name
             for host in world.hosts.values()
-            if takes_part is not None and not host.lost and (host.replica is None or not takes_part(host.replica.core, since))
+            if takes_part is not None and host.judged and not host.lost
+            if host.replica is None or not takes_part(host.replica.core, since)
         ]
 
     def wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
@@ -397,9 +398,9 @@ class Healing:
         """Whether every node that is not lost has applied the whole log, and no client waits for a write."""
         world = self._world
         reached = None
-        leader = world.leader() if is_plugin(world.plan.protocol) else None
+        leader = world.leader() if is_plugin(world.plan.protocol) and not world.protocol.byzantine else None
         for host in world.hosts.values():
-            if host.lost:
+            if host.lost or not host.judged:
                 continue
             if host.replica is None:
                 return False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import traceback
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -18,6 +18,7 @@ from consensus import marks
 from consensus.bft.messages import Vote
 from consensus.core import NEVER, CoreView, Record
 from consensus.raft.messages import AppendEntriesReply
+from consensus.sendable import Unsendable, as_received
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
 from node.io.config.plugins import is_plugin
 from node.protocol import Answer, Outcome, QueryRefused
@@ -38,7 +39,7 @@ from sim.virtual.timeline import Clock
 from sim.virtual.trace import Trace
 
 if TYPE_CHECKING:
-    from sim.faults.byzantine.strategy import Strategy
+    from sim.faults.byzantine.base import ByzantineStrategy
 
 
 CLUSTER: Final = "virtual"
@@ -146,6 +147,9 @@ class Host(Receiver):
         """If set: (sender, message) -> whether a message from another node reaches the replica."""
         self.lied = False
         """Whether the node has ever been Byzantine. Oracles accept whatever such a node sends."""
+        self.judged = True
+        """False if the node was Byzantine in a way that may have confused its own core. It may then crash, stall or have any
+        state. The strategies against the built-in protocol leave the replica correct, so there it is still judged."""
 
     # ---------------------------------------------------------------------------------- start and end of the process
 
@@ -216,6 +220,10 @@ class Host(Receiver):
 
     def core_failed(self, error: Exception) -> None:
         """Handle an exception of a core, replica or state machine: end the run or only the process (see `World`)."""
+        if not self.judged:
+            self.crashed = self.lost = f"it was Byzantine, and raised {type(error).__name__}: {error}"
+            self.kill()
+            return
         frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
         where = f"{frames[-1].filename.rsplit('/', 1)[-1]}:{frames[-1].lineno}" if frames else "?"
         text = f"{self.name}: {type(error).__name__}: {error}"
@@ -235,7 +243,7 @@ class Host(Receiver):
         world = self.world
         if world.trace is not None:
             world.trace.tell(world.timeline.now, "event", self.name, name="refuses to start", fields={"why": why})
-        for hook in world.observers.lost:
+        for hook in world.observers.lost if self.judged else ():
             hook(self, why)
 
     def _process_ended(self, why: str, lost_bytes: int = 0) -> None:
@@ -539,6 +547,13 @@ class Host(Receiver):
         """Make the node Byzantine: from now on `strategy` decides what it sends."""
         self.lies, self.lied = Lies(self, strategy, by), True
         self.world.byzantine[self.name] = strategy.name
+        if is_plugin(self.world.plan.protocol):
+            self.judged = False
+
+    def has_signed(self, slot: Hashable, statement: bytes, signature: bytes) -> None:
+        """Tell the oracles that the node's core or its strategy has signed a statement."""
+        for hook in self.world.observers.signed:
+            hook(self, slot, statement, signature)
 
     def stop_lying(self) -> None:
         if self.lies is not None:
@@ -728,11 +743,12 @@ class Lies:
     """Makes a node Byzantine, and counts the lies. Its replica stays correct, but a strategy changes the messages that the
     replica sends and receives. `by`: the fault that made the node Byzantine."""
 
-    def __init__(self, host: Host, strategy: Strategy, by: ActiveFault) -> None:
+    def __init__(self, host: Host, strategy: ByzantineStrategy, by: ActiveFault) -> None:
         self._host = host
         self.strategy = strategy
         self._by = by
         self._over = False
+        self._is_plugin = is_plugin(host.world.plan.protocol)
         self.counts: Counter[str] = Counter()
         """Type of a message of the replica -> how often the node sent something other than that message."""
         host.world.timeline.after(strategy.every, self._prompt, None)
@@ -745,6 +761,14 @@ class Lies:
         """Let the strategy change an incoming message, and pass the result to the replica."""
         for who, heard in self.strategy.hear(sender, message, self._host.world.timeline.now):
             self._host.pass_to_replica(who, heard)
+        self._send_ready()
+
+    def _send_ready(self) -> None:
+        ready = self.strategy.take_ready()
+        if ready:
+            self._by.took_effect(f"lies {BY_ITSELF}")
+            self.counts[BY_ITSELF] += len(ready)
+            self._send(ready)
 
     def to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
         """Let the strategy change the replica's messages to other nodes, and send the result."""
@@ -756,6 +780,7 @@ class Lies:
                 self._by.took_effect("lies to nodes")
                 self.counts[type(message).__name__] += strategy.lies - before
             self._send(sent)
+            self._send_ready()
 
     def to_clients(self, replies: Sequence[tuple[Any, Any]]) -> None:
         """Let the strategy change the replica's replies to clients, and send the result."""
@@ -789,9 +814,18 @@ class Lies:
             link = host.sender.links.get(dest)
             if link is None:
                 continue
+            if self._is_plugin:
+                message = self._as_received(message)
             for hook in host.world.observers.overheard.get(type(message), ()):
                 hook(host, dest, message)
             link.send(message)
+
+    def _as_received(self, message: Any) -> Any:
+        """Returns a copy, because a real attacker could neither share an object with its victim nor send one of a wrong type."""
+        try:
+            return as_received(message)
+        except Unsendable as error:
+            raise CoreFailed(f"{self._host.name}: the strategy {self.strategy.name!r} cannot send a message: {error}") from None
 
 
 class DiskLanes:
@@ -938,7 +972,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
     start."""
     world = host.world
     rng = world.streams.fresh(f"core/{host.name}/{host.life}")
-    core = world.protocol.core(host.name, world.first_members, rng, world.plan)
+    core = world.protocol.core(host.name, world.first_members, rng, world.plan, host.has_signed)
     found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES, entropy=rng.randbytes)
     machine = world.machine.make()
     if world.observers.entered:

@@ -21,6 +21,10 @@ class Observer:
     def __init__(self, world: object) -> None:
         """Called once for each run, before its hosts and clients exist."""
 
+    def message_classes(self) -> Sequence[type]:
+        """Returns `listens`. An oracle overrides this if the classes depend on the run."""
+        return self.listens
+
     def overrides(self, hook: str) -> bool:
         """Whether the oracle wants the method of this name to be called."""
         raise NotImplementedError
@@ -49,6 +53,7 @@ class Observers:
         self.applied = _hooks(oracles, "applied")
         self.entered = _hooks(oracles, "entered")
         self.event = _hooks(oracles, "event")
+        self.signed = _hooks(oracles, "signed")
         self.replied = _hooks(oracles, "replied")
         self.queried = _hooks(oracles, "queried")
         self.sent_in_vain = _hooks(oracles, "sent_in_vain")
@@ -63,8 +68,8 @@ class Observers:
         """Message class -> hooks called after a node has handled such a message."""
         for oracle in oracles:
             for name, table, kinds in (
-                ("said", self.said, oracle.listens),
-                ("overheard", self.overheard, oracle.listens),
+                ("said", self.said, oracle.message_classes()),
+                ("overheard", self.overheard, oracle.message_classes()),
                 ("heard", self.heard, oracle.hears),
             ):
                 if oracle.overrides(name):
@@ -76,7 +81,7 @@ class Observers:
         for hooks in (
             self.formatted, self.restored, self.recovered, self.lost, self.recorded, self.written, self.synced, self.went_down,
             self.crashed, self.changed, self.overdue, self.turned, self.applied, self.entered, self.event, self.replied,
-            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot,
+            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot, self.signed,
         ):  # fmt: skip
             hooks.clear()
         for table in (self.said, self.overheard, self.heard):

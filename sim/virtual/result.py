@@ -23,6 +23,11 @@ CHECKS_OF: Final = "ranking checks of "
 """In `RunResult.notes`, this and the name of a promise count the comparisons of the oracle `ranking`."""
 ANSWERS_JUDGED: Final = "ranking answers judged"
 """In `RunResult.notes`, this counts the answers to clients that the oracle `ranking` has judged."""
+CONFLICTS: Final = "conflicting signatures"
+"""In `RunResult.notes`, this counts the slots, such as the vote in one round, for which a Byzantine node has sent two different
+statements with valid signatures."""
+SIGNATURES_SEEN: Final = "signatures seen"
+"""In `RunResult.notes`, this counts the signatures of a plugin protocol that were seen in a message of their signer."""
 
 
 @dataclass(slots=True)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from pkgutil import resolve_name
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from consensus.core import Core, NodeId
+from consensus.seat import OnSign
 from node.io.config import plugins
 from node.io.config.plugins import MachineDescription, PluginError, ProtocolDescription
 from node.kv import KvMachine, append, cas, get, put
@@ -36,6 +37,8 @@ STOCK: Final = {
 }
 """Built-in subjects. Like plugins, they build on the simulator, and are only imported when they are used. That can take long: the
 ranking machine compiles its loops."""
+
+_BYZANTINE_PLUGIN: Final = "sim.virtual.stock.byzantine:subject_of"
 
 T = TypeVar("T", bound="DataclassInstance")
 
@@ -93,7 +96,7 @@ class ProtocolSubject(ProtocolDescription):
     """World -> its current leader. Without this function, the leader is the node whose `CoreView.role` is `leader`."""
     liar: Callable[[Any, NodeId, str, Random], Any] | None = None
     """(world, node, name of a strategy, random number generator) -> the strategy, which changes what a Byzantine node sends
-    (`sim.faults.byzantine.strategy.Strategy`). None: nodes cannot be Byzantine."""
+    (`sim.faults.byzantine.base.ByzantineStrategy`). None: nodes cannot be Byzantine."""
     takes_part: Callable[[Core, int], bool] | None = None
     """(core, term) -> whether this node has taken part in the protocol since that term. After a run, every node is checked,
     because the cluster makes progress even if a single node takes no part. None: not checked."""
@@ -108,8 +111,22 @@ class ProtocolSubject(ProtocolDescription):
     rejoins: bool = False
     """Whether a node whose disk was lost or damaged rejoins under its own name. Its core then has the attribute `rejoining`."""
 
-    def core(self, node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
+    watched: Callable[[NodeId, Sequence[NodeId], Random, Plan, OnSign | None], Core] | None = field(default=None, kw_only=True)
+    """Like `planned`, for a core that reports what it signs."""
+    context: Callable[[Any, NodeId, Random], Any] | None = field(default=None, kw_only=True)
+    """(world, node, random number generator) -> what the node can use if it is Byzantine
+    (`sim.faults.byzantine.base.ByzantineContext`)."""
+    left_out: tuple[str, ...] = field(default=(), kw_only=True)
+    """Kinds of faults that a campaign draws only if the user asks for them."""
+
+    @property
+    def strategy_names(self) -> tuple[str, ...]:
+        return tuple(kind.name for kind in self.strategies)
+
+    def core(self, node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on_sign: OnSign | None = None) -> Core:
         """Returns a new core for a simulated run. Raises SubjectError if that is not possible with this plan."""
+        if self.watched is not None:
+            return self.watched(node, members, rng, plan, on_sign)
         return self.make(node, members, rng) if self.planned is None else self.planned(node, members, rng, plan)
 
 
@@ -192,6 +209,9 @@ def protocol(spec: str) -> ProtocolSubject:
     found = resolve_name(STOCK[spec]) if spec in ("raft", "bft") else plugins.protocol(spec)
     if isinstance(found, ProtocolSubject):
         return found
+    if found.byzantine:
+        made: ProtocolSubject = resolve_name(_BYZANTINE_PLUGIN)(found)
+        return made
     return ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget)
 
 

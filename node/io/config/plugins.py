@@ -14,15 +14,18 @@ import os
 import re
 import sys
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from consensus import wire
 from consensus.core import Core, NodeId
 from consensus.moved import MOVED_EXAMPLES
 from node.machine import Machine
+
+if TYPE_CHECKING:
+    from consensus.seat import Seat
 
 FIRST_KIND: Final = wire.FIRST_PLUGIN_KIND
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
@@ -43,6 +46,17 @@ def minority_of(nodes: int) -> int:
     return (nodes - 1) // 2
 
 
+def byzantine_quorum_of(nodes: int) -> int:
+    """Returns the smallest number for which any two quorums share a correct node, if fewer than a third of the nodes are
+    Byzantine."""
+    return (nodes + (nodes - 1) // 3) // 2 + 1
+
+
+def byzantine_budget_of(nodes: int) -> int:
+    """Returns how many nodes may fail while such a quorum remains. Of 6 nodes 2 may fail, and 1 of them may be Byzantine."""
+    return nodes - byzantine_quorum_of(nodes)
+
+
 @dataclass(slots=True, frozen=True)
 class ProtocolDescription:
     """A protocol: how to create its core (`consensus.core.Core`) on a node, and which nodes it needs for progress."""
@@ -57,6 +71,16 @@ class ProtocolDescription:
     """Number of nodes -> how many must be healthy and connected for progress."""
     budget: Callable[[int], int] = minority_of
     """Number of nodes -> how many may be lost permanently, including Byzantine ones."""
+    seated: Callable[[Seat, Random], Core] | None = field(default=None, kw_only=True)
+    """(seat in the committee, random numbers) -> the core of that member. A protocol has this instead of `make` if it tolerates
+    Byzantine members. Its clients then sign their requests, and believe only what enough members say."""
+    strategies: tuple[Any, ...] = field(default=(), kw_only=True)
+    """Ways in which a Byzantine member can attack this very protocol (`sim.faults.byzantine.base.ByzantineStrategy`)."""
+
+    @property
+    def byzantine(self) -> bool:
+        """Whether the protocol tolerates Byzantine members."""
+        return self.seated is not None
 
     def stopped_without(self, members: Sequence[NodeId], missing: Collection[NodeId]) -> str:
         """Returns why the protocol stops while the nodes `missing` are down, or an empty string if it continues."""
@@ -94,7 +118,8 @@ def message_kinds(protocol: str) -> frozenset[int]:
 def protocol(spec: str) -> ProtocolDescription:
     """Returns a description of the protocol `module:name`. The object of that name must be a `ProtocolDescription`, or a class or
     function that returns a core when it is called with (node, members, rng). The class may have the attributes `vital`, `quorum`
-    and `budget` of `ProtocolDescription`. Raises PluginError."""
+    and `budget` of `ProtocolDescription`. If it has `byzantine = True`, it is called with (seat, rng) instead, and may have
+    `strategies`. Raises PluginError."""
     found = load(spec, "protocol", "raft")
     if isinstance(found, ProtocolDescription):
         return found
@@ -103,25 +128,64 @@ def protocol(spec: str) -> ProtocolDescription:
             f"protocol {spec!r} must be a class or function that is called with (node, members, rng) and returns a "
             f"consensus.core.Core, but it is a {type(found).__name__}"
         )
+    if getattr(found, "byzantine", False):
+        return _byzantine_protocol(spec, found)
 
     def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
-        try:
-            core: Core = found(node, members, rng)
-        except TypeError as error:
-            raise PluginError(f"protocol {spec!r} cannot be made with (node, members, rng): {error}") from error
-        _require_methods(core, Core, "consensus.core.Core", f"protocol {spec!r}")
-        return core
+        return _make_core(spec, found, "(node, members, rng)", node, members, rng)
 
     usual = ProtocolDescription(spec, make)
     needs = {name: getattr(found, name, getattr(usual, name)) for name in ("vital", "quorum", "budget")}
     return ProtocolDescription(spec, make, **needs)
 
 
+def _byzantine_protocol(spec: str, found: Callable[..., Core]) -> ProtocolDescription:
+    for name in ("vital", "quorum", "budget"):
+        # As an attribute of its cores, such a name is harmless: a property, or one that `__init__` sets.
+        if isinstance(inspect.getattr_static(found, name, None), int | staticmethod):
+            raise PluginError(f"protocol {spec!r} tolerates Byzantine members, so its committee decides `{name}`; remove it")
+
+    def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
+        raise PluginError(f"protocol {spec!r} tolerates Byzantine members and needs keys, which this command cannot give it")
+
+    def seated(seat: Seat, rng: Random) -> Core:
+        return _make_core(spec, found, "(seat, rng), as `byzantine = True` demands", seat, rng)
+
+    strategies = getattr(found, "strategies", ())
+    if not isinstance(strategies, tuple | list):
+        raise PluginError(f"protocol {spec!r}: `strategies` must be a tuple of classes, not {strategies!r}")
+    return ProtocolDescription(
+        spec, make, quorum=byzantine_quorum_of, budget=byzantine_budget_of, seated=seated, strategies=tuple(strategies)
+    )
+
+
+def _make_core(spec: str, found: Callable[..., Core], signature: str, *arguments: Any) -> Core:
+    try:
+        core = found(*arguments)
+    except TypeError as error:
+        raise PluginError(f"protocol {spec!r} cannot be made with {signature}: {error}") from error
+    _require_methods(core, Core, "consensus.core.Core", f"protocol {spec!r}")
+    return core
+
+
+def _trial_seat(members: Sequence[NodeId]) -> Seat:
+    """Returns a seat of the first member with new keys, in order to find out whether a core can be made."""
+    from consensus.bft.committee import Committee  # here, because a Raft node starts faster without these modules
+    from consensus.seat import Seat
+    from node.io.security import keys
+
+    key = keys.SigningKey()
+    return Seat(members[0], Committee.usual("trial", 1, members), keys.MemberKeyring(key, dict.fromkeys(members, key.public)))
+
+
 def check_protocol(spec: str, members: Sequence[NodeId]) -> None:
     """Load a protocol, create a core, and ask what a cluster of these members needs. Raises PluginError if that fails."""
     found = protocol(spec)
     try:
-        found.make(in_order(members)[0], in_order(members), Random(0))
+        if found.seated is not None:
+            found.seated(_trial_seat(in_order(members)), Random(0))
+        else:
+            found.make(in_order(members)[0], in_order(members), Random(0))
         found.stopped_without(members, ())
     except PluginError:
         raise

@@ -27,8 +27,9 @@ from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, LockstepResu
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.lockstep.twins import node_names, settle_rounds
 from sim.faults.byzantine import forging
+from sim.faults.byzantine.base import ByzantineContext, Send
 from sim.faults.byzantine.keys import Notary
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
+from sim.faults.byzantine.strategy import Strategy
 
 # ----------------------------------------------------------------------------------------------------------- the Byzantine node
 

@@ -1,7 +1,7 @@
-"""Strategies of Byzantine nodes that lie about the replicated state: to clients, in snapshots, in digests (hashes of the state),
-in checkpoints (signed descriptions of the state), and to nodes that ask how far the log is committed before they answer a read.
+"""Strategies of Byzantine nodes that lie about the replicated state: in snapshots, in digests (hashes of the state), in
+checkpoints (signed descriptions of the state), and to nodes that ask how far the log is committed before they answer a read.
 
-`STRATEGIES` at the end lists all strategies by name.
+`STRATEGIES` at the end lists all strategies against the built-in protocol by name.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ from consensus.bft.certificates import CertificateError, read_checkpoint
 from consensus.bft.messages import Certificates, CheckpointVote, ReadReply, ReadRequest
 from consensus.bft.signing import checkpoint_statement
 from consensus.core import NodeId
-from node.protocol import Answer, Chunk, Code, DigestReport, Outcome, QueryRefused, Refused, SessionOpened
+from node.protocol import Chunk, DigestReport
 from node.storage.snapshot import SnapshotError, decode_manifest
+from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
+from sim.faults.byzantine.general import LiesToClients
 from sim.faults.byzantine.limping import Limping
 from sim.faults.byzantine.rewind import Rewind
 from sim.faults.byzantine.scheming import Schemer
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
+from sim.faults.byzantine.strategy import Strategy
 from sim.faults.byzantine.trickle import Trickle
 
 _STATES: Final = 64
@@ -37,42 +39,6 @@ def _other_manifest(data: bytes) -> bytes:
     except SnapshotError:
         return data
     return dataclasses.replace(true, hashes=tuple(sha256(bytes(size)).digest() for size in true.sizes)).encode()
-
-
-class LiesToClients(Strategy):
-    """Sends clients wrong outcomes, answers or sessions, refuses commands that were applied, or does not reply."""
-
-    name = "lies to clients"
-
-    def replying(self, message: Any, now: int) -> list[Any]:
-        rng = self.rng
-        kind = type(message)
-        if rng.random() < 0.25:
-            return []
-        if kind is Outcome:
-            how = rng.randrange(4)
-            if how == 0:
-                return [dataclasses.replace(message, results=[rng.randbytes(5) for _ in message.results])]
-            if how == 1:
-                return [dataclasses.replace(message, index=message.index + rng.choice((-1, 1)))]
-            if how == 2:
-                places = [place + 1 for place in message.places]
-                return [dataclasses.replace(message, places=places), message]
-            return [Refused(0, message.session, message.seqs, int(Code.UNKNOWN_SESSION), "never heard of it", None)]
-        if kind is Answer:
-            how = rng.randrange(4)
-            if how == 0:
-                return [dataclasses.replace(message, result=rng.randbytes(4))]
-            if how == 1:
-                return [dataclasses.replace(message, age=0, tier="fresh", index=max(0, message.index - 1))]
-            if how == 2:
-                return [dataclasses.replace(message, chain=rng.randbytes(32))]
-            return [QueryRefused(message.request, int(Code.BAD_QUERY), "no such thing", None)]
-        if kind is SessionOpened:
-            return [dataclasses.replace(message, session=message.session + 1)]
-        if kind is Refused:
-            return [dataclasses.replace(message, code=int(rng.choice(tuple(Code))), leader="nobody")]
-        return [message]
 
 
 class LiesAboutState(Strategy):
@@ -189,6 +155,6 @@ class AnyLie(Whimsical):
     of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
-_KINDS: Final[tuple[type[Strategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping, Trickle)
-STRATEGIES: Final[dict[str, type[Strategy]]] = {kind.name: kind for kind in _KINDS}
+_KINDS: Final[tuple[type[ByzantineStrategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping, Trickle)
+STRATEGIES: Final[dict[str, type[ByzantineStrategy]]] = {kind.name: kind for kind in _KINDS}
 """Name -> strategy, for all strategies."""

@@ -8,6 +8,7 @@ from typing import Final
 
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
+from node.io.config.plugins import byzantine_budget_of
 from sim.faults.byzantine.keys import Notary
 
 CLUSTER: Final = "virtual"
@@ -19,21 +20,10 @@ def max_byzantine(nodes: int) -> int:
     return (nodes - 1) // 3
 
 
-def quorum(nodes: int) -> int:
-    """q = (n + r) // 2 + 1, the number of nodes in a quorum."""
-    return (nodes + max_byzantine(nodes)) // 2 + 1
-
-
-def budget(nodes: int) -> int:
-    """u = n - q, the number of nodes that may fail while a quorum remains. Of 6 nodes 2 may fail, and 1 of them may be
-    Byzantine."""
-    return nodes - quorum(nodes)
-
-
 def committee(members: Sequence[NodeId], tolerated: tuple[int, int] | None = None) -> Committee:
     """Returns the committee of a simulated run. `tolerated`: (how many members may fail, how many of these may be Byzantine);
     None: as many as this number of members allows. Raises consensus.bft.committee.CommitteeError."""
-    stop, lie = tolerated or (budget(len(members)), max_byzantine(len(members)))
+    stop, lie = tolerated or (byzantine_budget_of(len(members)), max_byzantine(len(members)))
     return Committee(CLUSTER, EPOCH, tuple(members), stop, lie)
 
 

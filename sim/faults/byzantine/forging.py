@@ -12,8 +12,9 @@ from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.chain import extend
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.signing import proposal_statement, timeout_statement, vote_statement
+from sim.faults.byzantine.base import ByzantineContext
 from sim.faults.byzantine.keys import SIGNATURE_SIZE
-from sim.faults.byzantine.strategy import ByzantineContext, Knowledge
+from sim.faults.byzantine.strategy import Knowledge
 
 
 def proposal(own: ByzantineContext, block: Block, tc: bytes = b"") -> Proposal:

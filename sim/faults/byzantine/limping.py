@@ -8,7 +8,8 @@ from consensus.bft.block import decode_block
 from consensus.bft.chain import leader_of
 from consensus.bft.messages import Blocks, Proposal, Vote
 from consensus.core import NodeId
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy, trim
+from sim.faults.byzantine.base import ByzantineContext, Send
+from sim.faults.byzantine.strategy import Strategy, trim
 
 HABITS: Final = ("fails some turns", "withholds from the next leader", "withholds from some", "proposes late")
 

@@ -5,19 +5,44 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from consensus.core import NodeId
+from node.io.config import plugins
+from node.io.config.config import BFT
+from node.io.config.plugins import PluginError
 from node.io.schema import suggest
+from sim.faults.byzantine.base import ByzantineStrategy
 from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.general import GENERAL
 
 
 class ByzantineSetupError(ValueError):
     """These nodes cannot be Byzantine in this way. The text says why, and what is allowed."""
 
 
-def strategy_name(text: str) -> str:
-    """Returns the name of a strategy; hyphens may replace spaces. Raises ByzantineSetupError if it is unknown."""
-    name = text.strip().replace("-", " ")
-    if name not in STRATEGIES:
-        raise ByzantineSetupError(f"no strategy {text!r}; {suggest(name, STRATEGIES)}")
+def strategies_of(protocol: str) -> Mapping[str, type[ByzantineStrategy]]:
+    """Returns the strategies that a Byzantine node can have with this protocol, by name. A plugin has the general ones and its
+    own. Raises PluginError."""
+    if not plugins.is_plugin(protocol):
+        return STRATEGIES
+    found = {kind.name: kind for kind in GENERAL}
+    for kind in plugins.protocol(protocol).strategies:
+        if not (isinstance(kind, type) and issubclass(kind, ByzantineStrategy)):
+            raise PluginError(f"protocol {protocol!r}: `strategies` must list subclasses of ByzantineStrategy, but has {kind!r}")
+        if kind.name == ByzantineStrategy.name or kind.name in found:
+            raise PluginError(
+                f"protocol {protocol!r}: give the strategy {kind.__name__} a `name` of its own; these are taken: "
+                f"{', '.join([ByzantineStrategy.name, *found])}"
+            )
+        found[kind.name] = kind
+    return found
+
+
+def strategy_name(text: str, protocol: str = BFT) -> str:
+    """Returns the name of a strategy; hyphens may replace spaces. Raises ByzantineSetupError if the protocol has none of that
+    name."""
+    known = strategies_of(protocol)
+    name = text if text in known else text.strip().replace("-", " ")
+    if name not in known:
+        raise ByzantineSetupError(f"no strategy {text!r}; {suggest(name, known)}")
     return name
 
 

@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from consensus.bft.messages import Batch, Certificates, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from consensus.core import NodeId
-from sim.faults.byzantine.strategy import KEPT, ByzantineContext, Send, Strategy
+from sim.faults.byzantine.base import ByzantineContext, Send
+from sim.faults.byzantine.strategy import KEPT, Strategy
 
 _REPLAYED: Final = 6
 """How many consecutive old messages are sent at a time."""

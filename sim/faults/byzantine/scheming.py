@@ -13,7 +13,8 @@ from consensus.bft.signing import consent_statement
 from consensus.bft.switch import TO_PROBATION
 from consensus.core import NodeId
 from sim.faults.byzantine import forging
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
+from sim.faults.byzantine.base import ByzantineContext, Send
+from sim.faults.byzantine.strategy import Strategy
 
 
 class Schemer(Strategy):

@@ -28,27 +28,15 @@ from consensus.bft.messages import (
 from consensus.bft.signing import timeout_statement
 from consensus.core import EntryKind, NodeId
 from sim.faults.byzantine import forging
+from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
+from sim.faults.byzantine.general import Silent
 from sim.faults.byzantine.keys import SIGNATURE_SIZE
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy, trim
+from sim.faults.byzantine.strategy import Strategy, trim
 
 CORE: Final = (
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
 )  # fmt: skip
 """The types of messages that a BFT core sends."""
-
-
-class Silent(Strategy):
-    """Receives everything, but sends nothing to some or all of the members. Clients still get replies."""
-
-    name = "silent"
-
-    def __init__(self, own: ByzantineContext) -> None:
-        super().__init__(own)
-        peers = own.peers
-        self._shunned = peers if self.rng.random() < 0.4 else self.rng.sample(peers, self.rng.randint(1, len(peers)))
-
-    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
-        return [] if dest in self._shunned else [(dest, message)]
 
 
 class Equivocate(Strategy):
@@ -511,17 +499,18 @@ class Whimsical(Strategy):
 
     name = "whimsical"
     every = 20_000
-    of: ClassVar[tuple[type[Strategy], ...]] = ()
+    of: ClassVar[tuple[type[ByzantineStrategy], ...]] = ()
 
     def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
         self._all = [kind(own) for kind in self.of]
         for one in self._all:
-            one.known = self.known
+            if isinstance(one, Strategy):
+                one.known = self.known
         self._active = self.rng.choice(self._all)
         self._until = 0
 
-    def _current(self, now: int) -> Strategy:
+    def _current(self, now: int) -> ByzantineStrategy:
         if now >= self._until:
             self._active = self.rng.choice(self._all)
             self._until = now + self.rng.randrange(20_000, 500_000)
@@ -537,14 +526,11 @@ class Whimsical(Strategy):
         return self._current(now).replying(message, now)
 
     def tick(self, now: int) -> list[Send]:
-        sent: list[Send] = []
-        for one in self._all:
-            sent += [(dest, message) for at, _, dest, message in one._late if at <= now]
-            one._late = [item for item in one._late if item[0] > now]
-        return sent + self._current(now).tick(now)
+        due = [sent for one in self._all for sent in one.take_due(now)]
+        return due + self._current(now).tick(now)
 
 
-ORDERING: Final[tuple[type[Strategy], ...]] = (
+ORDERING: Final[tuple[type[ByzantineStrategy], ...]] = (
     Silent, Equivocate, Late, SlowLeader, Stale, Forge, BadPayload, Replay, Garbage, Hasty, Fabulist,
 )  # fmt: skip
 """The strategies that attack the agreement on the log."""

@@ -8,7 +8,8 @@ from consensus.bft.block import batch_digest
 from consensus.bft.messages import Batch, BatchRequest, Blocks, Certificates, Proposal, Timeout, Vote
 from consensus.core import NodeId
 from node.protocol import Chunk
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy, trim
+from sim.faults.byzantine.base import ByzantineContext, Send
+from sim.faults.byzantine.strategy import Strategy, trim
 
 _ABSENT_US: Final = 1_000_000
 """A peer that has not voted for this long will have to catch up."""

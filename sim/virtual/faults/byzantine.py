@@ -1,33 +1,45 @@
-"""The fault that makes a node Byzantine."""
+"""The faults that make a node Byzantine. They have no effect if the protocol would not tolerate one more Byzantine node. Nodes
+that were Byzantine earlier in the run count, too."""
 
 from __future__ import annotations
 
 from random import Random
 from typing import Final
 
+from node.storage.journal import Journal
+from sim.faults import twins
 from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.catalogue import AMNESIA
 from sim.faults.fault import FaultError, Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
+from sim.virtual.faults.twins import run_twice
+from sim.virtual.host import RESERVE_BYTES, Host
 
 
-def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
-    """A node is Byzantine until the fault ends. `node`: its name. `variant`: its strategy, which changes the messages that it
-    sends. Has no effect if the protocol would not tolerate one more Byzantine node. Nodes that were Byzantine earlier in the run
-    count, too. Raises FaultError if the protocol tolerates no Byzantine nodes at all."""
-    params = running.fault.params
-    make = world.protocol.liar
-    if make is None:
+def _corruptible(world: BaseWorld, running: ActiveFault) -> Host | None:
+    """Returns the node that the parameter `node` names, or None if it cannot become Byzantine now. Raises FaultError if the
+    protocol tolerates no Byzantine nodes at all."""
+    if world.protocol.liar is None:
         raise FaultError(f"{running.fault}: the protocol {world.protocol.name} does not tolerate Byzantine nodes")
-    host = world.hosts.get(params["node"])
+    host = world.hosts.get(running.fault.params["node"])
     if host is None or host.lies is not None:
-        return  # the node does not exist in this run, or is Byzantine already
+        return None  # the node does not exist in this run, or is Byzantine already
     others = [name for name in world.byzantine if name != host.name]
     if len(others) >= world.may_lie:
         running.took_effect("no effect: no more nodes may be Byzantine")
+        return None
+    return host
+
+
+def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
+    """A node is Byzantine until the fault ends. `variant`: its strategy, which changes the messages that it sends."""
+    host = _corruptible(world, running)
+    if host is None:
         return
-    host.lie(make(world, host.name, params["variant"], running.rng), running)
+    assert world.protocol.liar is not None
+    host.lie(world.protocol.liar(world, host.name, running.fault.params["variant"], running.rng), running)
     try:
         yield UNTIL_THE_END
     finally:
@@ -35,7 +47,38 @@ def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
 
 
 def _draw(rng: Random, topology: Topology) -> Params:
-    return {"node": rng.choice(topology.liars or topology.damageable), "variant": rng.choice(list(STRATEGIES))}
+    node = rng.choice(topology.liars or topology.damageable)
+    return {"node": node, "variant": rng.choice(topology.strategies or list(STRATEGIES))}
 
 
-KINDS: Final = (built_in("byzantine", _byzantine, _draw),)
+def _twins(world: BaseWorld, running: ActiveFault) -> Course:
+    host = _corruptible(world, running)
+    if host is not None and world.protocol.context is not None:
+        yield from run_twice(world, running, host, world.protocol.context(world, host.name, running.rng))
+
+
+def _amnesia(world: BaseWorld, running: ActiveFault) -> Course:
+    """A node restarts with a new journal every `pace` microseconds, and takes part as if it had never signed anything."""
+    host = _corruptible(world, running)
+    if host is None or host.lost:
+        return
+    host.lied, host.judged = True, False
+    world.byzantine.setdefault(host.name, AMNESIA)
+    while not host.lost:
+        host.cut_power(running)
+        host.wipe()
+        host.disk.perform(Journal.create_ops(host.identity, reserve=RESERVE_BYTES))
+        running.took_effect("forgot its disk")
+        host.boot()
+        yield running.fault.params["pace"]
+
+
+def _draw_amnesia(rng: Random, topology: Topology) -> Params:
+    return {"node": rng.choice(topology.liars or topology.damageable), "pace": rng.choice((50_000, 200_000, 700_000))}
+
+
+KINDS: Final = (
+    built_in("byzantine", _byzantine, _draw),
+    built_in(twins.KIND, _twins, twins.draw),
+    built_in(AMNESIA, _amnesia, _draw_amnesia),
+)

@@ -33,6 +33,7 @@ from sim.virtual.oracles.bft_reader import (
     batch_digest,
 )
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
+from sim.virtual.result import CONFLICTS
 
 VOTED: Final = 0
 TIMED_OUT: Final = 2
@@ -55,6 +56,27 @@ class OneMessagePerRound(Oracle):
         self._votes: dict[tuple[str, int], bytes] = {}
         self._timeouts: dict[tuple[str, int], bytes] = {}
         self._proposals: dict[tuple[str, int], bytes] = {}
+        self._of_liars: dict[tuple[str, type, int], bytes | None] = {}
+        """(Byzantine node, class of a message, round) -> its first valid signature, or None once it has sent another."""
+
+    def overheard(self, host: Host, dest: str, message: Any) -> None:
+        """Count the rounds in which a Byzantine member sends two valid votes, or two valid proposals."""
+        name, kind = host.name, type(message)
+        if kind is Vote and self._reader.vote(name, message.round, message.block, message.signature):
+            self._note_signature((name, kind, message.round), message.signature)
+        elif kind is Proposal:
+            try:
+                block = self._reader.block(message.block)
+            except Bad:
+                return
+            if self._reader.proposal(name, block.round, block.digest, message.signature):
+                self._note_signature((name, kind, block.round), message.signature)
+
+    def _note_signature(self, slot: tuple[str, type, int], signature: bytes) -> None:
+        first = self._of_liars.setdefault(slot, signature)
+        if first is not None and first != signature:
+            self._of_liars[slot] = None
+            self.world.count(CONFLICTS)
 
     def said(self, host: Host, dest: str, message: Any) -> None:
         name, kind = host.name, type(message)

@@ -7,7 +7,7 @@ Most oracles use only what the code under test must reveal: records sent to a di
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from typing import Any, NoReturn
 
 from consensus.core import CoreView, Record
@@ -96,6 +96,9 @@ class Oracle(Observer):
 
     def event(self, host: Host, name: str, fields: dict[str, Any]) -> None:
         """A replica emits an event for its operator (`Effects.events`), other than a change of its role."""
+
+    def signed(self, host: Host, slot: Hashable, statement: bytes, signature: bytes) -> None:
+        """A node of a plugin protocol signs a statement (`consensus.seat.Seat.sign`). It may never send the signature."""
 
     def said(self, host: Host, dest: str, message: Any) -> None:
         """A node sends a message of a class in `listens`. Not called for an `AppendEntriesReply` that only repeats the last

@@ -26,8 +26,9 @@ from node.kv import get, put
 from node.protocol import Consistency
 from node.requests.queries import OWN
 from sim.cli.cluster.status import evidence
+from sim.faults.byzantine.base import ByzantineContext, Send
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies, read_lies
-from sim.faults.byzantine.strategy import ByzantineContext, Send, Strategy
+from sim.faults.byzantine.strategy import Strategy
 from sim.local import LocalCluster, adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.folder import layout

@@ -18,10 +18,12 @@ from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.core import BftCore
 from consensus.bft.sources import Sources
 from consensus.bft.voter import Voter
+from node.io.config.plugins import byzantine_budget_of as budget
+from node.io.config.plugins import byzantine_quorum_of as quorum
 from node.protocol import Introduce, Outcome, Refused, SessionOpened, SignedSubmit
 from node.state.blocks import PLACES
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.byzantine.committee import budget, committee, max_byzantine, quorum
+from sim.faults.byzantine.committee import committee, max_byzantine
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.plan import Load, Plan, dumps

@@ -18,10 +18,12 @@ from consensus.bft.signing import proposal_statement, timeout_statement, vote_st
 from consensus.bft.timing import Timing
 from node.protocol import Answer, Chunk, DigestReport, Outcome, Refused, SessionOpened
 from sim.faults.byzantine import forging
+from sim.faults.byzantine.base import ByzantineContext
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.committee import committee, notary
-from sim.faults.byzantine.strategies import Equivocate, ForgeTimeouts, Silent
-from sim.faults.byzantine.strategy import ByzantineContext, Knowledge, Strategy
+from sim.faults.byzantine.general import Silent
+from sim.faults.byzantine.strategies import Equivocate, ForgeTimeouts
+from sim.faults.byzantine.strategy import Knowledge, Strategy
 
 NAMES = ("n1", "n2", "n3", "n4")
 HERE = committee(NAMES)

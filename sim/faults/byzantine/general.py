@@ -1,0 +1,146 @@
+"""Strategies of Byzantine nodes that need no knowledge of the protocol."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import deque
+from typing import Any, Final
+
+from consensus import wire
+from consensus.core import NodeId
+from node.protocol import Answer, Code, Outcome, QueryRefused, Refused, SessionOpened
+from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
+
+REMEMBERED: Final = 512
+"""How many messages `Echo` keeps."""
+
+
+class Silent(ByzantineStrategy):
+    """Receives everything, but sends nothing to some or all of the members. Clients still get replies."""
+
+    name = "silent"
+
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        peers = own.peers
+        self._shunned = peers if self.rng.random() < 0.4 else self.rng.sample(peers, self.rng.randint(1, len(peers)))
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        return [] if dest in self._shunned else [(dest, message)]
+
+
+class Dawdling(ByzantineStrategy):
+    """Delays many of its messages, each by a time of its own, so that they also overtake each other."""
+
+    name = "late"
+    every = 5_000
+
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        self._longest_us = self.rng.choice((20_000, 200_000, 800_000))
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if self.rng.random() < 0.3:
+            return [(dest, message)]
+        return self.later(self.rng.randrange(self._longest_us), dest, message, now)
+
+
+class Echo(ByzantineStrategy):
+    """Sends its messages twice, and later sends old messages again, both its own and those that it has heard from others."""
+
+    name = "replay"
+
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        self._seen: deque[Any] = deque(maxlen=REMEMBERED)
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        self._seen.append(message)
+        return [(dest, message)] * 2
+
+    def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
+        self._seen.append(message)
+        return [(sender, message)]
+
+    def tick(self, now: int) -> list[Send]:
+        return [(self.rng.choice(self.own.peers), self.rng.choice(self._seen)) for _ in range(3)] if self._seen else []
+
+
+class Garbling(ByzantineStrategy):
+    """Changes one field in many of the messages that it sends, and also passes on such copies of what it hears. The field keeps
+    its type, because a real node would drop a message that cannot be decoded before the protocol sees it."""
+
+    name = "garbage"
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        if self.rng.random() < 0.5:
+            return [(dest, message)]
+        return [(dest, self._garbled(message)), (dest, message)][: self.rng.randint(1, 2)]
+
+    def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
+        if self.rng.random() < 0.2:
+            self.send(self.rng.choice(self.own.peers), self._garbled(message))
+        return [(sender, message)]
+
+    def _garbled(self, message: Any) -> Any:
+        values = [getattr(message, field.name) for field in dataclasses.fields(message)]
+        if values:
+            place = self.rng.randrange(len(values))
+            values[place] = self._other(values[place])
+        return type(message)(*values)
+
+    def _other(self, value: Any) -> Any:
+        """Returns another value of the same type, mostly a close one."""
+        rng = self.rng
+        if type(value) is bool:
+            return not value
+        if type(value) is int:
+            return min(max(0, rng.choice((value - 1, value + 1, value + 1_000, 0, wire.MAX_INT))), wire.MAX_INT)
+        if type(value) is str:
+            return rng.choice((*self.own.committee.members, "stranger", ""))
+        if type(value) is bytes:
+            return rng.choice((b"", value[:-1], rng.randbytes(len(value) or 32)))
+        if type(value) is list and value:
+            return rng.choice(([], value[1:], value[:1] * len(value), value + value, [self._other(value[0]), *value[1:]]))
+        return value
+
+
+class LiesToClients(ByzantineStrategy):
+    """Sends clients wrong outcomes, answers or sessions, refuses commands that were applied, or does not reply."""
+
+    name = "lies to clients"
+
+    def replying(self, message: Any, now: int) -> list[Any]:
+        rng = self.rng
+        kind = type(message)
+        if rng.random() < 0.25:
+            return []
+        if kind is Outcome:
+            how = rng.randrange(4)
+            if how == 0:
+                return [dataclasses.replace(message, results=[rng.randbytes(5) for _ in message.results])]
+            if how == 1:
+                return [dataclasses.replace(message, index=message.index + rng.choice((-1, 1)))]
+            if how == 2:
+                places = [place + 1 for place in message.places]
+                return [dataclasses.replace(message, places=places), message]
+            return [Refused(0, message.session, message.seqs, int(Code.UNKNOWN_SESSION), "never heard of it", None)]
+        if kind is Answer:
+            how = rng.randrange(4)
+            if how == 0:
+                return [dataclasses.replace(message, result=rng.randbytes(4))]
+            if how == 1:
+                return [dataclasses.replace(message, age=0, tier="fresh", index=max(0, message.index - 1))]
+            if how == 2:
+                return [dataclasses.replace(message, chain=rng.randbytes(32))]
+            return [QueryRefused(message.request, int(Code.BAD_QUERY), "no such thing", None)]
+        if kind is SessionOpened:
+            return [dataclasses.replace(message, session=message.session + 1)]
+        if kind is Refused:
+            return [dataclasses.replace(message, code=int(rng.choice(tuple(Code))), leader="nobody")]
+        return [message]
+
+
+GENERAL: Final[tuple[type[ByzantineStrategy], ...]] = (Silent, Dawdling, Echo, Garbling, LiesToClients)
+"""The strategies that every plugin protocol meets. Against the built-in protocol, `late`, `replay` and `garbage` are the names of
+strategies that know its messages."""

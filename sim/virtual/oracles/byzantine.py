@@ -1,0 +1,118 @@
+"""Oracles for every log that tolerates Byzantine members. They judge only correct members."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from typing import Any
+
+import msgpack
+
+from consensus.core import EntryKind, entry_payload, entry_position
+from node.protocol import Answer
+from node.state.blocks import FIRST, LIMITS, NEEDS
+from sim.check.history import Operation
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.oracles.bft_reader import COMMANDS, OPENING, Reader
+from sim.virtual.oracles.oracle import Oracle
+from sim.virtual.oracles.standard import CommittedLog, is_strong
+from sim.virtual.timeline import MILLION
+
+
+class SignedLog(CommittedLog):
+    """Agreement: honest members have the same entry at an index. Validity: every command and every opened session in the log
+    carries a client's signature for exactly this content and this cluster. The only exception is a session for a key that
+    a member has made up, which any member may open."""
+
+    name = "agreement and validity"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+
+    def own_kinds(self) -> tuple[EntryKind, ...]:
+        """Returns the kinds of the empty entries that the protocol may add."""
+        return (EntryKind.NOOP,)
+
+    def entered(self, host: Host, entry: bytes) -> None:
+        if host.lied:
+            return
+        known = len(self._entries)
+        super().entered(host, entry)
+        index, _, kind = entry_position(entry)
+        if index <= known:
+            return
+        if kind in (EntryKind.BLOCK, EntryKind.BLAKE3_BLOCK):
+            try:
+                self._check_signatures(host, index, entry_payload(entry))
+            except (ValueError, TypeError, LookupError):
+                self.violated(f"entry {index} is not made of requests: {entry_payload(entry)!r:.200}", host.name)
+        elif kind not in self.own_kinds() or entry_payload(entry):
+            self.violated(
+                f"entry {index} is of kind {kind} and has {len(entry_payload(entry))} bytes of payload; besides the requests of "
+                f"clients, only empty entries of kind {' or '.join(one.name for one in self.own_kinds())} are allowed",
+                host.name,
+            )
+
+    def _check_signatures(self, host: Host, index: int, payload: bytes) -> None:
+        if self._reader.is_nonce(payload):
+            return
+        for group in msgpack.unpackb(payload, raw=False):
+            signature = group[-1]
+            said = self.world.signed.get(signature) if type(signature) is bytes else None
+            if group[0] == COMMANDS:
+                _, session, low, seqs, commands, key, _ = group
+                fits = said == (key, session, low, tuple(seqs), tuple(commands))
+            elif group[0] == OPENING:
+                fits = said == (group[1], group[2])
+            else:
+                fits = self._is_lead_in(host, group)
+            if not fits:
+                self.violated(f"no client has signed this request in entry {index}: {group!r:.200}", host.name)
+
+    def _is_lead_in(self, host: Host, group: list[Any]) -> bool:
+        """Whether this is one of the two groups that nodes add without a signature (`node.requests.formats`)."""
+        formats = None if host.replica is None else host.replica.state.abilities.formats
+        if formats is None:
+            return False
+        first = self.world.settings.first_command
+        needs = [[LIMITS, NEEDS, known] for known in range(1, formats.newest_format + 1)]
+        return group in needs or (bool(first) and group == [FIRST, first])
+
+
+class TrueAges(Oracle):
+    """An answer may name its age: the time since the node began its last successful read barrier. If the node is honest, the
+    answer includes every write that any client had learned of before the barrier began. Clients learn of writes from
+    acknowledgements and linearizable reads.
+
+    A client only accepts an answer that several nodes agree on. So the clients' history would rarely show that the read barriers
+    of one node are broken."""
+
+    name = "true ages"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._times: list[int] = []
+        """Times (virtual microseconds) at which a client learned of a higher index than all clients before."""
+        self._highest: list[int] = []
+        """For each of these times, the index that the client learned of."""
+
+    def returned(self, operation: Operation) -> None:
+        index = operation.index
+        if operation.outcome == "ok" and is_strong(operation) and index and index > (self._highest or [0])[-1]:
+            self._times.append(self.world.timeline.now)
+            self._highest.append(index)
+
+    def replied(self, host: Host, message: Any) -> None:
+        if type(message) is not Answer or message.age is None or host.lied or host.name in self.world.diverged:
+            return
+        # The node measures the age with its own clock, which may run slowly.
+        age = message.age * MILLION // (MILLION + host.clock.slowest) + 2
+        before = bisect_left(self._times, self.world.timeline.now - age)
+        floor = self._highest[before - 1] if before else 0
+        if message.index < floor:
+            self.violated(
+                f"{host.name} answers from index {message.index} and claims an age of {message.age} us, but a client had learned "
+                f"of index {floor} before that time",
+                host.name,
+            )
