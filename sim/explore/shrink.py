@@ -403,6 +403,8 @@ def _simpler(value: Any) -> Iterator[Any]:
     elif isinstance(value, str) and ":" in value:
         yield value.partition(":")[0]
     elif isinstance(value, list):
+        if len(value) > 1 and all(isinstance(one, str) for one in value):  # numbers belong to nodes by their positions
+            yield from ([*value[:place], *value[place + 1 :]] for place in range(len(value)))
         for place, one in enumerate(value):
             if one:
                 yield [*value[:place], type(one)(), *value[place + 1 :]]

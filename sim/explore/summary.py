@@ -25,7 +25,7 @@ from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual import subjects
 from sim.virtual.plan import Plan
-from sim.virtual.result import ANSWERS_JUDGED, CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 EXIT_OK, EXIT_VIOLATION, EXIT_BAD_INPUT, EXIT_LIVENESS, EXIT_VOID, EXIT_CRASH = 0, 1, 2, 3, 4, 5
 EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
@@ -61,6 +61,8 @@ class Summary:
     """Coverage mark -> how often it was reached."""
     notes: Counter[str] = field(default_factory=Counter)
     """Other counts, such as elections and installed snapshots."""
+    seeds_with_conflicts: int = 0
+    """In how many seeds a Byzantine node sent two different signed statements for one slot."""
     lost: int = 0
     """How many nodes refused to start."""
     operations: list[int] = field(default_factory=list)
@@ -88,6 +90,11 @@ class Summary:
     kept: list[Plan] = field(default_factory=list)
     """In a guided campaign: the plans that were the first to reach a mark."""
 
+    @property
+    def byzantine(self) -> bool:
+        """Whether the protocol tolerates Byzantine nodes."""
+        return subjects.protocol(self.request.options.protocol).byzantine
+
     def take(self, batch: Batch, stop_after: int = 0) -> bool:
         """Add a batch. Stops after `stop_after` failures in total (0: never) and returns whether this number was reached."""
         self.core_s += batch.core_s
@@ -112,6 +119,7 @@ class Summary:
         self.details.update(result.details)
         self.marks.update(result.marks)
         self.notes.update(result.notes)
+        self.seeds_with_conflicts += CONFLICTS in result.notes
         self.lost += len(result.lost)
         self.operations.append(result.operations)
         self.acknowledged += result.acknowledged
@@ -153,7 +161,7 @@ class Summary:
         if not self.seeds:
             return ["no seed was run"]
         reasons = []
-        if not self.notes["leaders"] and not subjects.protocol(self.request.options.protocol).byzantine:
+        if not self.notes["leaders"] and not self.byzantine:
             reasons.append("no leader was ever elected")
         if not self.acknowledged:
             reasons.append("no operation was ever acknowledged")
@@ -263,6 +271,7 @@ class Summary:
             "mark_places": self.places(),
             "marks_never_reached": self.unreached(),
             "notes": dict(sorted(self.notes.items())),
+            "seeds_with_conflicts": self.seeds_with_conflicts,
             "nodes_lost": self.lost,
             "failure_kinds": kinds,
             "violations": rows[VIOLATION],

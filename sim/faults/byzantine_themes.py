@@ -11,15 +11,15 @@ from sim.faults import twins
 from sim.faults.fault import Topology
 from sim.faults.themes import Theme, Themes, crowd, hard_starts
 
-_BUSY: Final = {"pause": (150_000, 450_000), "beat": 0, "batch": 3, "sleep": 0.0}
-"""Fields of `sim.virtual.plan.Load` for clients that write often."""
+_STEADY: Final = {"pause": (400_000, 900_000), "beat": 0, "batch": 3, "sleep": 0.0}
+"""Fields of `sim.virtual.plan.Load` for clients that write one after the other, not all at the same moments."""
 _GROUP_US: Final = 2_400_000
 """How long a group of faults lasts."""
 
 
 def _with_byzantine_member(rng: Random, topology: Topology, begins: list[int], twins_share: float) -> Theme:
     """Returns a theme in which one member is Byzantine throughout, if the committee tolerates that."""
-    theme = Theme(load=dict(_BUSY))
+    theme = Theme(load=dict(_STEADY))
     lasts = begins[-1] + _GROUP_US - begins[0]
     if topology.liars and rng.random() < twins_share:
         theme.add(twins.KIND, begins[0], lasts, **twins.draw(rng, topology))
@@ -85,6 +85,27 @@ def forgetful_voters(rng: Random, topology: Topology, begins: list[int]) -> Them
     return theme
 
 
+def slow_voters(rng: Random, topology: Topology, begins: list[int]) -> Theme:
+    """A sync takes about as long as a time-out, so rounds both time out and complete. Correct members run long enough to give up
+    a round, and then lose power for a moment, mostly before they have stored that."""
+    theme = _with_byzantine_member(rng, topology, begins, twins_share=0.3)
+    correct = _correct(theme, topology)
+    for begin in begins:
+        for node in rng.sample(correct, min(3, len(correct))):
+            theme.add("disk slow", begin, _GROUP_US, node=node, times=rng.choice((200, 400, 800)))
+            theme.add("flap", begin, _GROUP_US, place=topology.nodes[node], off=2_000, on=rng.randrange(220_000, 700_000))
+    return theme
+
+
 PLUGIN_THEMES: Final = Themes(
-    0.6, (*[lasting_twins] * 3, *[lasting_attack] * 8, *[close_calls] * 2, *[forgetful_voters] * 5, hard_starts, crowd)
+    0.6,
+    (
+        *[lasting_twins] * 3,
+        *[lasting_attack] * 8,
+        *[close_calls] * 2,
+        *[forgetful_voters] * 4,
+        *[slow_voters] * 3,
+        hard_starts,
+        crowd,
+    ),
 )

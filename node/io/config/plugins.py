@@ -193,6 +193,15 @@ def check_protocol(spec: str, members: Sequence[NodeId]) -> None:
         raise PluginError(f"protocol {spec!r} fails with {len(members)} members: {_describe(error)}") from error
 
 
+def refuse_byzantine(spec: str, tool: str) -> None:
+    """Raises PluginError if a plugin protocol tolerates Byzantine members. `tool` names what cannot test such a protocol."""
+    if protocol(spec).byzantine:
+        raise PluginError(
+            f"{spec} tolerates Byzantine members, and {tool} is for protocols that tolerate only crashes; "
+            "use `partition explore` and `partition twins`"
+        )
+
+
 def machine(spec: str) -> MachineDescription:
     """Returns a description of the state machine `module:name`. The object of that name must be a `MachineDescription`, or a
     class or function that returns a machine when it is called without arguments. Raises PluginError."""

@@ -41,6 +41,7 @@ def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> N
             plugins.load(spec, suite)
         if "protocol" in specs:
             plugins.check_protocol(specs["protocol"], ("n1", "n2", "n3"))
+            plugins.refuse_byzantine(specs["protocol"], "the conformance suite")
         if "machine" in specs:
             plugins.check_machine(specs["machine"])
             subjects.machine(specs["machine"])

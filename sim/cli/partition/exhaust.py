@@ -14,7 +14,7 @@ from typing import Final
 
 import click
 
-from node.io.config.plugins import PluginError, check_protocol, is_plugin, load
+from node.io.config.plugins import PluginError, check_protocol, is_plugin, load, refuse_byzantine
 from node.io.terminal import echo
 from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import exit_as_mutant
@@ -107,6 +107,7 @@ def _scope(spec: str, protocol: str | None) -> Scope:
     if not is_plugin(protocol):
         raise PluginError(f"--protocol takes your own as module:Class, not {protocol!r:.60}; built-in scopes know their protocol")
     check_protocol(protocol, scope.members)
+    refuse_byzantine(protocol, "the exhaustive search")
     explored = plugin(protocol)
     try:
         core = explored.make(scope.members[0], scope.members)

@@ -1,5 +1,5 @@
-"""The commands `ridethrough partition twins` and `ridethrough partition byzzfuzz`, which test the BFT protocol with two published
-methods. In each round of this protocol, one node proposes a block and all nodes vote on it."""
+"""The commands `ridethrough partition twins` and `ridethrough partition byzzfuzz`, which test Byzantine protocols with two
+published methods."""
 
 from __future__ import annotations
 
@@ -8,11 +8,14 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass, replace
+from pathlib import Path
 from typing import Any, Final, NoReturn
 
 import click
 
 from consensus.bft.committee import Committee, CommitteeError
+from node.io.config.config import BFT
+from node.io.config.plugins import PluginError, is_plugin
 from node.io.terminal import echo
 from sim import invocation
 from sim.cli.command_line import Finite
@@ -26,7 +29,10 @@ from sim.explore.lockstep.byzzfuzz import SCOPES
 from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Task, TwinsTask, space_of
 from sim.explore.lockstep.lockstep import LockstepResult
 from sim.explore.lockstep.scenarios import ScenarioError
-from sim.explore.request import options_of_mutants
+from sim.explore.lockstep.simulated_twins import PARTITION_US, SimulatedPlayer
+from sim.explore.request import Request, check_plan, options_of_mutants
+from sim.virtual import plan as plans
+from sim.virtual import subjects
 
 USUAL: Final = 1_000
 """The number of runs if neither a number nor a time limit is given."""
@@ -42,7 +48,7 @@ Command = Callable[..., Any]
 class LockstepRequest:
     """What a command was asked to run. `beginning`: lines to print first. `facts`: test parameters, for the JSON output. `line`:
     the command that replays a run, without the run's number. `one`: what a single run is called. `byzantine`: whether some node
-    should be Byzantine."""
+    should be Byzantine. `simulated`: whether the simulator runs it, which knows nothing of rounds or evidence."""
 
     task: Task
     beginning: Sequence[str]
@@ -50,6 +56,7 @@ class LockstepRequest:
     line: str
     one: str
     byzantine: bool
+    simulated: bool = False
 
 
 def campaign_options(command: Command) -> Command:
@@ -75,6 +82,7 @@ def campaign_options(command: Command) -> Command:
 
 
 @click.command("twins")
+@click.option("--protocol", default=BFT, show_default=True, metavar="bft|MODULE:CLASS", help="What to test.")
 @click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True, help="Number of nodes.")
 @click.option("--rounds", type=click.IntRange(1, 64), default=6, show_default=True, help="Rounds with partitions.")
 @click.option(
@@ -93,51 +101,80 @@ def campaign_options(command: Command) -> Command:
 @click.option(
     "--scenario", "number", type=click.IntRange(min=0), metavar="NUMBER", help="Run only this one, and show it in detail."
 )
+@click.option(
+    "--save", type=click.Path(path_type=Path), metavar="PLAN.json",
+    help="Write the plan of --scenario to a file, for `shrink`, `replay` and `debug`. Only for a protocol of your own.",
+)  # fmt: skip
 @click.option("--over-budget", is_flag=True, help="Allow more twins than nodes may be Byzantine.")
 @campaign_options
 def twins(
-    nodes: int, rounds: int, twins_: int | None, sides: int, plain: bool, count: int | None, seed: int, first: int,
-    number: int | None, over_budget: bool, minutes: float | None, jobs: int | None, stop_after: int, stop: int | None,
-    lie: int | None, as_json: bool,
+    protocol: str, nodes: int, rounds: int, twins_: int | None, sides: int, plain: bool, count: int | None, seed: int, first: int,
+    number: int | None, save: Path | None, over_budget: bool, minutes: float | None, jobs: int | None, stop_after: int,
+    stop: int | None, lie: int | None, as_json: bool,
 ) -> None:  # fmt: skip
-    """Test BFT with nodes that run twice under the same key, and with a new partition in every round.
+    """Test a Byzantine protocol with nodes that run twice under the same key, while partitions change.
 
-    Scenarios are numbered. Scenarios that differ only in the names of equivalent nodes are counted once. Exit codes are those of
-    `explore`."""
+    Every scenario has a number, with which it can be repeated. With the built-in protocol, a scenario also chooses the leader of
+    each round, and who receives its votes. A protocol of your own runs in the simulator, with one twin. The exit codes are those
+    of `explore`."""
+    simulated = is_plugin(protocol)
+    if save is not None and (number is None or not simulated):
+        raise click.UsageError("--save needs --scenario NUMBER, and a protocol of your own")
     try:
+        if not subjects.protocol(protocol).byzantine:
+            raise ScenarioError(f"{protocol} does not tolerate Byzantine nodes; a class declares that with `byzantine = True`")
         stop, lie = _budget(nodes, stop, lie)
-        doubled = lie if twins_ is None else twins_
+        doubled = (min(lie, 1) if simulated else lie) if twins_ is None else twins_
+        if simulated and (doubled != 1 or not lie):
+            raise ScenarioError("a protocol of your own is tested with exactly one twin, and so with at least 4 --nodes")
         if doubled > lie and not over_budget:
             raise ScenarioError(
                 f"{doubled} nodes run twice, but only {lie} of {nodes} may be Byzantine; add --over-budget to run it nevertheless"
             )
         if doubled >= nodes:
             raise ScenarioError(f"{doubled} of {nodes} nodes run twice: --twins must leave at least one honest node")
-        shape = twinning.Shape(nodes=nodes, rounds=rounds, twins=doubled, stop=stop, lie=lie, sides=sides, deaf=not plain)
+        deaf = not (plain or simulated)
+        shape = twinning.Shape(
+            nodes=nodes, rounds=rounds, twins=doubled, stop=stop, lie=lie, sides=sides, deaf=deaf, protocol=protocol
+        )
         committee, space = shape.committee(), space_of(shape)
         if number is not None:
             space.scenario(number)
-    except (ScenarioError, CommitteeError) as error:
+        if simulated:
+            _prepare_plan(shape, number or 0, save)
+    except (ScenarioError, CommitteeError, PluginError) as error:
         fail(str(error), as_json)
-    words = ["--nodes", nodes, "--rounds", rounds, "--twins", doubled, "--sides", sides, "--stop", stop, "--lie", lie]
-    words += [*["--plain"] * plain, *["--over-budget"] * over_budget, *options_of_mutants(), "--scenario"]
+    words = [*["--protocol", protocol] * simulated, "--nodes", nodes, "--rounds", rounds, "--twins", doubled, "--sides", sides]
+    words += ["--stop", stop, "--lie", lie, *["--plain"] * plain, *["--over-budget"] * over_budget, *options_of_mutants()]
+    words.append("--scenario")
     left = max(0, space.total - first)
     most = min(left, count or (FOR_EVER if minutes else USUAL))
-    alike = f"{space.alike} honest nodes" if space.alike > 1 else "no honest nodes"
+    lasts = f" of {PARTITION_US / 1e6:g} s" if simulated else ""
     beginning = [
-        f"twins: {_members(committee)}; {doubled} run twice; {rounds} rounds, at most {sides} sides, "
-        + ("no votes dropped within a side" if plain else "in each round some nodes receive no votes"),
-        f"  {space.total:,} scenarios (twins and {alike} are interchangeable; otherwise {space.plain_total:,})",
-        f"  in the order of seed {seed}, from position {first:,}: "
-        + (f"for {minutes:g} minutes" if minutes and not count else f"{most:,} scenarios, none twice"),
+        f"Twins runs {doubled} of {nodes} nodes twice. {_members(committee)}",
+        f"Each of the {space.total:,} scenarios has {rounds} rounds{lasts}, each with a partition of at most {sides} sides."
+        + (" In each round, some nodes also receive no votes." if deaf else ""),
+        f"Running {f'for {minutes:g} minutes' if minutes and not count else f'{most:,} scenarios'}, in the order of seed {seed}"
+        + (f", from position {first:,}." if first else "."),
     ]
     totals = {"total": space.total, "total_told_apart": space.plain_total}
     facts = {**asdict(shape), "seed": seed, "first": first, **totals}
     line = invocation.line("partition", "twins", *words)
-    asked = LockstepRequest(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0)
+    asked = LockstepRequest(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0, simulated)
     if number is not None:
         run_one(asked, number, as_json)
     campaign(asked=asked, most=most, first=first, minutes=minutes, jobs=jobs, stop_after=stop_after, as_json=as_json)
+
+
+def _prepare_plan(shape: twinning.Shape, number: int, save: Path | None) -> None:
+    """Check that a plugin can run a scenario, and save its plan if that is wanted. Raises ScenarioError or PluginError."""
+    plan = SimulatedPlayer(shape).plan(number)
+    check_plan(Request(), plan)
+    if save is not None:
+        try:
+            save.write_text(plans.dumps(plan) + "\n", encoding="utf-8")
+        except OSError as error:
+            raise ScenarioError(f"--save: cannot write {save}: {error.strerror}") from None
 
 
 @click.command("byzzfuzz")
@@ -158,9 +195,9 @@ def byzzfuzz(
     nodes: int, rounds: int, scope: str, count: int | None, first: int, number: int | None, minutes: float | None,
     jobs: int | None, stop_after: int, stop: int | None, lie: int | None, as_json: bool,
 ) -> None:  # fmt: skip
-    """Test BFT with one Byzantine node that sends changed messages to some nodes in a few rounds.
+    """Test the built-in BFT protocol with a Byzantine node that changes some of its messages.
 
-    Exit codes are those of `explore`."""
+    The exit codes are those of `explore`."""
     try:
         stop, lie = _budget(nodes, stop, lie)
         if not lie:
@@ -174,8 +211,9 @@ def byzzfuzz(
         fail(str(error), as_json)
     most = count or (FOR_EVER if minutes else USUAL)
     beginning = [
-        f"byzzfuzz: {_members(committee)}; one is Byzantine, changes of scope {scope}; {rounds} rounds",
-        f"  from seed {first:,}: " + (f"for {minutes:g} minutes" if minutes and not count else f"{most:,} seeds"),
+        f"ByzzFuzz makes one of {nodes} nodes Byzantine. {_members(committee)}",
+        f"In some of {rounds} rounds, that node changes its messages (scope: {scope}).",
+        f"Running {f'for {minutes:g} minutes' if minutes and not count else f'{most:,} seeds'}, from seed {first:,} on.",
     ]
     words = [
         "--nodes",
@@ -207,10 +245,7 @@ def _budget(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
 
 
 def _members(committee: Committee) -> str:
-    return (
-        f"{len(committee.members)} nodes, of which {committee.stop} may fail, {committee.lie} of those Byzantine (quorum "
-        f"{committee.quorum})"
-    )
+    return f"A quorum is {committee.quorum}, so {committee.stop} may fail, and {committee.lie} of those may be Byzantine."
 
 
 # ------------------------------------------------------------------------------------------------------------- output
@@ -253,52 +288,46 @@ def _row(asked: LockstepRequest, found: LockstepResult) -> dict[str, Any]:
 
 
 def _figures(tally: Tally, one: str) -> str:
-    speed = tally.played / max(tally.wall_s, 1e-9)
-    core = tally.played / max(tally.core_s, 1e-9)
-    return (
-        f"{tally.played:,} {one}s, {speed:,.0f} per second ({core:,.0f} per second of CPU time), "
-        f"{sum(tally.found.values()):,} failures"
-    )
+    return f"{tally.played:,} {one}s, {tally.played / max(tally.wall_s, 1e-9):,.0f} a second, {tally.found.total():,} failed"
 
 
 def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
-    total = asked.facts.get("total")
-    of = f" of {total:,} (a share of {tally.played / total:.3g})" if total else ""
-    yield _figures(tally, asked.one)
-    yield f"ran {tally.played:,}{of}; {tally.messages:,} messages, {tally.cut:,} dropped by partitions"
-    yield (
-        f"runs with a Byzantine message: {tally.lied:,}; with evidence against its sender: {tally.blamed:,}; with a commit "
-        f"before the links were healed: {tally.early:,}"
-    )
-    if tally.rounds:
-        most = max(tally.rounds)
-        mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / sum(tally.rounds.values())
-        yield f"rounds after the healing until every node had committed everything: mean {mean:.1f}, maximum {most}"
+    yield ""
+    yield f"Ran {tally.played:,} {asked.one}s in {tally.wall_s:.1f} s. The network dropped {tally.cut:,} messages."
+    misbehaved = "the twins sent conflicting messages" if asked.one == "scenario" else "the Byzantine node changed a message"
+    yield f"In {tally.lied:,} of them {misbehaved}, and in {tally.early:,} something was committed before the links were healed."
+    if not asked.simulated:
+        yield f"In {tally.blamed:,} of them, a correct node held evidence against the Byzantine one."
+    if tally.rounds and not asked.simulated:
+        mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / tally.rounds.total()
+        yield f"After the healing, it took {mean:.1f} rounds on average, and at most {max(tally.rounds)}, to commit everything."
+    yield ""
     seen: dict[str, int] = {}
     for found in tally.examples(SHOWN):
         first = seen.setdefault(found.text, found.number)
-        yield f"{asked.one} {found.number}: {found.oracle}"
-        yield f"    {found.text}" if first == found.number else f"    the same as {asked.one} {first}"
-        yield f"    {asked.line} {found.number}"
+        yield f'{asked.one.capitalize()} {found.number} failed the check "{found.oracle}".'
+        said = found.text if first == found.number else f"The message is the same as for {asked.one} {first}."
+        yield from (f"    {line}" for line in said.splitlines())
+        yield f"    To replay it: {asked.line} {found.number}"
     if tally.interrupted:
         yield "INTERRUPTED"
     if tally.died:
         yield tally.died
     if tally.found:
-        counts = ", ".join(f"{count:,} {name}" for name, count in sorted(tally.found.items()))
-        yield f"FAILED: {counts}"
+        counts = ", ".join(f"{name}: {count:,}" for name, count in sorted(tally.found.items()))
+        yield f"FAILED: {tally.found.total():,} of {tally.played:,} {asked.one}s failed a check ({counts})"
     elif tally.died:
         yield f"FAILED: a worker process died; nothing else failed in {tally.played:,} {asked.one}s"
     elif tally.void(asked.byzantine):
         yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.byzantine))}"
     elif not tally.interrupted:
-        yield f"GREEN: {tally.played:,} {asked.one}s: no conflicting commits, no honest node accused, progress in every run"
+        yield f"GREEN: all {tally.played:,} {asked.one}s passed every check"
 
 
 def run_one(asked: LockstepRequest, number: int, as_json: bool) -> NoReturn:
     """Run a single scenario or seed with full output, and exit."""
     player: Player = asked.task.player()
-    say([*asked.beginning[:2], f"{asked.one} {number}"], as_json)
+    say([*asked.beginning[:2], f"This is {asked.one} {number}."], as_json)
     played = player.play(number, lambda line: echo(line, err=as_json))
     tally = Tally()
     tally.add(played)
@@ -310,11 +339,10 @@ def run_one(asked: LockstepRequest, number: int, as_json: bool) -> NoReturn:
         echo(json.dumps({**asked.facts, **row, "exit_code": code}))
     elif played.oracle:
         echo(f"FAILED: {played.oracle}: {played.text}")
+    elif asked.simulated:
+        echo("GREEN: the scenario passed every check")
     else:
-        echo(
-            f"GREEN: every node had committed everything {played.counts.rounds} rounds after the links were healed; "
-            f"{played.evidence} pieces of evidence"
-        )
+        echo(f"GREEN: every node had committed everything {played.counts.rounds} rounds after the links were healed")
     sys.exit(code)
 
 

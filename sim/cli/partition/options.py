@@ -68,7 +68,7 @@ _PLAN_OPTIONS = (
         help="State machine to replicate. With mixed, a third of the seeds run the ranking model, and the rest run kv.  "
         "[default: mixed, but kv with code of your own or --project-client]",
     ),
-    click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5, or 4 to 7 with bft]"),
+    click.option("--nodes", type=click.IntRange(1, 31), help="Number of nodes.  [default: 5, or 4 to 7 if Byzantine]"),
     click.option("--clients", default=USUAL.clients, show_default=True, type=click.IntRange(1, 64), help="Number of clients."),
     click.option("--fault", "kinds", multiple=True, metavar="KIND", help="Use only this kind of fault. May be repeated."),
     click.option("--without", multiple=True, metavar="KIND", help="Leave out this kind of fault. May be repeated."),

@@ -20,7 +20,7 @@ from sim.explore.coverage import all_places
 from sim.explore.failure_kinds import GRAVEST_FIRST, examples
 from sim.explore.replay import FAILURES, counted, describe_failure, found_by, seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.result import ANSWERS_JUDGED, OK, VIOLATION, RunResult
+from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, OK, SIGNATURES_SEEN, VIOLATION, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:
@@ -61,10 +61,11 @@ def beginning(campaign: Campaign, engine: str, code: str, modules: str) -> list[
     if campaign.minutes:
         seeds += f", for {campaign.minutes:g} minutes" + ("" if campaign.seeds >= FOR_EVER else " at most")
     faults = ", ".join(options.kinds) or "all kinds"
+    nodes = counted(options.nodes, "node") if options.nodes else "4 to 7 nodes"
     rows = {
         "protocol": options.protocol,
         "state machine": "mixed (key-value store or ranking model)" if options.machine == "mixed" else options.machine,
-        "cluster": f"{counted(options.nodes, 'node')} and {counted(options.clients, 'client')}",
+        "cluster": f"{nodes} and {counted(options.clients, 'client')}",
         "faults": f"{faults} except {', '.join(options.without)}" if options.without else faults,
         "damage": "may be more than the protocol tolerates" if options.over_budget else "",
         "members": "change in every run" if options.members else "",
@@ -139,7 +140,7 @@ def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
 def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     """Returns the results of a campaign as lines of text. `replays`: failing seed -> the command that replays it."""
     paragraphs = (
-        [*_activity(summary), *_faults(summary), *_marks(summary), *_limits(summary)],
+        [*_activity(summary), *_conflicts(summary), *_faults(summary), *_marks(summary), *_limits(summary)],
         _failures(summary, replays),
         [*_kinds(summary), *_failing(summary), *_verdict(summary)],
     )
@@ -149,19 +150,19 @@ def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
 def _activity(summary: Summary) -> list[str]:
     """Returns what the simulated clusters did, so that a reader can see that the runs were not idle."""
     rates, operations, notes = summary.rates(), summary.operations or [0], summary.notes
+    elections = f"The nodes elected a leader {notes['leaders']:,} times. " if notes["leaders"] else ""
     lines = [
         f"Ran {counted(summary.seeds, 'seed')} in {summary.wall_s:.1f} s ({rates['seeds_per_second']:.1f} a second), which "
         f"simulated {summary.virtual_us / 1e6:,.0f} s. The hash of all their traces is {summary.digest()}.",
         f"Clients started {sum(operations):,} operations (at least {min(operations):,} in every run), and "
         f"{summary.acknowledged:,} were acknowledged.",
-        f"The nodes elected a leader {notes['leaders']:,} times. The network dropped {summary.dropped:,} of "
-        f"{summary.messages:,} messages.",
+        f"{elections}The network dropped {summary.dropped:,} of {summary.messages:,} messages.",
     ]
     if ranking := summary.machines["ranking"]:
         lines.append(f"The ranking model ran in {counted(ranking, 'seed')}, and {notes[ANSWERS_JUDGED]:,} answers were checked.")
     if recovery := summary.recovery():
         lines.append(
-            f"Once a majority was healthy again, all clients made progress within {seconds(recovery['p50'])} in half of the "
+            f"Once a quorum was healthy again, all clients made progress within {seconds(recovery['p50'])} in half of the "
             f"runs, and within {seconds(recovery['max'])} in all."
         )
     if notes["diverged"]:
@@ -170,6 +171,19 @@ def _activity(summary: Summary) -> list[str]:
             f"The fault `memory` damaged states on purpose. Nodes noticed a difference {notes['diverged']:,} times, and "
             f"repaired {counted(notes['repaired'], 'state')}."
         )
+    return lines
+
+
+def _conflicts(summary: Summary) -> list[str]:
+    """Returns how often Byzantine nodes really contradicted themselves, because the mere presence of one proves little."""
+    if not summary.byzantine:
+        return []
+    lines = [
+        f"A Byzantine node sent conflicting signed messages in {summary.seeds_with_conflicts:,} of the seeds, for "
+        f"{counted(summary.notes[CONFLICTS], 'slot')} in all."
+    ]
+    if is_plugin(summary.request.options.protocol) and not summary.notes[SIGNATURES_SEEN]:
+        lines.append("Not checked: whether a member signs twice for one slot, because no message held the bytes of a signature.")
     return lines
 
 

@@ -14,11 +14,13 @@ from dataclasses import dataclass, field
 from functools import cache, lru_cache
 from typing import Any, Final, Protocol
 
+from node.io.config.plugins import is_plugin
 from sim.engine import processes, why_died
 from sim.explore.failure_kinds import Signature, by_kind, examples
 from sim.explore.lockstep import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, LockstepResult
 from sim.explore.lockstep.scenarios import Order, Space
+from sim.explore.lockstep.simulated_twins import SimulatedPlayer
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
 from sim.virtual.result import LIVENESS, VIOLATION
 
@@ -65,8 +67,8 @@ class TwinsTask:
     shape: twins.Shape
     seed: int
 
-    def player(self) -> twins.Player:
-        return twins.Player(self.shape)
+    def player(self) -> Player:
+        return SimulatedPlayer(self.shape) if is_plugin(self.shape.protocol) else twins.Player(self.shape)
 
     def number(self, place: int) -> int:
         return _order(self.shape, self.seed)[place]

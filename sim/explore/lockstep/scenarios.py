@@ -61,9 +61,10 @@ class Letter:
 class Space:
     """All canonical scenarios with these numbers of nodes and rounds. `twins`: how many nodes run twice; these are the first
     ones. `sides`: the largest number of sides in a round. `deaf`: each round chooses who receives votes; otherwise all instances
-    do. Raises ScenarioError."""
+    do. `led`: each round chooses its leader. Otherwise the protocol does, `RoundPlan.leader` is always 0, and no instances are
+    interchangeable. Raises ScenarioError."""
 
-    def __init__(self, nodes: int, twins: int, rounds: int, sides: int = 2, deaf: bool = True) -> None:
+    def __init__(self, nodes: int, twins: int, rounds: int, sides: int = 2, deaf: bool = True, led: bool = True) -> None:
         if nodes < 1 or not 0 <= twins <= nodes or rounds < 1 or sides < 1:
             raise ScenarioError(
                 f"{nodes} nodes of which {twins} have a twin, {rounds} rounds, {sides} sides: at least one node, round and side "
@@ -71,6 +72,7 @@ class Space:
             )
         self.nodes, self.twins, self.rounds, self.deaf = nodes, twins, rounds, deaf
         self.instances = nodes + twins
+        self._leaders = nodes if led else 1
         partitions = _stirling_sum(self.instances, sides)
         choices = partitions + ((1 << self.instances) if deaf else 1) + nodes
         twin_symmetries = factorial(twins) << twins
@@ -85,6 +87,8 @@ class Space:
         )
         """How many of the nodes that run only once are treated as interchangeable."""
         self._symmetries = _symmetries(nodes, twins, self.alike)
+        if not led:
+            self.alike, self._symmetries = 0, self._symmetries[:1]
         self._letters = self._alphabet()
         self._word = self._letters * rounds
         """The kinds of choices in a scenario, in their order."""
@@ -105,11 +109,11 @@ class Space:
             if self.deaf:
                 hears.append(tuple(_moved_bits(subset, moved) for subset in subsets))
             # Both copies of a node have the same name.
-            leaders.append(tuple(self.node_of(moved[node]) for node in range(self.nodes)))
+            leaders.append(tuple(self.node_of(moved[node]) for node in range(self._leaders)))
         letters = [Letter(len(self._partitions), tuple(sides))]
         if self.deaf:
             letters.append(Letter(len(subsets), tuple(hears)))
-        return (*letters, Letter(self.nodes, tuple(leaders)))
+        return (*letters, Letter(self._leaders, tuple(leaders)))
 
     def node_of(self, instance: int) -> int:
         """Returns the number of the node that an instance belongs to."""

@@ -1,7 +1,8 @@
 """Twins (Bano et al., OPODIS 2021): tests a BFT protocol by running some nodes twice, with the same name and key.
 
 Neither copy knows of the other. Together they behave like a Byzantine node that can sign anything an honest node could sign, but
-that sends no malformed messages. `scenarios.py` defines the scenarios. `Player` runs them and checks the results.
+that sends no malformed messages. `scenarios.py` defines the scenarios. `Player` runs them for the built-in protocol, and checks
+the results.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from dataclasses import dataclass
 
 from consensus.bft.committee import Committee
 from consensus.core import NodeId
+from node.io.config.config import BFT
+from node.io.config.plugins import is_plugin
 from sim.explore.lockstep.forced import Build, Schedule, build
 from sim.explore.lockstep.lockstep import PACE, Instance, Lockstep, LockstepResult, partitioned, run_script
 from sim.explore.lockstep.scenarios import RoundPlan, Space
@@ -23,7 +26,7 @@ class Shape:
     """The parameters of a set of scenarios. `nodes`: the size of the cluster. `rounds`: how many rounds (one proposal and the
     votes on it) have a partition. `twins`: how many nodes run twice. `stop`: how many nodes may fail. `lie`: how many of those
     may be Byzantine. `sides`: the largest number of sides of a partition. `deaf`: in addition, each round chooses which nodes
-    receive no votes."""
+    receive no votes. `protocol`: the built-in one, or a plugin, whose leaders and votes a scenario cannot choose."""
 
     nodes: int = 4
     rounds: int = 6
@@ -32,11 +35,12 @@ class Shape:
     lie: int = 1
     sides: int = 2
     deaf: bool = True
+    protocol: str = BFT
 
     def space(self) -> Space:
         """Returns all scenarios with these parameters. Raises ScenarioError if the parameters are invalid, or allow too many
         scenarios."""
-        return Space(self.nodes, self.twins, self.rounds, self.sides, self.deaf)
+        return Space(self.nodes, self.twins, self.rounds, self.sides, self.deaf, led=not is_plugin(self.protocol))
 
     def committee(self) -> Committee:
         """Returns the nodes as a committee, which defines the size of a quorum. Raises CommitteeError if there are too few nodes
