@@ -13,10 +13,10 @@ from sim.cli.command_line import print_json_error
 @click.command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def clean(as_json: bool) -> None:
-    """Remove the network namespaces and temporary folders of your runs that were killed.
+    """Remove the network namespaces and temporary folders that your killed runs have left behind.
 
-    Running ones, run folders and cluster folders are not touched. A run's mounts, loop devices and disk images end with it.
-    Exit code 2: something could not be removed."""
+    Runs that are still going on are not touched, and neither are the folders of runs and clusters. Mounts, loop devices and
+    disk images need no cleaning, because they end with their run. The exit code is 2 if something could not be removed."""
     from sim.local import janitor
     from sim.local.network import namespaces
     from sim.local.network.links import LinksError

@@ -23,16 +23,16 @@ from sim.cli.groups import Entry, TaskGroup, entries
 
 SECTIONS: Final = {
     "Test a program or a protocol": (
-        Entry("crash-test", "sim.cli.crash_test", "Crash-test any program: cut the power under its files."),
-        Entry("drill", "sim.cli.drill.command", "Cut power and links of a cluster under load, and check it."),
+        Entry("crash-test", "sim.cli.crash_test", "Test whether a program's files survive power cuts."),
+        Entry("drill", "sim.cli.drill.command", "Test a cluster under load with power cuts and network faults."),
         Entry("partition", "sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
         Entry("check-history", "sim.cli.check_history", "Check whether a recorded history is linearizable."),
     ),
     "Run a cluster": (
-        Entry("cluster", "sim.cli.cluster.command", "Start a local cluster, cut its power, partition it."),
-        Entry("model", "sim.cli.model.command", "Train, query, publish and roll back its ranking model."),
+        Entry("cluster", "sim.cli.cluster.command", "Start or deploy a cluster, watch it, and cause faults in it."),
+        Entry("model", "sim.cli.model.command", "Train, query and manage a cluster's ranking model."),
     ),
-    "Measure": (Entry("bench", "sim.cli.bench.command", "Compare protocols; measure throughput and failover."),),
+    "Measure": (Entry("bench", "sim.cli.bench.command", "Measure throughput and failover, and compare protocols."),),
     "Housekeeping": (
         Entry("clean", "sim.cli.clean", "Remove what killed runs have left behind."),
         Entry("completion", "sim.cli.launch", "Print the script for shell completion."),
@@ -47,7 +47,10 @@ COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
 @click.group(cls=TaskGroup, sections=SECTIONS)
 @click.version_option(VERSION, message="ridethrough %(version)s")
 def ridethrough() -> None:
-    """A replicated log of ranking-model state that rides through power cuts, and a harness that tests it.
+    """Test whether programs and replicated systems keep their data through power cuts and network faults.
+
+    Ridethrough also has a cluster of its own, which replicates a recommendation model with Raft or a Byzantine protocol. Here are
+    some commands to begin with:
 
     \b
     A first drill:         ridethrough drill run quick

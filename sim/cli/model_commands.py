@@ -7,10 +7,10 @@ from sim.cli.groups import Entry
 SECTIONS: Final = {
     "Train and query": (
         Entry("observe", "sim.cli.model.rank", "Record that users took items."),
-        Entry("rank", "sim.cli.model.rank", "Rank items for a user, a session or a similar item."),
+        Entry("rank", "sim.cli.model.rank", "Get the best items for a user, or items similar to one."),
     ),
     "Versions and settings": (
-        Entry("publish", "sim.cli.model.manage", "Make a version that never changes, and let it serve."),
+        Entry("publish", "sim.cli.model.manage", "Make a fixed copy of the model, and let it serve."),
         Entry("rollback", "sim.cli.model.manage", "Roll the model back to an earlier version."),
         Entry("configure", "sim.cli.model.manage", "Show or change the model's settings and limits."),
     ),
@@ -24,6 +24,6 @@ SECTIONS: Final = {
         Entry("import", "sim.cli.model.import_export", "Train the model with a table of interactions."),
         Entry("export", "sim.cli.model.import_export", "Write users, items and their factors to files."),
         Entry("load", "sim.cli.model.manage", "Load factors that were exported or trained elsewhere."),
-        Entry("evaluate", "sim.cli.model.evaluate", "Measure how well the model predicts a table; needs no cluster."),
+        Entry("evaluate", "sim.cli.model.evaluate", "Measure how well the model predicts your own data."),
     ),
 }

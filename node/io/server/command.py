@@ -81,12 +81,27 @@ async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> No
 
 
 @click.command(
-    help="Run one node of a cluster until SIGTERM or SIGINT.", context_settings={"help_option_names": ["-h", "--help"]}
+    help="Run one node of a cluster until SIGTERM or SIGINT. You need this command only for a supervisor of your own, "
+    "because `ridethrough cluster` otherwise starts the nodes for you.",
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
-@click.option("--config", "path", type=click.Path(path_type=Path), help="the node's config.toml; required except with --compile")
-@click.option("--check", is_flag=True, help="check the configuration and exit")
-@click.option("--compile", "only_compile", is_flag=True, help="compile the ranking model into the cache folder and exit")
-@click.option("--declare-lost", "lost", is_flag=True, help="BFT: declare the stopped node's disk lost or restored, and exit")
+@click.option(
+    "--config", "path", type=click.Path(path_type=Path), help="The node's config.toml. Required, except with --compile."
+)
+@click.option("--check", is_flag=True, help="Only check the configuration and its certificates.")
+@click.option(
+    "--compile",
+    "only_compile",
+    is_flag=True,
+    help="Only compile the ranking model into the cache folder, so that a node starts without that pause.",
+)
+@click.option(
+    "--declare-lost",
+    "lost",
+    is_flag=True,
+    help="Only declare that the disk of this stopped BFT node was lost or restored from a copy. At its next start, the "
+    "node fetches the state from the other members.",
+)
 def main(path: Path | None, check: bool, only_compile: bool, lost: bool) -> None:
     if only_compile and (path is not None or check or lost):
         raise click.UsageError("--compile takes no other option")

@@ -49,34 +49,72 @@ _committee_option: Final = click.option(
     "committee_file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Several operators: the committee's file.",
+    help="With several operators: the file that the command `committee` has written.",
 )
 _keys_option: Final = click.option(
-    "--keys", "keys_folder", type=click.Path(path_type=Path), metavar="FOLDER", help="Several operators: your own keys."
+    "--keys",
+    "keys_folder",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="With several operators: the folder that the command `keys` has made for you.",
 )
 
 
 @click.command()
 @click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
-@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), help="What runs the nodes of a new cluster.")
-@click.option("--update", is_flag=True, help="Create nothing, but put this release's program into a folder that exists.")
+@click.option(
+    "--to",
+    "platform",
+    type=click.Choice((SYSTEMD, KUBERNETES)),
+    help="Write the files for systemd or for Kubernetes. Required, except with --update.",
+)
+@click.option(
+    "--update", is_flag=True, help="Prepare an upgrade: put this release's program into the folder of an existing cluster."
+)
 @click.option(
     "--host",
     "hosts",
     multiple=True,
     metavar="ADDRESS=DOMAIN",
-    help="With systemd: a host, and its power domain (hosts that lose power together). Once for each host.",
+    help="With systemd: a host and its power domain, such as 10.0.0.1=A. Hosts that lose power together are in the same "
+    "domain. Repeat the option for each host.",
 )
 @click.option(
-    "--nodes", type=click.IntRange(1, MAX_NODES), help=f"Kubernetes: number of nodes.  [default: {NODES}; BFT: {BFT_NODES}]"
+    "--nodes",
+    type=click.IntRange(1, MAX_NODES),
+    help=f"With Kubernetes: the number of nodes.  [default: {NODES}; with bft {BFT_NODES}]",
 )
-@click.option("--image", help="Kubernetes: name of the container image, which you build from the folder `image`.")
-@click.option("--namespace", help=f"Kubernetes: the pods' namespace, for certificates.  [default: {kubernetes.NAMESPACE}]")
-@click.option("--cluster-domain", help=f"Kubernetes: its DNS domain, for certificates.  [default: {kubernetes.CLUSTER_DOMAIN}]")
-@click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
+@click.option("--image", help="With Kubernetes: the name of the container image, which you will build from the folder `image`.")
+@click.option(
+    "--namespace",
+    help=f"With Kubernetes: the pods' namespace, which their certificates must name.  [default: {kubernetes.NAMESPACE}]",
+)
+@click.option(
+    "--cluster-domain",
+    help=f"With Kubernetes: its DNS domain, which the pods' certificates must name.  [default: {kubernetes.CLUSTER_DOMAIN}]",
+)
+@click.option(
+    "--machine",
+    type=click.Choice(MACHINES),
+    default=MACHINES[0],
+    show_default=True,
+    help="What the cluster replicates: ranking (the model) or kv (a key-value store).",
+)
 @set_option
-@click.option("--port", type=click.IntRange(1, 65535), default=PORT, show_default=True, help="Port for nodes and clients.")
-@click.option("--http-port", type=click.IntRange(1, 65535), default=HTTP_PORT, show_default=True, help="Port for HTTP.")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    default=PORT,
+    show_default=True,
+    help="The port on which a node listens for other nodes and for the Python client.",
+)
+@click.option(
+    "--http-port",
+    type=click.IntRange(1, 65535),
+    default=HTTP_PORT,
+    show_default=True,
+    help="The port on which a node serves HTTP.",
+)
 @click.option("--protocol", default=RAFT, show_default=True, help="Protocol that replicates the log: raft or bft.")
 @stop_option
 @lie_option
@@ -88,14 +126,13 @@ def deploy(
     http_port: int, protocol: str, folder: Path, namespace: str | None, cluster_domain: str | None, assignments: tuple[str, ...],
     stop: int | None, lie: int | None, committee_file: Path | None, keys_folder: Path | None, update: bool,
 ) -> dict[str, Any]:  # fmt: skip
-    """Create the files of a new cluster on several machines: for each node a folder to copy to its host, or manifests for
-    Kubernetes.
+    """Create the files for a new cluster on several machines. For systemd, you get a folder for each node, which you copy to
+    its host. For Kubernetes, you get manifests. The command connects to no host, and README.txt in the new folder has the
+    next steps.
 
-    With --committee and --keys, create only your own member of a BFT cluster that has several operators. The command then shows
-    what the committee's file decides, and warns of what is weaker than its members allow. Without these options, you hold the
-    keys of all members.
-
-    README.txt in the new folder has the next steps."""
+    Normally you hold the keys of all members. If a BFT cluster has several operators, use --committee and --keys to create
+    the files of your own member only. The command then shows the committee's members and settings, and warns of any that
+    weaken the cluster."""
     if update:
         return _update(target)
     if platform is None:
@@ -215,10 +252,10 @@ def _report_deployment(
 @click.group("certificates", invoke_without_command=True)
 @common
 def certificates(folder: Path) -> dict[str, Any] | None:
-    """List the cluster's certificates and the days until they expire; renew or revoke them.
+    """List the cluster's certificates with the days until they expire, or renew or revoke them.
 
-    Works with the cluster up or down, and after certificates have expired. Running nodes adopt changes within
-    seconds."""
+    This works whether or not the cluster is running, and even after the certificates have expired. Running nodes use changed
+    files within seconds."""
     context = click.get_current_context()
     if context.invoked_subcommand is not None:
         if ParameterSource.COMMANDLINE in map(context.get_parameter_source, ("folder", "as_json")):
@@ -230,15 +267,19 @@ def certificates(folder: Path) -> dict[str, Any] | None:
 
 
 @certificates.command()
-@click.argument("names", nargs=-1, metavar="[NODE|CLIENT]...", help="Whose certificates to renew.  [default: all]")
-@click.option("--namespace", help="Kubernetes: add the names that the pods have in this namespace.")
-@click.option("--cluster-domain", help="Kubernetes: add the names that the pods have in this DNS domain.")
+@click.argument(
+    "names", nargs=-1, metavar="[NODE|CLIENT]...", help="The nodes or clients whose certificates to renew.  [default: all]"
+)
+@click.option("--namespace", help="With Kubernetes: add to the certificates the names that the pods have in this namespace.")
+@click.option(
+    "--cluster-domain", help="With Kubernetes: add to the certificates the names that the pods have in this DNS domain."
+)
 @common
 def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> renewing.Renewal:
-    """Renew certificates, by default all. Names and keys stay, so the sessions of clients continue; a revoked node or client gets
-    a new key.
+    """Renew the named certificates, or all of them.
 
-    The certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
+    They keep their names and keys, so the sessions of clients continue. Only a revoked node or client gets a new key. The
+    certificate of the cluster's authority is also renewed, with the same key, if it would expire before the others."""
     result = renewing.renew(folder, names, namespace, cluster_domain)
     show(_certificate_table(result["renewed"]))
     if result["authority"]:
@@ -248,7 +289,7 @@ def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | N
 
 
 @certificates.command()
-@click.argument("name", metavar="NODE|CLIENT", help="Whose certificates to revoke.")
+@click.argument("name", metavar="NODE|CLIENT", help="The node or client whose certificates to revoke.")
 @common
 def revoke(name: str, folder: Path) -> renewing.Revocation:
     """Revoke all certificates of a node or client. Its connections are closed."""
@@ -286,8 +327,9 @@ def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
 def backup(target: Path, folder: Path) -> dict[str, Any]:
     """Write the cluster's state to a new or empty folder. The cluster may be running.
 
-    The state of a deployed cluster comes over the network, from one of its nodes. `recover` makes a new cluster from the backup.
-    With BFT, that needs the fingerprint which this command prints."""
+    A local cluster is read from its disks, and a deployed one over the network. Use `recover` to make a new cluster from the
+    backup. For a BFT cluster, keep the fingerprint that this command prints, because `recover` needs it to verify the
+    backup."""
     with progress.shown("backing up", 100, unit="%") as watch:
         about = disaster.backup(folder, target, watch)
     trust = f" --trust {about['fingerprint']}" if "fingerprint" in about else ""
@@ -302,10 +344,20 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
 @click.argument("source", type=click.Path(path_type=Path), help="A backup, or the folder of a cluster.")
 @click.argument("place", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder of the new cluster.")
 @click.option("--nodes", type=int, help="Number of nodes of a new local cluster.  [default: 5; BFT: as before]")
-@click.option("--domains", type=int, help="Number of its power domains.  [default: 3; BFT: one for each node]")
-@click.option("--to", "platform", type=click.Choice((SYSTEMD, KUBERNETES)), metavar=SYSTEMD, help="Deploy the new cluster.")
+@click.option("--domains", type=int, help="Number of power domains of a new local cluster.  [default: 3; BFT: one for each node]")
 @click.option(
-    "--host", "hosts", multiple=True, metavar="ADDRESS=DOMAIN", help="With --to: a host and its power domain. Once each."
+    "--to",
+    "platform",
+    type=click.Choice((SYSTEMD, KUBERNETES)),
+    metavar=SYSTEMD,
+    help="Write files for several hosts, as `deploy` does, instead of making a local cluster.",
+)
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    metavar="ADDRESS=DOMAIN",
+    help="With --to: a host and its power domain, such as 10.0.0.1=A. Repeat the option for each host.",
 )
 @click.option("--port", type=click.IntRange(1, 65535), help=f"With --to: port for nodes and clients.  [default: {PORT}]")
 @click.option("--http-port", type=click.IntRange(1, 65535), help=f"With --to: port for HTTP.  [default: {HTTP_PORT}]")
@@ -314,29 +366,31 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     "disks",
     multiple=True,
     metavar="NODE[=FOLDER]",
-    help="Read only the disks that are named so. FOLDER is a copy of the node's data folder; a deployed cluster needs it.",
+    help="Recover from this node's disk, and ignore those that you do not name. For a deployed cluster, add a FOLDER with "
+    "a copy of the node's data. May be repeated.",
 )
 @trust_option
 @_committee_option
 @_keys_option
 @click.option("--unsafe", is_flag=True, help="Go on although acknowledged writes may be lost.")
-@click.option("--yes", is_flag=True, help="Do not ask for consent.")
+@click.option("--yes", is_flag=True, help="With --unsafe: do not ask for confirmation.")
 @common
 def recover(
     source: Path, place: Path, nodes: int | None, domains: int | None, platform: str | None, hosts: tuple[str, ...],
     port: int | None, http_port: int | None, disks: tuple[str, ...], unsafe: bool, yes: bool, folder: Path,
     trust: str | None, committee_file: Path | None, keys_folder: Path | None,
 ) -> dict[str, Any]:  # fmt: skip
-    """Create a new cluster with the state of SOURCE: a backup, or the folder of a stopped cluster.
+    """Create a new cluster with the state and the settings of SOURCE, which is a backup or the folder of a stopped cluster.
+    SOURCE is not changed.
 
-    The new cluster is a local one. With --to systemd, NEW_FOLDER has the files for several hosts instead, as after `deploy`.
-    With --committee and --keys, it has only your own member of a BFT cluster that has several operators.
+    The new cluster is a local one. With --to systemd, NEW_FOLDER gets the files for several hosts instead, as from `deploy`.
+    If a BFT cluster has several operators, add --committee and --keys to get the files of your own member only.
 
-    If less than a majority of the disks (BFT: a quorum) can still be read, some acknowledged writes may be lost. The command
-    then lists what is left, and needs --unsafe and your consent. SOURCE is not changed.
+    If less than a majority of the disks (with BFT, less than a quorum) can still be read, some acknowledged writes may be
+    lost. The command then lists what is left, and goes on only with --unsafe and after asking you.
 
-    The new cluster has the settings of the old one. Warnings name what it cannot keep, and where a committee's
-    file differs from the old cluster or is weaker than its members allow."""
+    The command warns of anything that it cannot carry over, and of a committee that differs from the old cluster or has
+    settings that weaken it."""
     shared = None
     if committee_file is not None or keys_folder is not None:
         shared = _committee_and_keys(committee_file, keys_folder, "hosts", "nodes", "domains", "port")

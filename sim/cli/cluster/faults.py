@@ -19,7 +19,11 @@ def _named(domain: str) -> str:
 
 @click.command()
 @click.argument("domain", help="A power domain, such as A, or `all`.")
-@click.option("--trap", is_flag=True, help="Cut when a node is between a write and its fsync; wait up to 300 ms for that.")
+@click.option(
+    "--trap",
+    is_flag=True,
+    help="Wait up to 300 ms until a node is between a write and its fsync, and cut the power at that moment.",
+)
 @click.option("--seed", type=int, help="Seed that decides which unsynced bytes are lost.  [default: random]")
 @common
 def cut(domain: str, trap: bool, seed: int | None, folder: Path) -> results.PowerCut:
@@ -75,7 +79,8 @@ def battery(domain: str, off: bool, folder: Path) -> results.BatterySwitched:
 @click.argument("node", help="The name of a node, such as n1.")
 @common
 def kill(node: str, folder: Path) -> results.NodeKilled:
-    """Kill a node's process with SIGKILL: a crash, not a power cut."""
+    """Kill a node's process with SIGKILL. Unlike after a power cut, the kernel closes the node's connections and keeps
+    everything that the node has written."""
     result = LocalCluster(folder).kill(node)
     hint(f"{node} (pid {result.pid}) is killed; `start {node}` starts it again")
     return result
@@ -96,7 +101,7 @@ def stop(node: str, folder: Path) -> results.NodeStopped:
 @click.option("--wait", type=Finite(0), default=START_SECONDS, show_default=True, help="Seconds to wait until it serves.")
 @common
 def start(node: str, wait: float, folder: Path) -> results.NodeStarted:
-    """Start a node that was stopped or killed, or ended by itself. Exit code 1 if it ends again."""
+    """Start a node that was stopped or killed, or that has ended by itself. If it ends again, the exit code is 1."""
     result = LocalCluster(folder).start(node, wait=wait)
     if result.ready_at is None:
         hint(f"{node} is started (pid {result.pid}), but does not serve yet; `logs {node}` shows more")

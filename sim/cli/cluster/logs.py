@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("node", required=False, help="The name of a node, such as n1.  [default: all nodes]")
-@click.option("-f", "--follow", is_flag=True, help="Show new lines until interrupted.")
+@click.option("-f", "--follow", is_flag=True, help="Keep showing new lines until Ctrl-C.")
 @click.option(
     "-n",
     "--lines",
@@ -63,14 +63,16 @@ def logs(node: str | None, follow: bool, lines: int, folder: Path) -> None:
     metavar="[PROOF]",
     help="A finality proof of a BFT cluster, to check instead of the disks.",
 )
-@click.option("--live", is_flag=True, help="Check while the cluster is running.")
+@click.option(
+    "--live", is_flag=True, help="Check while the cluster is running. This reads the nodes' current journals into memory."
+)
 @common
 def verify(proof: Path | None, live: bool, folder: Path) -> dict[str, Any] | None:
-    """Check the logs on the nodes' disks: they must agree, with no entry corrupt or missing. Exit code 1 if they do not.
+    """Check that the logs on the nodes' disks agree, and that no entry is damaged or missing. If the check fails, the exit
+    code is 1.
 
-    With PROOF, do not check the logs, but a proof that one entry of a bft cluster is final (it can never change). PROOF is a file
-    with a node's answer to /v1/proof?index=N. The check asks no node: the members and their public keys are in the cluster's
-    folder."""
+    With PROOF, check instead that one log entry of a BFT cluster is final, which means that it can never change. PROOF is a
+    file with a node's answer to /v1/proof?index=N. This check works offline, with the public keys in the cluster's folder."""
     if proof is not None:
         return _verify_proof(folder, proof)
     report = LocalCluster(folder).verify(live=live)

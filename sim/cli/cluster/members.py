@@ -41,8 +41,10 @@ def members(folder: Path) -> results.Members:
 
 @click.command()
 @_DOMAIN
-@click.option("--learner", is_flag=True, help="The node gets the log, but does not vote. `promote` changes that.")
-@click.option("--witness", is_flag=True, help="The node votes and stores the log, but never leads and answers no queries.")
+@click.option("--learner", is_flag=True, help="Add a learner, which receives the log but does not vote until you `promote` it.")
+@click.option(
+    "--witness", is_flag=True, help="Add a witness, which votes and stores the log, but never leads and answers no queries."
+)
 @click.option("--votes", type=click.IntRange(1, MAX_VOTES), default=1, show_default=True, help="How many votes the node has.")
 @_HOST
 @_WAIT
@@ -85,8 +87,8 @@ def replace(
 ) -> results.MemberReplaced | changes.Invitation | rejoining.Instructions:
     """Replace NODE, whose disk or machine is lost, by a new node with another name.
 
-    In a BFT cluster, NODE keeps its name and key. It sets its files aside, fetches the state, and rejoins. Do this also if its
-    disk was restored from a copy, before it starts."""
+    In a BFT cluster, NODE keeps its name and key instead. It sets its old files aside, and fetches the state from the other
+    members. If its disk was restored from a copy, you must also run this command before NODE starts."""
     if rejoining.is_bft(folder):
         return _rejoin(folder, node, domain, host, wait)
     if host is not None:
@@ -102,7 +104,7 @@ def replace(
 @_WAIT
 @common
 def promote(folder: Path, node: str, wait: float) -> results.Members:
-    """Let the learner NODE vote."""
+    """Give a vote to NODE, which was added with `add --learner`."""
     result = LocalCluster(folder).promote(node, wait=wait, progress=hint)
     say(f"{node} votes.")
     warn(changes.warnings(folder, result.members))

@@ -34,9 +34,17 @@ def _names_in(group: str) -> list[str]:
 
 @click.command()
 @click.argument(
-    "groups", nargs=-1, required=True, metavar="GROUP...", help="Nodes or power domains, with commas, such as n1,n2 or A."
+    "groups",
+    nargs=-1,
+    required=True,
+    metavar="GROUP...",
+    help="Groups of nodes or power domains. Separate the members of a group with commas, as in n1,n2.",
 )
-@click.option("--one-way", is_flag=True, help="Drop only what a group sends to the groups after it.")
+@click.option(
+    "--one-way",
+    is_flag=True,
+    help="Cut each link in one direction only: drop what a group sends to the groups that come after it.",
+)
 @common
 def partition(groups: tuple[str, ...], one_way: bool, folder: Path) -> results.Partition:
     """Cut the links between groups of nodes, until `heal`.

@@ -22,13 +22,17 @@ from sim.local import disaster
 from sim.scenario.scenario import committee_counts
 
 stop_option = click.option(
-    "--stop", type=click.IntRange(0), help="BFT: how many nodes may fail in total.  [default: (nodes - 1) / 3]"
+    "--stop", type=click.IntRange(0), help="With bft: how many nodes may fail in total.  [default: (nodes - 1) / 3]"
 )
 lie_option = click.option(
-    "--lie", type=click.IntRange(0), help="BFT: how many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]"
+    "--lie",
+    type=click.IntRange(0),
+    help="With bft: how many of the failed nodes may lie instead of just stopping.  [default: all, but at most (nodes - 1) / 3]",
 )
 trust_option = click.option(
-    "--trust", metavar="FINGERPRINT|FOLDER", help="For a BFT backup: what `backup` printed, or the old cluster's folder."
+    "--trust",
+    metavar="FINGERPRINT|FOLDER",
+    help="How to verify the data of a BFT cluster: the fingerprint that `backup` printed, or the old cluster's folder.",
 )
 
 
@@ -58,13 +62,24 @@ def read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
 @click.command()
 @click.argument("target", type=click.Path(path_type=Path), metavar="NEW_FOLDER", help="The folder to create.")
 @click.option("--name", required=True, help="Name of your member, such as alice.")
-@click.option("--host", required=True, metavar="ADDRESS=DOMAIN", help="Where the others reach it, and its power domain.")
-@click.option("--port", type=click.IntRange(1, 65535), default=PORT, show_default=True, help="Port for nodes and clients.")
+@click.option(
+    "--host",
+    required=True,
+    metavar="ADDRESS=DOMAIN",
+    help="The host at which the other members will reach yours, and its power domain, such as 10.0.0.1=A.",
+)
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    default=PORT,
+    show_default=True,
+    help="The port on which a node listens for other nodes and for the Python client.",
+)
 @without_cluster
 def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
-    """Create the keys of your own member of a BFT cluster that has several operators.
+    """Create the keys for your own member of a BFT cluster that has several operators.
 
-    Hand over only member.toml, which is public. The other files are secret, and need a backup."""
+    Give the other operators only member.toml, which is public. Keep the other files secret, and back them up."""
     [place] = deployment.read_hosts([host], port)
     member = operators.create_keys(target, name, place.domain, place.address)
     say(f"{target}: the keys of {name}. Keep this folder secret, and back it up: a lost key cannot be replaced.")
@@ -73,17 +88,33 @@ def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
 
 
 @click.command()
-@click.argument("file", type=click.Path(path_type=Path), help="The committee's file: a new one, or one to show.")
+@click.argument("file", type=click.Path(path_type=Path), help="The committee's file, to write or to show.")
 @click.argument(
     "members", nargs=-1, type=click.Path(path_type=Path), metavar="[MEMBER_FILE]...", help="The member.toml of each operator."
 )
 @stop_option
 @lie_option
-@click.option("--machine", type=click.Choice(MACHINES), default=MACHINES[0], show_default=True, help="State machine.")
-@set_option
-@click.option("--backup", type=click.Path(path_type=Path), metavar="FOLDER", help="For `recover`: begin with this backup.")
 @click.option(
-    "--disk", "disks", multiple=True, metavar="NODE=FOLDER", help="For `recover`: begin with these copies of data folders."
+    "--machine",
+    type=click.Choice(MACHINES),
+    default=MACHINES[0],
+    show_default=True,
+    help="What the cluster replicates: ranking (the model) or kv (a key-value store).",
+)
+@set_option
+@click.option(
+    "--backup",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="Make the committee for a cluster that will be recovered from this backup.",
+)
+@click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="NODE=FOLDER",
+    help="Make the committee for a cluster that will be recovered from copies of the nodes' data folders. Repeat the "
+    "option for each copy.",
 )
 @trust_option
 @without_cluster
@@ -91,10 +122,11 @@ def committee(
     file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...],
     backup: Path | None, disks: tuple[str, ...], trust: str | None,
 ) -> dict[str, Any]:  # fmt: skip
-    """Join the public files of all operators into FILE, which describes a new BFT cluster. Without them, show FILE.
+    """Write FILE, which lists the members and settings of a new BFT cluster with several operators. Give the member.toml of
+    each operator after it. Without these files, the command shows an existing FILE.
 
-    FILE has no secrets. Warnings name what is weaker than the members allow. Before they start their nodes, all operators compare
-    the fingerprint that `deploy` or `recover` prints."""
+    FILE has no secrets, so you can send it to all operators. The command warns of settings that weaken the cluster. Before
+    they start their nodes, all operators must compare the fingerprint that `deploy` or `recover` prints."""
     if not members:
         if given := given_options("stop", "lie", "machine", "assignments", "backup", "disks", "trust"):
             raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")

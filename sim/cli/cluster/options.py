@@ -36,7 +36,7 @@ def common(command: Callable[..., Any]) -> Callable[..., Any]:
         envvar=FOLDER_VARIABLE,
         show_default=True,
         show_envvar=True,
-        help="The cluster's folder.",
+        help="The folder that has the cluster's files.",
     )(without_cluster(command))
 
 

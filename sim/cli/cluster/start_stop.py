@@ -38,7 +38,8 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--lie", type=click.IntRange(0),
-            help="With bft: how many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]",
+            help="With bft: how many of the failed nodes may lie instead of just stopping."
+"  [default: all, but at most (nodes - 1) / 3]",
         ),
     )  # fmt: skip
     for option in reversed(options):
@@ -52,26 +53,38 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
     required=False,
     type=click.Path(path_type=Path),
     metavar="[FOLDER]",
-    help="The cluster's folder, instead of --folder.",
+    help="The cluster's folder. This is another way to give --folder.",
 )
 @click.option("--nodes", type=int, help="Number of nodes.  [default: 5; with bft 4]")
-@click.option("--domains", type=int, help="Number of power domains.  [default: 3; with bft one per node]")
+@click.option(
+    "--domains",
+    type=int,
+    help="Number of power domains (groups of nodes that lose power together).  [default: 3; with bft one per node]",
+)
 @click.option(
     "--machine",
     default="ranking",
     show_default=True,
-    help="State machine: ranking (the model), kv (a key-value store), or your own as module:Class.",
+    help="What the cluster replicates: ranking (the model), kv (a key-value store), or your own state machine as module:Class.",
 )
-@click.option("--witnesses", type=int, default=0, help="Raft: how many nodes only vote and store the log.  [default: 0]")
+@click.option(
+    "--witnesses",
+    type=int,
+    default=0,
+    help="With raft: how many of the nodes are witnesses, which only vote and store the log.  [default: 0]",
+)
 @with_protocol
 @click.option(
     "--leaders",
     type=click.Choice([config.BY_DOMAINS, config.BY_NAMES]),
-    help="With bft: the schedule of leaders. Nodes of earlier releases know only names.  [default: domains]",
+    help="With bft: whether the power domains take turns as leaders, or the nodes lead in the order of their names. Early "
+    "releases support only `names`.  [default: domains]",
 )
 @set_option
 @click.option("--base-port", type=int, help="First of the consecutive ports to use.  [default: free ports]")
-@click.option("--move", is_flag=True, help="Give an existing, stopped cluster other ports.")
+@click.option(
+    "--move", is_flag=True, help="Move an existing cluster to other ports, and keep its data. The cluster must be stopped."
+)
 @common
 def init(
     place: Path | None,
@@ -132,27 +145,41 @@ def _caller() -> int:
     required=False,
     type=click.Path(path_type=Path),
     metavar="[FOLDER]",
-    help="The cluster's folder, instead of --folder.",
+    help="The cluster's folder. This is another way to give --folder.",
 )
-@click.option("--nodes", type=int, help="New cluster: number of nodes.  [default: 5; with bft 4]")
-@click.option("--domains", type=int, help="New cluster: number of power domains.  [default: 3; with bft one per node]")
+@click.option("--nodes", type=int, help="Number of nodes, if the cluster is new.  [default: 5; with bft 4]")
 @click.option(
-    "--machine", default="ranking", show_default=True, help="New cluster: state machine, ranking, kv or your own as module:Class."
+    "--domains",
+    type=int,
+    help="Number of power domains (groups of nodes that lose power together), if the cluster is new.  [default: 3; with "
+    "bft one per node]",
+)
+@click.option(
+    "--machine",
+    default="ranking",
+    show_default=True,
+    help="What a new cluster replicates: ranking (the model), kv (a key-value store), or your own state machine as module:Class.",
 )
 @with_protocol
 @click.option(
     "--byzantine",
     metavar="NODE:STRATEGY[,...]",
-    help="With bft: Byzantine nodes and what they do, such as 2:equivocate; `none`: all honest.  [default: as before]",
+    help="With bft: make nodes lie. For example, 2:equivocate lets n2 sign contradicting messages, and `none` makes all "
+    "nodes honest again.  [default: as at the last start]",
 )
 @set_option
-@click.option("--base-port", type=int, help="New cluster: first port.  [default: free ports]")
+@click.option("--base-port", type=int, help="First of the consecutive ports that a new cluster uses.  [default: free ports]")
 @click.option(
     "--wait", type=Finite(0), default=operate.UP_SECONDS, show_default=True,
-    help="Seconds to wait for a leader. 0: do not wait.",
+    help="Seconds to wait for a leader. With 0, the command does not wait.",
 )  # fmt: skip
 @click.option("--die-with-parent", is_flag=True, help="Kill the cluster when the calling process ends.")
-@click.option("--node-command", hidden=True, help="JSON list; {config} and {node} are replaced.")
+@click.option(
+    "--node-command",
+    hidden=True,
+    help="The command that starts a node, as a JSON list. {config} and {node} in it are replaced by the node's "
+    "configuration file and name.",
+)
 @common
 def up(
     place: Path | None,
@@ -170,7 +197,10 @@ def up(
     node_command: str | None,
     assignments: tuple[str, ...],
 ) -> results.ClusterStarted:
-    """Start a cluster and wait until a leader serves. Creates the cluster if the folder has none."""
+    """Start a cluster in the background, and wait until it has a leader. If the folder has no cluster yet, a new one is
+    created.
+
+    The command succeeds if a majority of the nodes starts, and shows the last message of any node that does not."""
     parent = _caller() if die_with_parent else None
     command = control.parse_command(node_command) if node_command is not None else None
     target = place or folder
@@ -208,7 +238,7 @@ def up(
 @click.command()
 @common
 def down(folder: Path) -> results.ClusterStopped:
-    """Stop all nodes and the supervisor, the process that runs them, and check that no process is left."""
+    """Stop all nodes and the supervisor process that runs them. Their data is kept, and a process that hangs is killed."""
     result = LocalCluster(folder).down()
     killed = f"; killed, because they did not stop in time: {', '.join(result.killed)}" if result.killed else ""
     say(f"down: {len(result.pids)} nodes stopped{killed}; no process is left")

@@ -26,10 +26,10 @@ from sim.local.local_cluster import LocalCluster
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
 def status(links: bool, folder: Path) -> None:
-    """Show power, role and progress of each node, partitions, alarms, and whether the states agree.
+    """Show the power, role and progress of each node, any partitions and alarms, and whether the nodes' states agree.
 
-    A deployed cluster is asked over the network, from the operator's folder or a client's. The exit code is then 1 if the nodes
-    that answer are not enough for writes, and 3 if none answers."""
+    For a deployed cluster, give --folder the folder that `deploy` has written, or a client's folder. The exit code is then 1
+    if too few nodes answer for writes to work, and 3 if none answers."""
     where = access.load(folder)
     if where.local:
         result = LocalCluster(folder).status(links=links).as_json()

@@ -12,12 +12,13 @@ from sim.cli.model_commands import SECTIONS
 
 @click.group("model", cls=TaskGroup, sections=SECTIONS)
 def main() -> None:
-    """Train, query and manage the ranking model of a running cluster.
+    """Train, query and manage the ranking model of a running cluster. The model learns which items users take, and recommends
+    further items to them.
 
-    --folder names the folder of a local or a deployed cluster, or a copy of a deployed cluster's clients/default.
+    With --folder, name the folder of a local or a deployed cluster, or a copy of a deployed cluster's clients/default.
 
-    Exit codes: 0 done, 1 an operation failed, 2 bad input, 3 the cluster is not running or does not answer.
-    """
+    The exit code is 0 on success, 1 if an operation failed, 2 for bad input, and 3 if the cluster is not running or does not
+    answer."""
 
 
 def start() -> None:

@@ -69,29 +69,33 @@ def _picture(ctx: click.Context, param: click.Parameter, path: Path) -> Path:
 
 @click.command()
 @click.argument(
-    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table, or a folder of its parts; `-` reads standard input."
+    "file",
+    type=click.Path(path_type=Path, allow_dash=True),
+    help="A file with the table, a folder with its parts, or `-` for standard input.",
 )
 @click.option(
     "--compare", "models", metavar="SETTINGS", multiple=True, callback=_models,
-    help="Also evaluate model=1, model=2, rules=1, or other settings, such as factors=32,rate=6000. May be repeated.",
+    help="Also evaluate an older model (model=1, model=2 or rules=1) or other settings, such as factors=32,rate=6000. "
+"May be repeated.",
 )  # fmt: skip
 @click.option("--questions", type=click.IntRange(1), default=10_000, show_default=True, help="Predict at most this many rows.")
 @click.option(
     "--plot", type=click.Path(path_type=Path, dir_okay=False), default="evaluation.svg", show_default=True, callback=_picture,
     help="The file for the plot: SVG, PDF or PNG.",
 )  # fmt: skip
-@click.option("--no-plot", is_flag=True, help="Write no file.")
-@click.option("--skip-invalid", is_flag=True, help="Use the other rows if some cannot be read.")
+@click.option("--no-plot", is_flag=True, help="Do not write a plot.")
+@click.option("--skip-invalid", is_flag=True, help="Skip invalid rows instead of refusing the whole file.")
 @reading_options
 @without_cluster
 def evaluate(
     file: Path, models: dict[str, _Model], questions: int, plot: Path, no_plot: bool, skip_invalid: bool,
     **options: Any,
 ) -> dict[str, Any]:  # fmt: skip
-    """Measure how well the model predicts the interactions in a table, beside popularity and item-kNN. Needs no cluster.
+    """Measure how well the model predicts the interactions in a table, and compare it with two simple recommenders
+    (popularity and item-kNN). This needs no cluster.
 
-    FILE is read as by `import`, and sorted by time if it has times. Rows of its second half are predicted before they are
-    learned, by ranking all items that their user has not taken yet."""
+    FILE is read as `import` reads it, and sorted by time if it has times. In the second half of the table, the model must
+    predict rows before it learns them, by ranking all items that the user has not taken yet."""
     # These import numba, which would delay --help.
     from sim.report.evaluation_plot import draw
     from sim.workload.evaluation import Trial

@@ -44,21 +44,30 @@ _AGAIN: Final = "give --again to record these rows in addition"
 
 @click.command("import")
 @click.argument(
-    "file", type=click.Path(path_type=Path, allow_dash=True), help="A table, or a folder of its parts; `-` reads standard input."
+    "file",
+    type=click.Path(path_type=Path, allow_dash=True),
+    help="A file with the table, a folder with its parts, or `-` for standard input.",
 )
-@click.option("--dry-run", is_flag=True, help="Check the file and show its first rows as understood; needs no cluster.")
-@click.option("--skip-invalid", is_flag=True, help="Import the other rows if some cannot be imported.")
 @click.option(
-    "--again", is_flag=True, help="Record rows that were imported in another way, or that a frozen or reset model has not kept."
+    "--dry-run", is_flag=True, help="Only check the file, and show how its first rows are understood. This needs no cluster."
+)
+@click.option("--skip-invalid", is_flag=True, help="Skip invalid rows instead of refusing the whole file.")
+@click.option(
+    "--again",
+    is_flag=True,
+    help="Import a file although it was imported before with other options, or once more if the model has lost its rows "
+    "because it was frozen or reset.",
 )
 @reading_options
 @common
 def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, again: bool, **options: Any) -> dict[str, Any]:
-    """Import interactions of users with items from a table: CSV and similar text, JSON Lines, Parquet or xlsx, also compressed or
-    in an archive. FILE may be - for standard input.
+    """Train the model with a table in which each row says that a user took an item. The table can be CSV or similar text,
+    JSON Lines, Parquet or xlsx, and may be compressed or in an archive.
 
-    Each row is recorded exactly once, whatever happens meanwhile. If the import is interrupted, run the same command again.
-    The format is recognised by the content, and columns by usual names such as userId and item."""
+    The format is recognised by the content, and the columns by usual names such as userId and item. Use --dry-run first to
+    see how the table is understood.
+
+    If the import is interrupted, run the same command again. Each row is recorded exactly once."""
     reading = reading_of(options)
     cluster = None if dry_run else operate.load_ranking(folder)
     try:
@@ -388,7 +397,7 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
     "--version",
     default=SERVING,
     show_default=True,
-    help="A published version, `serving` (the one in use), or `live` (the newest state).",
+    help="The version to export: a published one, `serving` (the one in use), or `live` (the one that learns).",
 )
 @click.option(
     "--format",
@@ -396,12 +405,12 @@ async def _send(importer: Importer, rows: Rows, began: float) -> dict[str, Any]:
     type=command_line.Names(FORMATS),
     default=CSV,
     show_default=True,
-    help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
+    help=f"Format of the tables: {' or '.join(FORMATS)}. To get both, separate them with a comma.",
 )
 @click.option("--exact", is_flag=True, help=EXACT_HELP)
 @common
 def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder: Path) -> dict[str, Any]:
-    """Write the users and items of a version of the model to files in DIR, with the factors of the model."""
+    """Write the model's users and items, with their factors, to files in DIR."""
     from node.admin.model.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
 
     cluster = operate.load_ranking(folder)

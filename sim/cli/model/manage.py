@@ -62,7 +62,7 @@ def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     return stats
 
 
-_expected = click.option("--expected", metavar="VERSION", help="Do nothing unless this version serves now.")
+_expected = click.option("--expected", metavar="VERSION", help="Do nothing unless this is the version that currently serves.")
 
 
 @click.command()
@@ -70,7 +70,8 @@ _expected = click.option("--expected", metavar="VERSION", help="Do nothing unles
 @_expected
 @common
 def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
-    """Copy the model that learns to a new VERSION that never changes, and let it serve."""
+    """Make a fixed copy of the model with the name VERSION, and let that copy answer rank requests. The original, which is
+    called `live`, goes on learning."""
     index = _with_feed(folder, lambda feed: feed.publish(version, expected=expected))
     say(f"version {version} is published and serves; durable at index {index}")
     return {"serving": version, "index": index}
@@ -79,13 +80,14 @@ def publish(version: str, expected: str | None, folder: Path) -> dict[str, Any]:
 @click.command()
 @click.argument("version", help="The name of the version, such as monday.")
 @_expected
-@click.option("--reset", is_flag=True, help="Also set the model that learns, and popularity, back to VERSION.")
+@click.option("--reset", is_flag=True, help="Also discard what was learned since VERSION, including the items' popularity.")
 @common
 def rollback(version: str, expected: str | None, reset: bool, folder: Path) -> dict[str, Any]:
-    """Let an existing VERSION serve, or `live`, the one that learns. `configure` lists the versions.
+    """Let an earlier VERSION answer rank requests again. VERSION can also be `live`, the version that learns. `configure`
+    lists all versions.
 
-    After bad data, use --reset. Without it, the next `publish` brings back what was learned from that data. With it,
-    files that were imported since VERSION can be imported again."""
+    If the model has learned from bad data, add --reset. Otherwise the next `publish` brings back what it has learned from
+    that data. After a reset, files that were imported since VERSION can be imported again."""
     index = _with_feed(folder, lambda feed: feed.rollback(version, expected=expected, reset=reset))
     say(f"version {version} serves{', and learning goes on from it' if reset else ''}; durable at index {index}")
     return {"serving": version, "reset": reset, "index": index}
@@ -105,7 +107,7 @@ _items = click.argument("items", nargs=-1, required=True, type=ID, metavar="ITEM
 @_items
 @common
 def hide(items: tuple[Id, ...], folder: Path) -> dict[str, Any]:
-    """Keep items out of all rankings, until `unhide`, also before their first use."""
+    """Keep items out of all rankings until you `unhide` them. You can also hide an item before the model has seen it."""
     return _change(folder, lambda feed: feed.hide(items), "item", "hidden")
 
 
@@ -139,16 +141,23 @@ def forget(users: tuple[Id, ...], folder: Path) -> dict[str, Any]:
 @click.argument(
     "source", required=False, type=click.Path(path_type=Path), metavar="[DIR]", help="A folder that `export` has written."
 )
-@click.option("--users", type=click.Path(path_type=Path), metavar="FILE", help="Table with the columns id, u0, u1, ...")
+@click.option(
+    "--users",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="A table with the users' factors, in the columns id, u0, u1 and so on.",
+)
 @click.option(
     "--items", type=click.Path(path_type=Path), metavar="FILE",
-    help="Table with the columns id, v0, v1, ..., and perhaps p0, p1, ..., bias and title.",
+    help="A table with the items' factors, in the columns id, v0, v1 and so on. "
+"The columns p0, p1, ..., bias and title are optional.",
 )  # fmt: skip
 @common
 def load(source: Path | None, users: Path | None, items: Path | None, folder: Path) -> dict[str, Any]:
-    """Load factors from Parquet or CSV into the model that learns: those that `export` has written to DIR, or others.
+    """Load factors into `live`, the version of the model that learns. Give a folder DIR that `export` has written, or tables
+    in Parquet or CSV that you have trained elsewhere.
 
-    Unknown users and items are created. If it is interrupted, run the same command again."""
+    Unknown users and items are created. If the command is interrupted, run it again."""
     # These take long to import, and the other commands do not need them.
     from node.admin.model import factors
     from node.admin.model.importing import NoRoom, check_room

@@ -34,13 +34,23 @@ ID: Final = IdType()
 @click.command()
 @click.option("--user", type=ID, help="The user to rank items for.")
 @click.option(
-    "--session", type=ID, multiple=True, metavar="ITEM", help="An item just taken, not recorded. Repeat it, the latest last."
+    "--session",
+    type=ID,
+    multiple=True,
+    metavar="ITEM",
+    help="An item that the visitor has just taken. It affects this ranking, but is not recorded. Repeat the option for "
+    "several items, with the latest at the end.",
 )
 @click.option("--similar-to", type=ID, metavar="ITEM", help="Rank the items that are most like this one instead.")
 @click.option("--exclude", type=ID, multiple=True, metavar="ITEM", help="An item to leave out. May be repeated.")
-@click.option("--exclude-seen", is_flag=True, help="Leave out what the user has taken.")
-@click.option("--version", default=SERVING, show_default=True, help="A published version, `serving` or `live`.")
-@click.option("--k", type=click.IntRange(1, 1000), default=10, show_default=True, help="Number of items.")
+@click.option("--exclude-seen", is_flag=True, help="Leave out the items that the user has recently taken.")
+@click.option(
+    "--version",
+    default=SERVING,
+    show_default=True,
+    help="The version of the model to ask: a published one, `serving` (the one in use), or `live` (the one that learns).",
+)
+@click.option("--k", type=click.IntRange(1, 1000), default=10, show_default=True, help="How many items to return.")
 @click.option(
     "--consistency",
     default="any",
@@ -49,7 +59,8 @@ ID: Final = IdType()
 )
 @common
 def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any) -> dict[str, Any]:
-    """Ask the model to rank items for a user or an anonymous session, or for items that are similar to one."""
+    """Ask the model for the best items for a user or an anonymous visitor, or for the items that are most like a given
+    one."""
     similar_to = options["similar_to"]
     if similar_to is None and user is None and not options["session"]:
         raise ClusterError("give --user, --session or --similar-to")
@@ -75,8 +86,10 @@ def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any
 def observe(
     interactions: tuple[str, ...], user: Id | None, items: tuple[Id, ...], value: int | None, folder: Path
 ) -> dict[str, Any]:
-    """Send interactions (a user took an item) for the model to learn from. VALUE is their weight, by default 1; a negative
-    one is a dislike."""
+    """Record that users took items, so that the model learns from it.
+
+    Write each interaction as USER:ITEM or USER:ITEM:VALUE. VALUE is its weight, which is 1 by default and negative for a
+    dislike."""
     if value == 0 or (value is not None and not items):
         raise ClusterError("--value is the weight of the items in --item: positive for a like, negative for a dislike")
     if (user is None) != (not items):

@@ -70,14 +70,32 @@ def _ignored(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...])
 
 _OPTIONS: Final = (
     click.argument(
-        "more_files", nargs=-1, type=click.Path(path_type=Path), metavar="[MORE]...", help="More files or folders of that table."
+        "more_files",
+        nargs=-1,
+        type=click.Path(path_type=Path),
+        metavar="[MORE]...",
+        help="Further files or folders that belong to the same table.",
     ),
     click.option("--user", metavar="COLUMN", help="Column with the ids of users: its name, or its number from 1."),
-    click.option("--item", metavar="COLUMN", help="Column with the ids of items, or several: shop+item."),
+    click.option(
+        "--item", metavar="COLUMN", help="Column with the ids of items. To make an id from several columns, write shop+item."
+    ),
     click.option("--title", metavar="COLUMN", help="Column with the titles of items."),
-    click.option("--value", metavar="COLUMN", help="Column with weights: integers, negative for a dislike; or none."),
-    click.option("--event", metavar="COLUMN", help="Column with the types of events, such as view and purchase; or none."),
-    click.option("--label", metavar="COLUMN", help="Column that says whether the user took the item, 1 or 0; or none."),
+    click.option(
+        "--value",
+        metavar="COLUMN",
+        help="Column with the weight of each row, as an integer that is negative for a dislike. With `none`, no column is used.",
+    ),
+    click.option(
+        "--event",
+        metavar="COLUMN",
+        help="Column with the types of events, such as view and purchase. With `none`, no column is used.",
+    ),
+    click.option(
+        "--label",
+        metavar="COLUMN",
+        help="Column that says whether the user took the item (1) or not (0). With `none`, no column is used.",
+    ),
     click.option(
         "--weights",
         metavar="TYPE=N,...",
@@ -90,25 +108,42 @@ _OPTIONS: Final = (
         metavar="TYPE,...",
         multiple=True,
         callback=_ignored,
-        help=f"Leave out rows of these types. Here and in --weights, '{OTHERS}' is all others.",
+        help=f"Leave out rows with these event types. Here and in --weights, '{OTHERS}' stands for all types not named.",
     ),
-    click.option("--scale", type=click.IntRange(1, 1000), default=1, show_default=True, help="Multiply values by this."),
-    click.option("--least", type=Finite(0), help="Leave out rows with a lower value (before --scale)."),
-    click.option("--min-rating", type=Finite(-1e9), help="Leave out rows with a lower rating."),
-    click.option("--rating", metavar="COLUMN", help="Column for --min-rating."),
-    click.option("--time", metavar="COLUMN", help="Learn in the order of the times in this column, or in date+time."),
+    click.option(
+        "--scale",
+        type=click.IntRange(1, 1000),
+        default=1,
+        show_default=True,
+        help="Multiply the numbers in the column of --value by this factor.",
+    ),
+    click.option("--least", type=Finite(0), help="Leave out rows whose value is below this, before --scale is applied."),
+    click.option("--min-rating", type=Finite(-1e9), help="Leave out rows whose rating is below this."),
+    click.option("--rating", metavar="COLUMN", help="Column with the ratings to which --min-rating applies."),
+    click.option(
+        "--time",
+        metavar="COLUMN",
+        help="Sort the rows by the times in this column. If the date and the time of day are in two columns, write date+time.",
+    ),
     click.option(
         "--time-format",
         metavar="FORM",
         help=f"How times are written: {', '.join(ORDERS)}, or a pattern such as '%d/%m/%Y %H:%M'.",
     ),
-    click.option("--exact-ids", is_flag=True, help="Take ids as they are, also NULL, 401.0 and those with spaces around them."),
+    click.option(
+        "--exact-ids",
+        is_flag=True,
+        help="Take every id exactly as it is written. Without this, NULL is refused, 401.0 becomes 401, and spaces around an "
+        "id are removed.",
+    ),
     click.option("--header/--no-header", default=None, help="Whether the first row has the names of the columns."),
-    click.option("--separator", callback=_separator, help="What is between the fields, such as ';', tab or space."),
+    click.option("--separator", callback=_separator, help="What separates the fields of a row, such as ';', tab or space."),
     click.option("--encoding", callback=_encoding, help="Encoding of the text, such as cp1251."),
-    click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark."),
-    click.option("--member", metavar="NAME", help="The file in an archive."),
-    click.option("--sheet", metavar="NAME", help="The sheet of a workbook."),
+    click.option(
+        "--decimal", type=click.Choice(["point", "comma"]), help="Whether numbers have a decimal point or a decimal comma."
+    ),
+    click.option("--member", metavar="NAME", help="Which file to read, if an archive has several."),
+    click.option("--sheet", metavar="NAME", help="Which sheet to read, if a workbook has several."),
 )
 
 
