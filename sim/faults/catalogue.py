@@ -105,27 +105,17 @@ LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
 
+# The reference page explains the parameters that several kinds share once, below its table.
 _SOME: Final = {"links": optional(LINKS), "rate": optional(SHARE)}
-_LATE: Final = {**_SOME, "low": optional(LOW, "shortest delay"), "high": optional(WAIT, "longest delay")}
-_ERRORS: Final = {
-    "node": NODE,
-    "rate": SHARE,
-    "restart": optional(FLAG, "the node loses power first, so that the errors occur while it starts"),
-}
-_LOSING: Final = {
-    **_ERRORS,
-    "reboot": optional(FLAG, "if false, only the process is restarted after an error, and the kernel keeps its cache"),
-}
-_REJOIN: Final = {
-    "rejoin": optional(FLAG, "a BFT member must [rejoin](#a-bft-member-that-rejoins)"),
-    "cuts": optional(whole(0, 1_000), "power cuts while it does"),
-}
-_NO_REBOOT: Final = 'Campaigns set "reboot" to false in 60 % of these faults'
-_UNTIL_STARTED: Final = required(WAIT, "time until it is started")
+_LATE: Final = {**_SOME, "low": optional(LOW), "high": optional(WAIT)}
+_ERRORS: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
+_LOSING: Final = {**_ERRORS, "reboot": optional(FLAG)}
+_REJOIN: Final = {"rejoin": optional(FLAG), "cuts": optional(whole(0, 1_000))}
+_UNTIL_STARTED: Final = required(WAIT, "time until the restart")
 
 AMNESIA: Final = "amnesia"
 _OF_PLUGINS: Final = (
-    "Only with protocols that tolerate Byzantine nodes. With the built-in one, it is drawn only if you ask for it"
+    "The protocol must tolerate Byzantine nodes. With the built-in BFT, campaigns use this fault only if you ask for it"
 )
 
 
@@ -142,9 +132,9 @@ ENTRIES: Final = (
         params={
             "shape": SHAPE,
             "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),
-            "again": optional(PACE_OR_ZERO, "time after which the cut links are drawn again"),
+            "again": optional(PACE_OR_ZERO, "how often the cut links are chosen anew"),
         },
-        scenario=InScenarios("partition", "nothing gets through", ("shape", "pairs", "wait_for_failover_s")),
+        scenario=InScenarios("partition", "no data passes the cut links", ("shape", "pairs", "wait_for_failover_s")),
         variants=tuple(shapes.common()),
     ),
     Entry("loss", "links", "messages are lost", params=_SOME),
@@ -156,14 +146,14 @@ ENTRIES: Final = (
     Entry("reorder", "links", "messages overtake each other", params=_LATE),
     Entry(
         "corrupt", "links", "bits of messages flip", params=_SOME,
-        note="The receiver must reject every changed message. Pieces of snapshots get past TLS, and must fail their own hashes",
+        note="The receiver must reject every changed message. Changed pieces of snapshots pass TLS, so their hashes must fail",
     ),
     Entry(
         "capacity", "links", "links have a low capacity, and drop messages that do not fit into their queues",
         params={
             "links": optional(LINKS),
-            "low": optional(WAIT, "time that a message takes"),
-            "high": optional(WAIT, "the longest time in the queue"),
+            "low": optional(WAIT, "how long a message takes"),
+            "high": optional(WAIT, "longest time in the queue"),
         },
         scenario=InScenarios(
             "rate", "the limit is in bytes a second, not in messages, and data waits instead of being dropped",
@@ -186,11 +176,11 @@ ENTRIES: Final = (
         "outage", "power", "a place in the power tree loses power",
         params={
             "place": PLACE,
-            "wait": optional(WAIT, "longest wait for a moment at which a disk has unsynced bytes"),
-            "stagger": optional(WAIT, "time between two nodes that restart"),
-            "reverse": optional(FLAG, "restart them in reverse order"),
+            "wait": optional(WAIT, "how long to wait for a disk to have unsynced bytes"),
+            "stagger": optional(WAIT, "time between the restarts"),
+            "reverse": optional(FLAG, "restart in reverse order"),
         },
-        scenario=InScenarios("cut", "a power domain loses power, or all of them do; it may run on battery first", table="cuts"),
+        scenario=InScenarios("cut", "one power domain or all of them lose power, perhaps after running on battery", table="cuts"),
     ),
     Entry(
         "flap", "power", "a place loses power repeatedly",
@@ -199,21 +189,21 @@ ENTRIES: Final = (
     Entry(
         "rolling", "power", "one place after the other loses power",
         params={
-            "level": required(whole(0, 31), "level of the power tree (1: below the root)"),
+            "level": required(whole(0, 31), "depth in the power tree, from 1"),
             "dark": required(WAIT, "time without power"),
             "gap": required(WAIT, "time until the next cut"),
         },
     ),
     Entry(
         "blackout", "power", "all nodes lose power at once",
-        params={"stagger": required(WAIT, "time between two nodes that restart, in random order")},
+        params={"stagger": required(WAIT, "time between the restarts, which come in random order")},
     ),
     Entry(
         "kill", "process", "a process is killed and restarted",
         params={
             "node": NUMBER_OR_LEADER,
-            "times": required(whole(1, 1_000), "how often"),
-            "rest": required(WAIT, "time until it is started, and until it is killed again"),
+            "times": whole(1, 1_000),
+            "rest": required(WAIT, "time until the restart, and then until the next kill"),
         },
         scenario=InScenarios(
             "kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node", "wait_for_failover_s")
@@ -226,7 +216,7 @@ ENTRIES: Final = (
             "variant": required(one_of(*TRAPS), "the moment"),
             "how": required(one_of("power", "kill"), '"power" or "kill"'),
             "rest": _UNTIL_STARTED,
-            "again": required(FLAG, "repeat it"),
+            "again": required(FLAG, "whether it is repeated"),
         },
         variants=TRAPS,
     ),
@@ -234,7 +224,7 @@ ENTRIES: Final = (
         "leave", "process", "a node is shut down in an orderly way and restarted",
         params={
             "node": NUMBER_OR_LEADER,
-            "linger": required(WAIT, "interval between checks whether it has finished"),
+            "linger": required(WAIT, "how often to check whether it has finished"),
             "rest": _UNTIL_STARTED,
         },
     ),
@@ -263,13 +253,13 @@ ENTRIES: Final = (
     Entry(
         "throttle", "process", "a process loses a share of its CPU time",
         scenario=InScenarios(
-            "throttle", "it is paused for at most 40 ms at a time. Unlike with `slow`, it runs at full speed in between",
+            "throttle", "It is paused for at most 40 ms at a time, and runs at full speed in between",
             ("node", "share"),
         ),
     ),
     Entry(
         "upgrade", "process", "a node is shut down in an orderly way, and starts again in a new version",
-        scenario=InScenarios("upgrade", "the version changes only with `--before`; `leave` never changes it", ("node",)),
+        scenario=InScenarios("upgrade", "The version changes only if the drill has `--before`", ("node",)),
     ),
     # -------------------------------------------------------------------------------------------------------------- disks
     Entry(
@@ -280,25 +270,25 @@ ENTRIES: Final = (
     Entry(
         "disk stall", "disk", "no sync returns",
         params={"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
-        scenario=InScenarios("hang", "no write becomes durable, or with `--system` only after `delay_ms`", ("node", "delay_ms")),
+        scenario=InScenarios("hang", "syncs hang for good, or with `--system` for `delay_ms`", ("node", "delay_ms")),
     ),
     Entry(
         "disk slow", "disk", "every sync takes long",
         params={"node": NODE, "times": required(whole(1, 1_000_000), "how many times as long as usual")},
     ),
-    Entry("write error", "disk", "writes fail with EIO", params=_LOSING, note=_NO_REBOOT),
-    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", params=_LOSING, note=_NO_REBOOT),
+    Entry("write error", "disk", "writes fail with EIO", params=_LOSING),
+    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", params=_LOSING),
     Entry("read error", "disk", "reads fail with EIO when a node starts", params=_ERRORS),
     Entry(
         "full disk", "disk", "disks are full for some time",
         params={
             "node": required(NODE, "the first one affected"),
-            "room": required(whole(0, 1 << 40), "bytes that are left"),
-            "disks": optional(one_of(*FULL), "how many fill up (one, majority or all)"),
-            "greedy": optional(FLAG, "space that nodes free is taken, too"),
+            "room": required(whole(0, 1 << 40), "free bytes"),
+            "disks": optional(one_of(*FULL), "one, majority or all"),
+            "greedy": optional(FLAG, "another program takes any space that is freed"),
             "restart": optional(FLAG, "the nodes lose power meanwhile"),
-            "rest": optional(PACE, "time after which the space is free again, then full again, and so on"),
-            "stays": optional(FLAG, "the disks stay full until the run ends (only in plans written by hand)"),
+            "rest": optional(PACE, "the disks alternate between full and free at this interval"),
+            "stays": optional(FLAG, "the disks stay full until the run ends, which no campaign asks for"),
         },
     ),
     Entry(
@@ -306,8 +296,8 @@ ENTRIES: Final = (
         params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files"), **_REJOIN},
         scenario=InScenarios(
             "damage",
-            "while the node is killed. Our nodes must repair the records of their newest journal file; with `--system`, "
-            "any file may be hit, or truncated",
+            "the node is killed, and records in its newest journal file are damaged, which it must repair. With `--system`, "
+            "any file may be damaged or truncated",
             ("node", "variant", "files"),
         ),
         variants=ROTTING, damages=True,
@@ -315,7 +305,7 @@ ENTRIES: Final = (
     Entry(
         "erase", "disk", "a node is killed, and all its files are deleted",
         scenario=InScenarios(
-            "erase", "with Raft, it is not started again, and another node must take its place. A BFT member rejoins",
+            "erase", "A Raft node stays down and must be replaced, while a BFT member rejoins",
             ("node",),
         ),
         damages=True,
@@ -323,7 +313,9 @@ ENTRIES: Final = (
     Entry(
         "memory", "process", "the state of a node diverges from the log",
         params={
-            "node": NODE, "rest": required(WAIT, "time between two changes"), "leader": optional(FLAG, "also while it leads"),
+            "node": NODE,
+            "rest": required(WAIT, "time between two changes"),
+            "leader": optional(FLAG, "whether a leader is affected too"),
         },
         damages=True, note="The comparison of digests must detect it",
     ),
@@ -351,23 +343,23 @@ ENTRIES: Final = (
     ),
     Entry(
         "deaf client", "clients", "a client receives nothing for a while",
-        params={"client": required(whole(0, 63), "its number")},
+        params={"client": required(whole(0, 63), "its number, from 0, which wraps around if there are fewer clients")},
     ),
     Entry(
         "hostile client", "clients", "an additional client with a valid certificate attacks the nodes",
         params={"variant": one_of(*ATTACKS)},
-        scenario=InScenarios("hostile", "it has no variants, but mixes its attacks"),
+        scenario=InScenarios("hostile", "one client mixes all the attacks"),
         variants=ATTACKS,
     ),
     Entry(
         "busy", "clients", "another program uses CPU time",
-        scenario=InScenarios("busy", "as much as the hostile client before it, for comparison"),
+        scenario=InScenarios("busy", "For comparison, it uses as much as the hostile client before it"),
     ),
     # ------------------------------------------------------------------------------------------------------------- others
     Entry(
         "poison", "data", "fake users promote items in the ranking model",
         scenario=InScenarios(
-            "poison", "an operator publishes a version before, and rolls back to it at the end if a node has raised the alarm",
+            "poison", "An operator publishes a version first, and rolls back to it at the end if a node has raised the alarm",
             ("users", "rollback"),
         ),
     ),
@@ -379,30 +371,30 @@ ENTRIES: Final = (
     Entry(
         "byzantine", "process", "a node is Byzantine",
         params={"node": NAME, "variant": Rule(_unknown_strategy, meaning="its strategy")},
-        scenario=InScenarios("liar", "for the whole run", table="liars"),
-        variants=tuple(STRATEGIES), lies=True, note="Only with protocols that tolerate Byzantine nodes",
+        scenario=InScenarios("liar", "the node is Byzantine for the whole run", table="liars"),
+        variants=tuple(STRATEGIES), lies=True, note="The protocol must tolerate Byzantine nodes",
     ),
     Entry(
         "members", "members", "the members of the cluster change (Raft only)",
         params={
             "pace": required(PACE, "time between two requests of an operator"),
-            "damaged": required(plain(texts), "nodes that other faults may damage, of which only a minority becomes members"),
+            "damaged": required(plain(texts), "nodes that other faults may damage, which are kept in the minority"),
             "learners": optional(SHARE, "share of the other nodes that become or stay learners"),
         },
-        scenario=InScenarios("members", "once, to the given nodes", ("members",)),
-        note="At most half of the voters are witnesses. Drawn besides other faults in 14 % of the runs; an option adds it to all",
+        scenario=InScenarios("members", "the members change once, to the given nodes", ("members",)),
+        note="At most half of the voters become witnesses. Campaigns add this fault to 14 % of their runs",
     ),
     Entry(
         "older disk", "disk", "a Raft follower or a BFT member restarts on an older copy of its disk",
         params={
             "node": NAME,
-            "age": required(WAIT, "the least age of the copy"),
+            "age": required(WAIT, "minimum age of the copy"),
             "rest": _UNTIL_STARTED,
-            "blackout": optional(FLAG, "all nodes lose power, and committed entries are at risk"),
-            "late": optional(WAIT, "how much later the nodes with those entries return"),
+            "blackout": optional(FLAG),
+            "late": optional(WAIT),
             **_REJOIN,
         },
-        damages=True, note="See [below](#an-older-disk). Drawn besides other faults in 8 % of Raft runs, with `blackout` in 5 %",
+        damages=True, note="See [below](#an-older-disk)",
     ),
     Entry(
         "limp", "links", "one node works, but all its messages to the others, or from them, are late",
@@ -411,7 +403,7 @@ ENTRIES: Final = (
             "variant": required(one_of(*LIMPS), "the direction"),
             "late": required(PACE, "by how much"),
         },
-        variants=LIMPS, note="Drawn besides other faults in 5 % of the runs, and lasts for seconds",
+        variants=LIMPS, note="Campaigns add this fault to 5 % of their runs",
     ),
     Entry(
         twins.KIND, "process", "a node runs twice under the same key, while partitions change",

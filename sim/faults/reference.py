@@ -12,12 +12,12 @@ PAGE: Final = Path(__file__).parents[2] / "docs/reference/faults.md"
 
 
 def _parameters(entry: Entry) -> str:
-    described = []
+    required: list[str] = []
+    optional: list[str] = []
     for name, rule in (entry.params or {}).items():
-        label = f"`{name}`" if rule.needed else f"optional `{name}`"
-        described.append(f"{label}: {rule.meaning}" if rule.meaning else label)
-    text = "; ".join(described)
-    return f"{text}. {entry.note}" if entry.note else text
+        (required if rule.needed else optional).append(f"`{name}` ({rule.meaning})" if rule.meaning else f"`{name}`")
+    parts = (", ".join(required), f"Optional: {', '.join(optional)}" if optional else "", entry.note)
+    return ". ".join(part for part in parts if part)
 
 
 def _tables() -> dict[tuple[str, ...], list[tuple[str, ...]]]:
@@ -27,7 +27,7 @@ def _tables() -> dict[tuple[str, ...], list[tuple[str, ...]]]:
         if use := entry.scenario:
             written = f'`kind = "{use.name}"`' if use.table == "faults" else f"`[[{use.table}]]`"
             keys = ", ".join(f"`{key}`" for key in use.keys)
-            text = use.text if entry.name in IN_PLANS else f"{entry.title}: {use.text}"
+            text = use.text if entry.name in IN_PLANS else f"{entry.title}. {use.text}"
             scenarios.append((f"`{entry.name}`", written, text, keys, "yes" if entry.name in IN_PLANS else ""))
     return {
         ("kind", "what happens", "parameters", "damages"): [

@@ -45,9 +45,15 @@ LISTED: Final = 50
 FEW: Final = 10
 """Faults without an effect and marks that were not reached are named if there are at most this many. A short campaign leaves
 dozens of them, which would bury its result."""
-UNDECIDED: Final = "general checker: undecided"
-OF_RUNS: Final = "runs "
-"""The counts (`Summary.notes`) that are printed, because they limit what a passed run proves: one name, and a prefix."""
+LIMITS: Final = {
+    "runs with a conflict of logs": "an older disk lost committed writes, and the nodes raised an alarm",
+    "runs with a loss that no node could notice": "an older disk lost committed writes, and no node could notice it",
+    "runs in which a diverged state spread, and was noticed": "a damaged state spread to other nodes, and the nodes noticed it",
+    "runs that reported their loss": "too many nodes were lost, and the cluster stopped acknowledging writes",
+    "runs with fewer operations than the plan demands": "the clients started fewer operations than the plan demands",
+    "general checker: undecided": "the general linearizability checker gave up",
+}
+"""Names in `Summary.notes` that limit what a passed run proves -> what happened in such a run."""
 
 
 def beginning(campaign: Campaign, engine: str, code: str, modules: str) -> list[str]:
@@ -159,11 +165,11 @@ def _activity(summary: Summary) -> list[str]:
         f"{elections}The network dropped {summary.dropped:,} of {summary.messages:,} messages.",
     ]
     if ranking := summary.machines["ranking"]:
-        lines.append(f"The ranking model ran in {counted(ranking, 'seed')}, and {notes[ANSWERS_JUDGED]:,} answers were checked.")
+        lines.append(f"The ranking model ran in {ranking:,} of the seeds, and {notes[ANSWERS_JUDGED]:,} answers were checked.")
     if recovery := summary.recovery():
         lines.append(
-            f"Once a quorum was healthy again, all clients made progress within {seconds(recovery['p50'])} in half of the "
-            f"runs, and within {seconds(recovery['max'])} in all."
+            f"After a quorum was repaired, the median recovery took {seconds(recovery['p50'])}, and the slowest "
+            f"{seconds(recovery['max'])}."
         )
     if notes["diverged"]:
         # A state that differs for any other reason is a violation, and the run fails.
@@ -224,12 +230,8 @@ def _marks(summary: Summary) -> list[str]:
 
 def _limits(summary: Summary) -> list[str]:
     """Returns in how many runs something could not be checked as usual."""
-    lines = [f"Number of {name}: {count:,}." for name, count in sorted(summary.notes.items()) if name.startswith(OF_RUNS)]
-    if summary.notes[UNDECIDED]:
-        lines.append(f"Number of runs in which the general linearizability checker gave up: {summary.notes[UNDECIDED]:,}.")
-    if summary.lost:
-        lines.append(f"Number of nodes that faults have damaged or removed for good: {summary.lost:,}.")
-    return lines
+    lines = [f"  In {counted(summary.notes[name], 'run')}, {what}." for name, what in LIMITS.items() if summary.notes[name]]
+    return ["Some runs could not be checked in full, which does not count as a failure:", *lines] if lines else []
 
 
 def _failing(summary: Summary) -> list[str]:

@@ -8,7 +8,8 @@ so the fault makes sure of them, and no oracle has to excuse anything that follo
 3. Until the leader's reminder is on its disk, the node takes no part in elections.
 
 Other faults may end the leader, or delay the reminder, at any time. So until then the node hears only what can remind it, and its
-log cannot change. If the reminder does not come, it gets its newest disk back.
+log cannot change. If the reminder does not come, it gets its newest disk back. The effects are counted as `restored`, and then as
+`reminded` or `undone`.
 
 With `blackout`, only the first condition holds, and entries can really be lost. The nodes that the leader does not need lose
 power first, so that a bare majority commits entries. Then all lose power, and the follower returns without those entries. The

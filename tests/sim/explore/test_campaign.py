@@ -221,7 +221,7 @@ def test_the_output_names_missing_marks_only_if_they_are_few_and_always_says_wha
     missing, *others = summary_of().places()
     nearly = summary_of(result_of(1, marks=dict.fromkeys(others, 1), notes={"runs that reported their loss": 2}))
     assert any(line.startswith(f"  Never reached: {missing}  [") for line in ending(nearly, {}))
-    assert "Number of runs that reported their loss: 2." in ending(nearly, {})
+    assert "  In 2 runs, too many nodes were lost, and the cluster stopped acknowledging writes." in ending(nearly, {})
     assert missing not in "".join(ending(summary_of(result_of(1)), {}))
 
 
