@@ -200,7 +200,6 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
     """Returns the section of `targets`. `images`: paths of the plots, relative to the page."""
     ratios, measured = ratio_rows(runs), {run.system for run in runs}
     costs = [bft_row(cost) for cost in bft_costs(runs, result["machines"])]
-    missed = limits(runs, result["environment"])
     notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]
     parts = [
         "## Throughput and latency",
@@ -214,15 +213,13 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         "`gap ms` is the longest time without an acknowledgement. CPU is the share of one core; a client near "
         "100 % would be the limit. The systems do not do the same work:",
         "\n".join(f"- **{name}** {text}" for name, text in _DIFFERENCES.items() if name in measured),
-        "### Targets",
-        table(TARGET_COLUMNS, target_rows(runs)),
-        *(["What limits the missed targets:", bullets(*missed)] if missed else []),
         "### Beside competitors",
-        "Our figure divided by theirs, within each repetition. More throughput is better, and less latency.",
+        "Each figure of ours is divided by the other system's figure in the same repetition, so a ratio above 1 is good for "
+        "throughput and bad for latency. The parentheses give the 95 % confidence interval.",
         table(RATIO_COLUMNS, ratios) if ratios else "No competitor was measured.",
         "### BFT",
-        "Beside a Raft cluster that tolerates as many stopped nodes, and beside the limit: the throughput if all cores did "
-        "nothing but the [verifications that the protocol needs](bench-command.md#targets), at `verify us` each.",
+        "The BFT cluster is compared with a Raft cluster that tolerates as many stopped nodes. The limit is the throughput that "
+        "it would have if all cores did nothing but [verify the signatures that the protocol needs](bench-command.md#targets).",
         table(BFT_COLUMNS, costs) if costs else "BFT was not measured.",
         "### Figures",
         table(COLUMNS, rows(runs)),

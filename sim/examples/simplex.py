@@ -438,7 +438,7 @@ class Simplex(Core):
                 return None
             chain.append(block)
             round, digest = block.parent_round, block.parent
-        if round != self.final_round:
+        if round != self.final_round or not self._is_notarized(round, digest):
             raise ValueError(f"the final block of round {finalization.round} does not descend from that of {self.final_round}")
         return chain[::-1]
 
@@ -547,45 +547,60 @@ class Equivocate(Attack):
 
 
 class BadBlocks(Attack):
-    """Proposes blocks that no correct member may vote for: out of turn, with a payload that no client has signed, or on a parent
-    that is old or not notarized."""
+    """Proposes blocks that no correct member may vote for: with a payload that no client has signed, on a parent that is old or
+    not notarized, and out of turn, ahead of the next leader."""
 
     name = "bad blocks"
 
     def attack(self, round: int, now: int) -> None:
         parent, request = self.notarized(), self.new_request()
-        match self.rng.choice(("out of turn", "unsigned", "old parent", "unknown parent")):
-            case "unsigned":
-                request = EntryKind.BLOCK, request[1][:-1] + bytes([request[1][-1] ^ 1])
-            case "old parent":
-                parent = self.notarized(age=1)
-            case "unknown parent":
-                parent = replace(parent, digest=self.rng.randbytes(32))
-        block = signed_block(self.seat, round, parent, request)
+        trick = self.rng.choice(("unsigned", "old parent", "unknown parent"))
+        if trick == "unsigned":
+            request = EntryKind.BLOCK, request[1][:-1] + bytes([request[1][-1] ^ 1])
+        elif trick == "old parent":
+            parent = self.notarized(age=1)
+        else:
+            parent = replace(parent, digest=self.rng.randbytes(32))
+        blocks = []
+        if leader_of(self.seat, round) == self.seat.node:
+            blocks.append(signed_block(self.seat, round, parent, request))
+        if leader_of(self.seat, round + 1) != self.seat.node:
+            blocks.append(signed_block(self.seat, round + 1, parent, request))
         for peer in self.seat.peers:
-            self.send(peer, block)
-            self.send(peer, own_vote(self.seat, NOTARIZE, round, block.digest()))
+            for block in blocks:
+                self.send(peer, block)
+                self.send(peer, own_vote(self.seat, NOTARIZE, block.round, block.digest()))
 
 
 class Forge(Attack):
-    """Tries to make one peer finalize a block that the others never see, with certificates that the peer must reject."""
+    """As the leader, it sends certificates that its peers must reject. It also claims to readers that nothing has happened."""
 
     name = "forge"
 
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        self.blocks: dict[str, Block] = {}  # peer -> the block that only this peer has got
+
     def attack(self, round: int, now: int) -> None:
-        if leader_of(self.seat, round) != self.seat.node:
-            return
-        victim = self.rng.choice(self.seat.peers)
-        trick = self.rng.choice(("random", "repeated", "too few", "other block", "other kind", "other round"))
-        # With certificates to skip them, a block could leave out rounds that are about to be final.
-        parent = self.notarized(age=self.rng.randrange(2))
+        if leader_of(self.seat, round) == self.seat.node:
+            trick = self.rng.choice(("random", "repeated", "too few", "other kind", "other round"))
+            self.rng.choice((self.finalize_a_block_for_each_peer, self.leave_out_a_round))(trick, round)
+
+    def finalize_a_block_for_each_peer(self, trick: str, round: int) -> None:
+        for peer in self.seat.peers:
+            block = self.blocks[peer] = signed_block(self.seat, round, self.notarized(), self.new_request())
+            self.send(peer, block)
+            for kind in (NOTARIZE, FINALIZE):
+                self.send(peer, self.forged(trick, kind, round, block.digest()))
+
+    def leave_out_a_round(self, trick: str, round: int) -> None:
+        """Pretend that the round of the latest block, which is about to be final, was skipped."""
+        parent = self.notarized(age=1)
         block = signed_block(self.seat, round, parent, self.new_request())
         skips = [self.forged(trick, SKIP, skipped, b"") for skipped in range(parent.round + 1, round)]
-        for peer in self.seat.peers if skips else [victim]:
+        for peer in self.seat.peers:
             for message in (*skips, block, own_vote(self.seat, NOTARIZE, round, block.digest())):
                 self.send(peer, message)
-        for kind in (NOTARIZE, FINALIZE):
-            self.send(victim, self.forged(trick, kind, round, block.digest()))
 
     def forged(self, trick: str, kind: str, round: int, digest: bytes) -> Votes:
         vote, members = own_vote(self.seat, kind, round, digest), list(self.seat.committee.members)
@@ -596,14 +611,16 @@ class Forge(Attack):
         if trick == "too few":
             return vote
         # Real signatures of a quorum, which were made for something else.
-        suitable = [one for one in self.seen if (one.kind == kind) != (trick == "other kind")] or [self.seen[-1]]
-        real = suitable[-1] if trick != "other round" else self.rng.choice(suitable)
-        return replace(real, kind=kind, round=round, digest=digest)
+        suitable = [one for one in self.seen if (one.kind == kind) == (trick == "other round")] or [self.seen[-1]]
+        return replace(suitable[-1], kind=kind, round=round, digest=digest)
 
     def incoming(self, sender: str, message: Any, now: int) -> list[tuple[str, Any]]:
         if isinstance(message, ReadRequest):
-            self.send(sender, ReadReply(message.token, 0))  # it claims that nothing has happened yet
+            self.send(sender, ReadReply(message.token, 0))
             return []
+        for peer, block in self.blocks.items():
+            if isinstance(message, Votes) and message.round == block.round and message.kind != SKIP:
+                self.send(peer, replace(message, digest=block.digest()))  # as if it were a vote for that peer's block
         return [(sender, message)]
 
 

@@ -39,7 +39,7 @@ def brown_out(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_an_example_has_at_most_100_lines_and_the_page_links_to_it(path: Path) -> None:
-    assert len(path.read_text(encoding="utf-8").splitlines()) <= 100 or path.stem == "paxos"  # a whole protocol
+    assert len(path.read_text(encoding="utf-8").splitlines()) <= 100 or path.stem in ("paxos", "simplex")  # whole protocols
     assert f"(../../sim/examples/{path.name})" in PAGE
     assert path.stem in PAGE
 

@@ -28,7 +28,7 @@ class Twin(ByzantineStrategy):
     """Runs the second instance of a node, and lets each instance talk only to its side of the partition."""
 
     name = KIND
-    every = 2_000
+    every = 4_000
 
     def __init__(self, own: ByzantineContext, host: Host, core: Core) -> None:
         super().__init__(own)
@@ -36,6 +36,7 @@ class Twin(ByzantineStrategy):
         self._host = host
         self._core: Core | None = core
         self._out = Out()
+        self._led_round = -1
         self._give("start")
 
     def diverge(self) -> None:
@@ -53,6 +54,10 @@ class Twin(ByzantineStrategy):
     def tick(self, now: int) -> list[Send]:
         if self._core is not None and self._core.deadline <= self._host.clock.read(now):
             self._give("timeout")
+        view = self._core.observe() if self._core is not None else None
+        if view is not None and view.facts.get("leader") == self.own.node and view.term > self._led_round:
+            self._led_round = view.term
+            self.diverge()  # the request from the beginning of the partition may be committed by now
         return []
 
     def _give(self, method: str, *arguments: Any) -> None:

@@ -15,6 +15,7 @@ import msgpack
 from blake3 import blake3
 
 from consensus.core import EntryKind
+from node.state.signed_requests import open_statement
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, max_byzantine, notary
 
 _TAG: Final = b"ridethrough/bft/1"
@@ -108,9 +109,12 @@ class Reader:
         return self.signed(who, PROPOSAL, _u64(round) + block, signature)
 
     def is_nonce(self, payload: bytes) -> bool:
-        """Returns whether the payload of a valid batch is a nonce: it only opens a session for a key that was made for that."""
+        """Returns whether a batch is a nonce: it only opens a session, and is signed with a key that was made for that."""
         groups = msgpack.unpackb(payload, raw=False)
-        return len(groups) == 1 and groups[0][0] == OPENING and groups[0][1] in self._notary.nonce_keys
+        if len(groups) != 1 or groups[0][0] != OPENING or groups[0][1] not in self._notary.nonce_keys:
+            return False
+        _, key, nonce, signature = groups[0]
+        return self._notary.verify_key(key, open_statement(CLUSTER, key, nonce), signature)
 
     def block(self, data: bytes) -> SeenBlock:
         """Decode a block. Raises Bad."""
