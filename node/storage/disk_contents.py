@@ -43,8 +43,8 @@ def read_disk(
     `archive`, `reserve`: see `Journal.open`. `entropy(n)` returns n random bytes, for the salt of a new journal.
     Raises JournalError, SnapshotError or DiskError if the files cannot be used."""
     abilities = CoreAbilities(core)
-    is_bft = abilities.snapshots_at_checkpoints and hasattr(core, "forget")
-    if not is_bft:
+    rejoins = abilities.snapshots_at_checkpoints and hasattr(core, "forget")
+    if not rejoins:
         if forgetting.is_declared(disk.names()):
             raise JournalCorrupt(f"the data folder is declared lost, but only a BFT member can rejoin.{ADVICE}")
         return _read(disk, identity, archive, reserve, heals=abilities.healing is not None)

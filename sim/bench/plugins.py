@@ -9,6 +9,7 @@ from random import Random
 from consensus import wire
 from consensus.core import Core, CoreAbilities, NodeId
 from node.io.config import plugins
+from node.io.config.abilities import abilities_of
 from node.io.config.plugins import PluginError, ProtocolDescription, is_plugin
 from sim.bench.loads import Load
 
@@ -23,9 +24,22 @@ def load(spec: str) -> ProtocolDescription:
     return wire.apart(plugins.FIRST_KIND, partial(plugins.protocol, spec))
 
 
+def tolerates_byzantine(system: str) -> bool:
+    """False for a plugin that cannot be loaded, which `check` reports."""
+    try:
+        return load(system).byzantine if is_plugin(system) else abilities_of(system).byzantine
+    except PluginError:
+        return False
+
+
 def new_cores(spec: str, members: Sequence[NodeId], rng: Random) -> dict[NodeId, Core]:
     """Returns a core for each member. They have not recovered yet. Raises PluginError."""
-    make = load(spec).make
+    found = load(spec)
+    make = found.make
+    if found.byzantine:
+        from sim.virtual import subjects  # here, because it loads the simulator
+
+        make = subjects.protocol(spec).make  # with simulated keys
     return {name: make(name, members, Random(rng.getrandbits(60))) for name in members}
 
 

@@ -19,6 +19,7 @@ from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
 from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
+from sim.bench.plugins import tolerates_byzantine
 from sim.bench.results import Run, Setting, summarise
 from sim.bench.systems import cluster, etcd, nats, pysyncobj
 from sim.bench.systems.system import BenchError, Missing, NotOffered, RunningCluster, data_folder
@@ -74,7 +75,7 @@ def opener(system: str) -> Open:
 
 def nodes_of(system: str, wanted: int | None) -> int:
     """Returns the number of nodes: `wanted`, or else the fewest with which the system survives the loss of one."""
-    return wanted or (4 if system == BFT else 3)
+    return wanted or (4 if tolerates_byzantine(system) else 3)
 
 
 def check_bytes(in_flight: int, size: int) -> None:

@@ -11,6 +11,7 @@ import trio
 from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
+from node.io.config.abilities import abilities_of
 from node.io.monitoring.alarms import Watch
 from node.replica.status import is_rejoining
 from sim.check.records import StateRecord
@@ -134,6 +135,7 @@ class ClusterDrill(Drill[Cluster]):
         client = self._client
         until = self._running_time_s() + CATCH_UP_S
         behind: list[str] = ["nobody answered"]
+        hashes = abilities_of(self.scenario.cluster.protocol).compares_states
         while self._running_time_s() < until and behind:
             if any(fault.kind == MEMBERS for fault in self.scenario.faults):
                 with contextlib.suppress(NodeUnavailable):  # a change may have been finished after its fault had ended
@@ -153,7 +155,8 @@ class ClusterDrill(Drill[Cluster]):
             behind = [
                 f"{name}: {status.get('error') or status['applied_index']} of {top}, digest at {status.get('digest_index')}"
                 for name, status in statuses.items()
-                if status.get("applied_index") != top or (status.get("digest_index") != top and not status.get("witness"))
+                if status.get("applied_index") != top
+                or (hashes and status.get("digest_index") != top and not status.get("witness"))
             ]
             behind += [f"{name}: has not rejoined" for name, status in statuses.items() if is_rejoining(status)]
             await trio.sleep(0.1)

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from node.io.config.abilities import abilities_of
 from sim.check.history import Operation
 from sim.check.records import CutRecord, FaultRecord, RunRecord, nodes_of
 from sim.check.run.availability import acknowledgements, describe_fault
@@ -30,6 +31,7 @@ class Exposure:
 
     def __init__(self, facts: RunRecord, operations: Sequence[Operation], scenario: Scenario) -> None:
         self._facts = facts
+        self._leads_in_turn = scenario.cluster.committee is not None
         self._members = Members(facts, scenario)
         load = scenario.writes if scenario.workload.machine == "ranking" else scenario.workload
         deadline_us = int(load.deadline_s * 1e6)
@@ -65,7 +67,7 @@ class Exposure:
         if nodes and not any(self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us) for node in nodes):
             return f"{', '.join(nodes)} was no member, or had lost its files"
         # Under BFT the nodes lead in turn, also those that are down.
-        aims_at_leader = "leader" in fault["what"] and self._facts["protocol"] != "bft"
+        aims_at_leader = "leader" in fault["what"] and not self._leads_in_turn
         if aims_at_leader and leader is not None and self._is_down(leader, begin_us):
             return f"there was no leader, because {leader} was down already"
         if kind == "hang" and not self._was_written(begin_us, end_us):
@@ -99,7 +101,7 @@ class Exposure:
         return [fault for fault in self._facts["faults"] if fault["bit"] and node in nodes_of(fault) and fault["kind"] in kinds]
 
     def _was_erased(self, node: str, before_us: int) -> bool:
-        if self._facts["protocol"] == "bft":
+        if abilities_of(self._facts["protocol"]).rejoins:
             return False  # the member rejoins
         return any(fault["at_us"] < before_us for fault in self._faults_on(node, ["erase"]))
 

@@ -195,7 +195,7 @@ class OwnFailovers(Failovers):
         return self._latest_write_us > disturbance.at_us or self._leader() not in (None, disturbance.leader)
 
     def _obstacle(self, disturbance: Disturbance, active: Collection[Disturbance]) -> str:
-        if self._shape.protocol == "bft":
+        if self._shape.committee is not None:
             return "the leader changes with every block"
         if protocol := plugin_of(self._shape):
             down = [node for other in active for node in other.down]

@@ -13,6 +13,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.config.abilities import abilities_of
 from node.io.config.config import EPOCH
 from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
@@ -135,7 +136,6 @@ def judge(
     say("reading the history")
     run = read_run(folder)
     facts, operations = run.facts, run.operations
-    bft = facts["protocol"] == "bft"
     members = members_at_end(facts)
     say(f"checking {len(operations):,} operations against the archived logs of {len(run.data_folders)} nodes")
     checked = check_everything(
@@ -157,7 +157,7 @@ def judge(
     more = check_record(run, scenario, iterate_metrics(folder))
     if stream is not None:
         more += check_goodput(served, scenario.require)
-    if bft:
+    if abilities_of(facts["protocol"]).has_signed_journal:
         say("checking the votes and timeouts that the nodes signed")
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
         signed = collect_folders(run.data_folders)
@@ -234,7 +234,7 @@ def _verdict(
         replay=checked.replay,
         audit=checked.audit,
         members=members_at_end(facts),
-        final_digests=run.final_digests,
+        final_digests=run.final_digests if abilities_of(facts["protocol"]).compares_states else None,
         availability=rank_availability(operations, {n: place["domain"] for n, place in facts["nodes"].items()}),
         outages=write_outages(writes, [cut.at_us for cut in cuts], load_end_us, ends_of_effects(cuts, facts["faults"])),
         cuts=cuts,
@@ -376,7 +376,7 @@ def check_record(run: RecordedRun, scenario: Scenario, metrics: Iterable[Mapping
             "all_recovered",
             caught_up,
             "every node serves and has caught up" if caught_up else f"not caught up: {facts['behind']}",
-            len(facts["digests"]),
+            len(facts["digests"] or facts.get("limits", ())),  # nodes that hash no state still report their limits
             delays=[] if caught_up else wait_for_recovery(facts),
         ),
         Check(

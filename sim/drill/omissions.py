@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from node.io.config.abilities import abilities_of
 from sim.check.records import RunRecord
 from sim.check.run.under_attack import BUSY, HOSTILE
 from sim.check.verdict import NotMade, RunVerdict, empty_checks
@@ -12,8 +13,13 @@ from sim.scenario.scenario import Scenario
 
 def omissions(verdict: RunVerdict, facts: RunRecord, scenario: Scenario) -> list[NotMade]:
     """Return the checks that had nothing to check, and those that the run left out."""
-    left_out = [*_of_cuts(facts, scenario), *_of_faults(verdict, facts), *_of_load(facts, scenario)]
+    left_out = [*_of_cuts(facts, scenario), *_of_faults(verdict, facts), *_of_load(facts, scenario), *_of_protocol(facts)]
     return [*empty_checks(verdict), *(NotMade(name=name, reason=reason) for name, reason in left_out)]
+
+
+def _of_protocol(facts: RunRecord) -> Iterator[tuple[str, str]]:
+    if not abilities_of(facts["protocol"]).compares_states:
+        yield "digests_equal", "the nodes of this protocol do not hash their states, so only their logs were compared"
 
 
 def _of_cuts(facts: RunRecord, scenario: Scenario) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,7 @@ import trio
 
 from node.io.client.types import Event, EventHook
 from node.io.config import plugins
+from node.io.config.abilities import abilities_of
 from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
 from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord, StateRecord
@@ -244,7 +245,7 @@ class Drill(ABC, Generic[AnyWorld]):
             protocol=plugin_of(scenario.cluster),
             poisoner=self._new_poisoner(recorder),
             timetable=timetable,
-            rejoins=scenario.cluster.protocol == "bft",
+            rejoins=abilities_of(scenario.cluster.protocol).rejoins,
         )
         self._show_progress(UNDER_LOAD)
         disturbed = trio.CancelScope()
@@ -319,7 +320,7 @@ class Drill(ABC, Generic[AnyWorld]):
     def _election_s(self) -> float:
         """How long the nodes may need to find a leader with the scenario's own timeout; 0 if it sets none."""
         shape = self.scenario.cluster
-        return TIMEOUTS_TO_RESUME * shape.timing.get("round_ms" if shape.protocol == "bft" else "election_ms", 0) / 1000
+        return TIMEOUTS_TO_RESUME * shape.timing.get("election_ms" if shape.committee is None else "round_ms", 0) / 1000
 
     async def _record_events(self, events: AsyncIterable[dict[str, Any]], write_row: Callable[..., None]) -> None:
         """Write the events of nodes and links to metrics.jsonl, and note processes that end unexpectedly."""

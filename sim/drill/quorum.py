@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypedDict
 
 from consensus.quorum import majority
+from node.io.config.abilities import abilities_of
 from sim.check.history import Operation
 from sim.check.records import CutRecord, FaultRecord, nodes_of
 from sim.check.run.availability import REJOIN_US, Window, failure, gaps, time_to_first, windows_of
@@ -104,7 +105,7 @@ class Quorum:
         """`repairs`: whether a node with damaged files must come back. Another program may refuse to start instead."""
         self._facts, self._scenario = facts, scenario
         self._members = Members(facts, scenario)
-        lasting = ["erase"] * (scenario.cluster.protocol != "bft") + ["damage"] * (not repairs)
+        lasting = ["erase"] * (not abilities_of(scenario.cluster.protocol).rejoins) + ["damage"] * (not repairs)
         self._lost = [fault for fault in facts["faults"] if fault["bit"] and fault["kind"] in lasting]
         """The faults whose nodes are gone for good."""
         self._episodes: list[Episode] = []

@@ -45,6 +45,7 @@ from sim.report.html import render
 from sim.scenario import scenario as scenarios
 from sim.scenario.rules import check_own_nodes
 from sim.scenario.scenario import Scenario, ScenarioError, with_machine
+from sim.scenario.tables import tolerates_byzantine
 from sim.scenario.targets import Undrawable
 from sim.systems.system import System
 from sim.virtual.cluster import VirtualCluster
@@ -360,7 +361,7 @@ def prepare(name: str | None, options: DrillOptions, seed: int | None, out: Path
     if name is None:
         if options.system is not None:
             name = "durability"
-        elif options.protocol == "bft":
+        elif options.protocol is not None and tolerates_byzantine(options.protocol):
             name = "bft"
         else:
             name = "default"

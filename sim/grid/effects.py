@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from node.io.config import plugins
-from node.io.config.config import BFT, Storage, Timing
+from node.io.config.config import Storage, Timing
 from sim.drill.run import VIRTUAL, PreparedDrill
 from sim.scenario import targets
 from sim.scenario.scenario import ON_LINKS, PowerCut, Scenario, ScenarioFault
@@ -51,12 +51,17 @@ def why_without_effect(key: str, drill: PreparedDrill, event: PowerCut | Scenari
 
 def _of_setting(key: str, drill: PreparedDrill) -> str:
     _, table, name = key.split(".")
-    protocol = drill.scenario.cluster.protocol
+    protocol, byzantine = drill.scenario.cluster.protocol, drill.scenario.cluster.committee is not None
     if name == "reserve_bytes":
         return "no disk of a drill runs full"
-    if name == "session_ttl_s" and protocol == BFT:
-        return "sessions do not expire with the protocol bft"
-    if plugins.is_plugin(protocol) and drill.options.world != VIRTUAL and name in ("heartbeat_ms", "election_ms"):
+    if name == "session_ttl_s" and byzantine:
+        return f"sessions do not expire with the protocol {protocol}"
+    if (
+        plugins.is_plugin(protocol)
+        and not byzantine
+        and drill.options.world != VIRTUAL
+        and name in ("heartbeat_ms", "election_ms")
+    ):
         return ""  # a real node offers them to the plugin
     usual = getattr(Timing() if table == "timing" else Storage(), name)
     if _given_to_nodes(drill.scenario, table, {name: usual}) == _given_to_nodes(drill.scenario, table, {name: usual + 1}):
@@ -75,8 +80,8 @@ def _given_to_nodes(scenario: Scenario, table: str, values: dict[str, int]) -> o
 
 def _of_event(name: str, event: PowerCut | ScenarioFault, drill: PreparedDrill) -> str:
     shape = drill.scenario.cluster
-    if name == "wait_for_failover_s" and shape.protocol == BFT:
-        return "with the protocol bft, the leader changes with every block, so nothing waits for a failover"
+    if name == "wait_for_failover_s" and shape.committee is not None:
+        return f"with the protocol {shape.protocol}, the leader changes with every block, so nothing waits for a failover"
     if isinstance(event, PowerCut):
         if name == "trap" and event.network:
             return "only the network loses power in this cut"

@@ -20,24 +20,26 @@ from typing import Any, Final
 import click
 
 # This must be imported before all other modules that use structlog, because it makes their import faster (`node.io.logs`).
-from node.io.server.command import fail, run  # isort: skip
+from node.io.server.command import run  # isort: skip
 
 import structlog
 import trio
 
 from consensus.bft.core import BftCore
+from consensus.core import Core
 from node.effects import Effects
-from node.io.config.config import BFT, NodeConfig
-from node.io.security import keys
+from node.io.config.config import NodeConfig
+from node.io.config.plugins import PluginError
 from node.io.security.keys import SigningKeyError
 from node.io.server.http_thread import Caller
+from node.io.server.protocols import draw_nonce, keyring_of
 from node.io.server.recovery import NodeFailed
 from node.io.server.server import Node, now_us
 from node.requests.queries import OWN
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.lie_counts import LIES_FILE, Lies
-from sim.faults.byzantine.naming import ByzantineSetupError, strategy_name
+from sim.faults.byzantine.naming import ByzantineSetupError, strategies_of, strategy_name
 
 WRITE_S: Final = 0.25
 """Seconds between two writes of the counts to `lies.json`. A power cut loses what was counted since the last write."""
@@ -47,12 +49,13 @@ BY_ITSELF: Final = "of its own accord"
 log = structlog.get_logger()
 
 
-def make_strategy(config: NodeConfig, core: BftCore, name: str, seed: int) -> ByzantineStrategy:
+def make_strategy(config: NodeConfig, core: Core, name: str, seed: int) -> ByzantineStrategy:
     """Create a strategy with the keys and committee of the node that `config` describes. Raises SigningKeyError."""
-    assert config.committee is not None
-    key = keys.load_key(config.committee.key)
-    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members})
-    return STRATEGIES[name](ByzantineContext(config.node, core.committee, keyring, random.Random(seed), core.timing))
+    own = ByzantineContext(config.node, config.bft_committee(), keyring_of(config), random.Random(seed))
+    own.new_request = functools.partial(draw_nonce, config.cluster)
+    if isinstance(core, BftCore):
+        own.committee, own.timing = core.committee, core.timing
+    return strategies_of(config.protocol)[name](own)
 
 
 class LyingNode(Node):
@@ -62,14 +65,16 @@ class LyingNode(Node):
         """`settled` is called once, when the node is ready to serve. `strategy`: name of the strategy. `seed`: for the random
         choices of the strategy. `lies`: path of `lies.json`.
 
-        Raises NodeFailed if the protocol is not BFT or the node's key cannot be read."""
-        if config.protocol != BFT:
-            raise NodeFailed(f"only nodes of a {BFT} cluster can be Byzantine, and this one runs {config.protocol}", 2)
-        super().__init__(config, settled)
-        core = self.replica.core
-        assert isinstance(core, BftCore)
+        Raises NodeFailed if the protocol tolerates no Byzantine node or has no such strategy, or if the key cannot be read."""
+        if config.committee is None:
+            raise NodeFailed(f"only nodes of a BFT cluster can be Byzantine, and this one runs {config.protocol}", 2)
         try:
-            self._strategy = make_strategy(config, core, strategy, seed)
+            strategy = strategy_name(strategy, config.protocol)
+        except (ByzantineSetupError, PluginError) as error:
+            raise NodeFailed(str(error), code=2) from None
+        super().__init__(config, settled)
+        try:
+            self._strategy = make_strategy(config, self.replica.core, strategy, seed)
         except SigningKeyError as error:
             raise NodeFailed(str(error), code=2) from None
         self._peer_names = frozenset(member.id for member in config.peers)
@@ -110,6 +115,7 @@ class LyingNode(Node):
         sent: list[Send] = []
         for dest, message in messages:
             sent += self._count_lies(message, functools.partial(self._strategy.say, dest, message, now))
+            sent += self._count_lies(message, self._strategy.take_ready)
         return self._to_peers(sent)
 
     def _count_lies(self, message: Any, alter: Callable[[], list[Any]]) -> list[Any]:
@@ -127,20 +133,25 @@ class LyingNode(Node):
     def _from_peer(self, peer: str, batch: list[Any]) -> None:
         now = now_us()
         received = [pair for message in batch for pair in self._strategy.hear(peer, message, now)]
+        self._send_unasked(self._strategy.take_ready)
         for sender, pairs in groupby(received, lambda pair: pair[0]):
             super()._from_peer(sender, [message for _, message in pairs])
 
     async def _send_own_messages(self) -> None:
         """Regularly send the strategy's additional messages, and those that it has delayed."""
-        assert self._peers is not None
         while True:
             await trio.sleep(self._strategy.every / 1e6)
-            before = self._strategy.lies
-            sent = self._to_peers(self._strategy.pass_time(now_us()))
-            if self._strategy.lies != before:
-                self._lies.add(BY_ITSELF, self._strategy.lies - before)
-            if sent:
-                self._peers.send(sent)
+            self._send_unasked(lambda: self._strategy.pass_time(now_us()))
+
+    def _send_unasked(self, take: Callable[[], list[Send]]) -> None:
+        """Send the messages that `take` returns, which replace none of the node's."""
+        before = self._strategy.lies
+        sent = self._to_peers(take())
+        if self._strategy.lies != before:
+            self._lies.add(BY_ITSELF, self._strategy.lies - before)
+        if sent:
+            assert self._peers is not None
+            self._peers.send(sent)
 
     async def _write_counts(self) -> None:
         while True:
@@ -148,18 +159,14 @@ class LyingNode(Node):
             await trio.sleep(WRITE_S)
 
 
-@click.command(help="Run one Byzantine node of a bft cluster until SIGTERM or SIGINT.")
+@click.command(help="Run one Byzantine node of a cluster until SIGTERM or SIGINT.")
 @click.option("--config", "path", required=True, type=click.Path(path_type=Path), help="the node's config.toml")
-@click.option("--strategy", required=True, help=f"how the node misbehaves: {', '.join(STRATEGIES)}")
+@click.option("--strategy", required=True, help=f"how the node misbehaves; with bft: {', '.join(STRATEGIES)}")
 @click.option("--seed", type=click.IntRange(0), help="seed of its random choices  [default: random]")
 def main(path: Path, strategy: str, seed: int | None) -> None:
-    try:
-        name = strategy_name(strategy)
-    except ByzantineSetupError as error:
-        fail(2, error)
     drawn = random.SystemRandom().getrandbits(32) if seed is None else seed
     lies = path.with_name(LIES_FILE)
-    run(path, make=lambda config, settled: LyingNode(config, settled, name, drawn, lies))
+    run(path, make=lambda config, settled: LyingNode(config, settled, strategy, drawn, lies))
 
 
 if __name__ == "__main__":

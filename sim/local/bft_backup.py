@@ -73,7 +73,7 @@ class Description:
 def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, Any]]) -> Description | None:
     """Return the description of a cluster, or None if its protocol is not BFT. Raises ClusterError."""
     if isinstance(cluster, Cluster):
-        if cluster.protocol != config.BFT:
+        if not cluster.has_committee:
             return None
         return Description(_signers(cluster.committee(), cluster.public_keys()), cluster.machine, settings)
     paths = [cluster.node_folder(member.id) / CONFIG for member in cluster.members]
@@ -84,7 +84,7 @@ def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, 
         node, _ = config_file.load(path, check_files=False)
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
-    if node.protocol != config.BFT:
+    if node.committee is None:
         return None
     keys = {member.id: member.key for member in node.members}
     return Description(_signers(node.bft_committee(), keys), cluster.machine, settings, cluster)

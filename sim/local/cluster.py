@@ -207,7 +207,8 @@ def started(scenario: Scenario, folder: Path, links: str, before: Path | None = 
         settings=settings, network=links,
         protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
         leaders=BY_DOMAINS if before is None else BY_NAMES,
-        witnesses=shape.witnesses, byzantine={member.node: strategy_name(member.strategy) for member in scenario.liars},
+        witnesses=shape.witnesses,
+        byzantine={member.node: strategy_name(member.strategy, shape.protocol) for member in scenario.liars},
     )  # fmt: skip
     if before is not None:
         create_journals(before, made)

@@ -13,7 +13,7 @@ import trio
 from consensus.bft.committee import Committee, CommitteeError
 from node.admin.errors import NOT_RUNNING, ClusterError
 from node.io.client.client import Client
-from node.io.config.config import BFT, EPOCH
+from node.io.config.config import EPOCH
 from node.io.monitoring.alarms import raised_by
 from node.replica.status import StatusFields, is_rejoining
 from sim.local import blocking, operate
@@ -91,10 +91,10 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
             errors[name] = f"{name} {UNREADABLE}"
     if not statuses:
         raise ClusterError(f"no node answers: {'; '.join(errors.values())}", NOT_RUNNING)
-    if access.protocol == BFT:
+    if access.address.lie is not None:
         # The leader changes with every round, and is a member that is down in some of them. So it says nothing about writes.
         quorum = _bft_quorum(access)
-        leader = operate.leader_among(statuses, BFT, needed=quorum)
+        leader = operate.leader_among(statuses, access.protocol, in_turn=True, needed=quorum)
         has_quorum = sum(_signs(one) for one in statuses.values()) >= quorum
     else:
         leader = operate.leader_among(statuses, access.protocol)

@@ -43,7 +43,8 @@ from node.formats import NewerFormat
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file
-from node.io.config.config import BFT, RAFT, ConfigError, Member, Timing
+from node.io.config.abilities import abilities_of
+from node.io.config.config import BFT, ConfigError, Member, Timing
 from node.io.disk.file_disk import FileDisk
 from node.io.disk.frozen_disk import FrozenDisk
 from node.io.documents import read_toml
@@ -427,8 +428,11 @@ def _load(folder: Path) -> Cluster | Deployment:
     if (deployed := deployment.load(folder)) is not None:
         return deployed
     cluster = layout.load(folder)
-    if cluster.protocol not in (RAFT, BFT):
-        raise ClusterError(f"{folder}: only Raft and BFT clusters can be backed up and recovered, not {cluster.protocol}")
+    if not abilities_of(cluster.protocol).has_backups:
+        raise ClusterError(
+            f"{folder}: only clusters with the protocol raft or bft can be backed up and recovered, not {cluster.protocol}, "
+            "whose journal has a format of its own. To keep its data, stop the cluster and copy the whole folder"
+        )
     return cluster
 
 

@@ -7,7 +7,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, TypedDict
 
 from node.admin.errors import FAILED, ClusterError
-from node.io.config.config import BFT, BY_DOMAINS
+from node.io.config.abilities import abilities_of
+from node.io.config.config import BY_DOMAINS
 from sim.local.folder import layout
 from sim.local.local_cluster import LocalCluster
 from sim.local.results import ClusterStatus
@@ -25,8 +26,11 @@ def switch_leaders(cluster: LocalCluster, wait_s: float, progress: Callable[[str
     """Let the nodes of a running cluster consent to the switch, by restarting one after the other with the new setting. Then wait
     until all have committed it. `wait_s`: the time limit of each step. May be repeated after a failure. Raises ClusterError."""
     files = layout.load(cluster.folder)
-    if files.protocol != BFT:
-        raise ClusterError(f"{cluster.folder}: only BFT clusters have a schedule of leaders; this one runs {files.protocol}")
+    if not abilities_of(files.protocol).has_leader_schedules:
+        raise ClusterError(
+            f"{cluster.folder}: only the protocol bft has a schedule of leaders to switch. This cluster runs {files.protocol}, "
+            "which chooses its leaders itself; `status` shows the present one"
+        )
     status = cluster.status()
     _require_all_upgraded(status)
     if files.leaders != BY_DOMAINS:

@@ -28,6 +28,7 @@ from node.io.client.file import CLIENT_FILE, ClusterAddress
 from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import plugins
+from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, BY_DOMAINS, BY_NAMES, RAFT
 from node.ranking.commands import RULES_KEY
 from node.ranking.switching import MODEL_KEY
@@ -66,15 +67,19 @@ class WaitTimeout(ClusterError):
 def shape_of(nodes: int | None, domains: int | None, protocol: str) -> tuple[int, int]:
     """Returns the numbers of nodes and of power domains, with defaults for values that are not given. Raft: 5 nodes in 3 domains.
     BFT: 4 nodes with a domain each, because the loss of a domain counts as the failure of all its nodes. Clusters with fewer than
-    3 nodes have a domain for each node."""
+    3 nodes have a domain for each node. Raises ClusterError if the protocol is a plugin that cannot be loaded."""
+    try:
+        byzantine = abilities_of(protocol).byzantine
+    except plugins.PluginError as error:
+        raise ClusterError(str(error)) from None
     if nodes is not None:
         count = nodes
-    elif protocol == BFT:
+    elif byzantine:
         count = 4
     else:
         count = 5
     if domains is None:
-        domains = count if protocol == BFT else min(3, count)
+        domains = count if byzantine else min(3, count)
     return count, domains
 
 
@@ -126,14 +131,14 @@ class ClusterOptions:
         ):
             raise ClusterError(f"settings={tables!r}: give table -> key -> value; the tables are: {', '.join(SETTINGS)}")
 
-    def strategies(self, nodes: list[str]) -> dict[str, str]:
+    def strategies(self, nodes: list[str], protocol: str) -> dict[str, str]:
         """Return Byzantine node -> its strategy. Raises ClusterError."""
         text = self.byzantine
         if isinstance(text, Mapping):
             text = ",".join(f"{node}:{strategy}" for node, strategy in text.items()) or None
         try:
-            return {} if text is None else naming.parse(text, nodes)
-        except naming.ByzantineSetupError as error:
+            return {} if text is None else naming.parse(text, nodes, protocol)
+        except (naming.ByzantineSetupError, plugins.PluginError) as error:
             raise ClusterError(str(error)) from None
 
     def _new(self) -> tuple[int, int, str, str]:
@@ -141,7 +146,7 @@ class ClusterOptions:
         return *shape_of(self.nodes, self.domains, protocol), "ranking" if self.machine is None else self.machine, protocol
 
     def _new_strategies(self, nodes: int) -> dict[str, str]:
-        return self.strategies([f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)])
+        return self.strategies([f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)], self.protocol or RAFT)
 
     def check_new(self) -> None:
         """Raises ClusterError if there can be no such cluster. Writes nothing."""
@@ -156,8 +161,8 @@ class ClusterOptions:
             byzantine=self._new_strategies(nodes),
             witnesses=self.witnesses or 0,
         )
-        if self.leaders is not None and protocol != BFT:
-            raise ClusterError("--leaders needs --protocol bft")
+        if self.leaders is not None and not abilities_of(protocol).has_leader_schedules:
+            raise ClusterError(f"--leaders needs --protocol bft; {protocol} chooses its leaders itself, so leave it out")
         with_model(self.settings or {}, machine)
 
     def create(self, folder: Path) -> Cluster:
@@ -367,7 +372,9 @@ class LocalCluster:
             return cluster
         if self.running:
             raise ClusterError(f"{self.folder}: the cluster is running; `down` first, then `up --byzantine ...`")
-        return layout.set_byzantine(cluster.folder, self._options.strategies([place.id for place in cluster.nodes]))
+        return layout.set_byzantine(
+            cluster.folder, self._options.strategies([place.id for place in cluster.nodes], cluster.protocol)
+        )
 
     def down(self) -> results.ClusterStopped:
         """Stop all nodes and the supervisor, and check that no process is left. The files stay, so `verify` and `up` work."""

@@ -27,9 +27,10 @@ from node.io.client.file import CLIENT_FILE
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import file as config_file
 from node.io.config import voters
+from node.io.config.abilities import NO_REPLACEMENT, abilities_of
 from node.io.config.addresses import contact
-from node.io.config.config import BFT, RAFT
 from node.io.config.config import Member as Node
+from node.io.config.plugins import is_plugin
 from node.replica.status import StatusFields
 from sim.local import blocking, operate, rejoining
 from sim.local.folder import access, joining, layout, renewing
@@ -76,8 +77,10 @@ def show(folder: Path) -> dict[str, Any]:
     """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
     leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are None.
     Raises ClusterError."""
-    if (protocol := access.load(folder).protocol) not in (RAFT, BFT):
-        raise ClusterError(f"{folder}: this command is for Raft and BFT, and the protocol here is {protocol}; use `status`")
+    if is_plugin(protocol := access.load(folder).protocol):
+        raise ClusterError(
+            f"{folder}: this command is for the built-in protocols, and the protocol here is {protocol}; use `status`"
+        )
     return blocking.run(_show, _connected(folder))
 
 
@@ -103,7 +106,7 @@ def replace(folder: Path, name: str, domain: str | None, wait: float, progress: 
     until the new one, a learner at first, has applied the log. A BFT member rejoins under its own name instead. Returns the
     members. Raises ClusterError. The same call finishes a replacement that was interrupted."""
     with _alone(folder):
-        if rejoining.is_bft(folder):
+        if rejoining.can_rejoin(folder):
             if domain is not None:
                 raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out --domain")
             return rejoining.rejoin(folder, name, wait, progress)
@@ -320,7 +323,7 @@ def _check_name(folder: Path, name: str | None) -> None:
         cluster = _load(folder)
         if name is not None:
             cluster.node(name)
-    elif deployed.protocol != RAFT:
+    elif not abilities_of(deployed.protocol).changes_members:
         raise ClusterError(
             f"{folder}: the members of a BFT cluster cannot change. After a lost disk, a member rejoins: see README.txt"
         )
@@ -339,8 +342,9 @@ def _load(folder: Path) -> Cluster:
     if deployment.load(folder) is not None:
         raise ClusterError(f"{folder}: the nodes of this cluster run on other machines; say where with --host ADDRESS=DOMAIN")
     cluster = layout.load(folder)
-    if cluster.protocol != RAFT:
-        raise ClusterError(f"{folder}: only the members of a Raft cluster can change; the protocol here is {cluster.protocol}")
+    if not abilities_of(cluster.protocol).changes_members:
+        problem = f"{folder}: only the members of a Raft cluster can change; the protocol here is {cluster.protocol}"
+        raise ClusterError(f"{problem}. {NO_REPLACEMENT}" if is_plugin(cluster.protocol) else problem)
     if cluster.network != RELAY:
         raise ClusterError(f"{folder}: nodes in network namespaces cannot be added or removed while the cluster runs")
     if not Control(cluster.folder).running:

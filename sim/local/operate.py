@@ -24,7 +24,8 @@ from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.config import plugins
-from node.io.config.config import BFT, EPOCH, RAFT
+from node.io.config.abilities import abilities_of
+from node.io.config.config import EPOCH, RAFT
 from node.io.disk.frozen_disk import FrozenDisk
 from node.io.documents import UnreadableFile, read_text
 from node.io.net import host_names
@@ -180,10 +181,10 @@ async def _voter_warnings(cluster: Cluster) -> list[str]:
 def _may_elect(cluster: Cluster, gone: Collection[str]) -> bool:
     """Return whether a leader can be elected while the nodes `gone` do not run. True if that is not certain."""
     names = [place.id for place in cluster.nodes]
+    if cluster.has_committee:
+        return len(gone) <= cluster.stop
     if plugins.is_plugin(cluster.protocol):
         return not plugins.protocol(cluster.protocol).stopped_without(names, gone)
-    if cluster.protocol == BFT:
-        return len(gone) <= cluster.stop
     if cluster.founders:  # the members have changed: some nodes may be learners, and only the log says which
         return len(gone) < len(names)
     return has_majority([place.id for place in cluster.nodes for _ in range(place.votes)], set(names) - set(gone))
@@ -278,7 +279,7 @@ def status(folder: Path, links: bool = False) -> StatusReport:
         }
     common: ClusterState = state
     result: StatusReport = {**common, "nodes": nodes, "folder": str(cluster.folder), "leader": None}
-    result["leader"] = leader_in(result, cluster.protocol, cluster.stop)
+    result["leader"] = leader_in(result, cluster.protocol, cluster.stop, in_turn=cluster.has_committee)
     return result
 
 
@@ -314,13 +315,15 @@ def lags(statuses: Mapping[str, StatusFields]) -> dict[str, int]:
     return {name: committed - status["applied_index"] for name, status in statuses.items()}
 
 
-def leader_in(status: StatusReport, protocol: str, stop: int = 0) -> str | None:
-    """Return the leader according to a result of `status`, or None. With BFT, it must reach all but `stop` nodes."""
+def leader_in(status: StatusReport, protocol: str, stop: int = 0, *, in_turn: bool = False) -> str | None:
+    """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
+    nodes."""
     nodes = status["nodes"]
     partitions = [fault for fault in status["faults"].values() if fault["kind"] == "partition"]
     return leader_among(
         {name: node["status"] for name, node in nodes.items() if node["status"] is not None},
         protocol,
+        in_turn=in_turn,
         needed=len(nodes) - stop,
         blocked={frozenset(pair) for fault in partitions for pair in fault["pairs"]},
         byzantine=[name for name, node in nodes.items() if node["lies"]],
@@ -328,19 +331,19 @@ def leader_in(status: StatusReport, protocol: str, stop: int = 0) -> str | None:
 
 
 def leader_among(
-    answers: Mapping[str, StatusFields], protocol: str, *, needed: int = 0, blocked: Collection[frozenset[str]] = (),
-    byzantine: Collection[str] = (),
+    answers: Mapping[str, StatusFields], protocol: str, *, in_turn: bool = False, needed: int = 0,
+    blocked: Collection[frozenset[str]] = (), byzantine: Collection[str] = (),
 ) -> str | None:  # fmt: skip
     """Return the leader, if it is among the nodes that have answered. `blocked`: pairs of nodes that are known to be partitioned.
 
     A Raft leader that is cut off goes on calling itself the leader for a while. So it counts only if a quorum follows it and is
-    not partitioned from it. With BFT, this is the leader of the highest round that a node is in that is not known to be
-    `byzantine`, if it reaches `needed` nodes."""
+    not partitioned from it. If the members lead `in_turn`, as with BFT, this is the leader of the highest round that a node is in
+    that is not known to be `byzantine`, if it reaches `needed` nodes."""
 
     def reached_by(name: str) -> list[str]:
         return [other for other in answers if frozenset((name, other)) not in blocked]
 
-    if protocol == BFT:
+    if in_turn:
         honest = [answer for name, answer in answers.items() if name not in byzantine]
         named: str = max(honest, key=lambda answer: answer["term"]).get("facts", {}).get("leader", "") if honest else ""
         return named if named in answers and len(reached_by(named)) >= needed else None
@@ -565,12 +568,20 @@ def verify_proof(folder: Path, proof: Path) -> ProofResult:
 def _committee_in(folder: Path) -> tuple[Committee, dict[str, bytes]]:
     """Return the committee of a local or a deployed BFT cluster, and the public keys of its members."""
     if (deployed := deployment.load(folder)) is not None:
-        if deployed.protocol != BFT:
-            raise ClusterError(f"{folder}: the protocol of this cluster is {deployed.protocol}, not {BFT}")
+        _require_proofs(folder, deployed.protocol)
         public_keys = {member.id: member.key for member in deployed.members}
         return Committee(deployed.cluster, EPOCH, tuple(sorted(public_keys)), deployed.stop, deployed.lie), public_keys
     try:
         cluster = layout.load(folder)
     except layout.NotLocal:
         raise ClusterError(f"{folder}: a client's folder lacks the members' public keys; give the operator's folder") from None
+    _require_proofs(folder, cluster.protocol)
     return cluster.committee(), cluster.public_keys()
+
+
+def _require_proofs(folder: Path, protocol: str) -> None:
+    if not abilities_of(protocol).has_finality_proofs:
+        raise ClusterError(
+            f"{folder}: the protocol of this cluster is {protocol}, and only bft makes finality proofs; to compare the logs of "
+            "the nodes, run `verify` without a file"
+        )

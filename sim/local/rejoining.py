@@ -18,7 +18,7 @@ from node.admin.folder import CONFIG
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
-from node.io.config.config import BFT
+from node.io.config.abilities import abilities_of
 from node.replica.status import StatusFields, is_rejoining
 from sim.local import blocking, operate, process
 from sim.local.folder import layout
@@ -43,12 +43,12 @@ class Instructions(TypedDict):
     commands: list[str]
 
 
-def is_bft(folder: Path) -> bool:
-    """Return whether the folder is that of a BFT cluster, local or deployed. Raises ClusterError."""
+def can_rejoin(folder: Path) -> bool:
+    """Return whether the members of the cluster, a local or a deployed one, rejoin after a lost disk. Raises ClusterError."""
     deployed = deployment.load(folder)
     if deployed is None:
-        return (folder / layout.CLUSTER_FILE).exists() and layout.load(folder).protocol == BFT
-    return deployed.protocol == BFT
+        return (folder / layout.CLUSTER_FILE).exists() and abilities_of(layout.load(folder).protocol).rejoins
+    return abilities_of(deployed.protocol).rejoins
 
 
 def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:

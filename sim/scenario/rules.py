@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from consensus.bft.committee import CommitteeError
 from consensus.quorum import max_witnesses
 from node.io.config import plugins
+from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
 from node.io.config.plugins import PluginError
 from node.io.schema import shown, suggest
 from sim.faults import catalogue, shapes
@@ -99,9 +100,9 @@ def check_committee(shape: ClusterShape, where: str) -> None:
             plugins.check_protocol(shape.protocol, shape.node_names)
     except PluginError as error:
         raise ScenarioError(f"{where}: [cluster] {error}") from None
-    if shape.protocol != "bft":
+    if not abilities_of(shape.protocol).byzantine:
         if (shape.stop, shape.lie) != (None, None):
-            raise ScenarioError(f'{where}: [cluster] stop and lie need protocol = "bft"')
+            raise ScenarioError(f'{where}: [cluster] stop and lie need protocol = "bft", {NEEDS_BYZANTINE}')
         return
     try:
         _ = shape.committee
@@ -115,8 +116,9 @@ def check_byzantine(scenario: Scenario, where: str) -> None:
     try:
         if len(strategies) < len(scenario.liars):
             raise ByzantineSetupError("a node can have only one strategy; `whimsical` alternates between several")
-        naming.check(strategies, scenario.cluster.node_names, None if committee is None else committee.lie)
-    except ByzantineSetupError as error:
+        lie = None if committee is None else committee.lie
+        naming.check(strategies, scenario.cluster.node_names, lie, scenario.cluster.protocol)
+    except (ByzantineSetupError, PluginError) as error:
         raise ScenarioError(f"{where}: [[liars]] {error}") from None
     spared = {scenario.cluster.domain_of[node] for node in strategies}
     if any(cut.domain == "untouched" for cut in scenario.cuts) and len(spared) == scenario.cluster.domains:
@@ -165,14 +167,19 @@ def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
             raise ScenarioError(f"{where}: poison needs the ranking model, and a scenario can have it only once")
     if fault.kind == MEMBERS:
         names = scenario.cluster.node_names
-        if scenario.cluster.protocol != "raft" or not fault.members or not set(fault.members) <= set(names):
+        if (
+            not abilities_of(scenario.cluster.protocol).changes_members
+            or not fault.members
+            or not set(fault.members) <= set(names)
+        ):
             raise ScenarioError(f"{where}: members must name some of {', '.join(names)}, and needs the protocol raft")
         return
     if fault.kind in ON_NODES:
         _check_node(fault, scenario, where)
-        if catalogue.IN_SCENARIOS[fault.kind].damages and scenario.cluster.protocol not in ("raft", "bft"):
+        if catalogue.IN_SCENARIOS[fault.kind].damages and not abilities_of(scenario.cluster.protocol).repairs_damage:
             raise ScenarioError(
-                f"{where}: {fault.kind} needs the protocol raft or bft; with others, a node that has lost data cannot start again"
+                f"{where}: {fault.kind} needs the protocol raft or bft; with others, a node that has lost data cannot start "
+                "again, so leave this fault out"
             )
         return
     if fault.kind == "busy" and not any(other.kind == "hostile" for other in scenario.faults[: scenario.faults.index(fault)]):

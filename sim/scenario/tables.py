@@ -11,6 +11,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.quorum import majority
 from node import escape
 from node.io.config import config, plugins
+from node.io.config.abilities import abilities_of
 from node.io.config.config import MachineName, ProtocolName
 from node.io.config.plugins import ProtocolDescription
 from node.io.schema import Keys, Number, ParsedText, Share, Whole, bounds, one_of, text_of_form
@@ -102,7 +103,7 @@ class ClusterShape:
     @property
     def committee(self) -> Committee | None:
         """The members of a BFT cluster, and how many faults they tolerate. None with another protocol. Raises CommitteeError."""
-        if self.protocol != "bft":
+        if not tolerates_byzantine(self.protocol):
             return None
         stop, lie = committee_counts(self.nodes, self.stop, self.lie)
         return Committee("", 1, tuple(self.node_names), stop, lie)
@@ -110,11 +111,11 @@ class ClusterShape:
 
 @dataclass(slots=True, frozen=True)
 class ByzantineNode:
-    """Table [[liars]]: a node that is Byzantine for the whole run. Only with `protocol = "bft"`."""
+    """Table [[liars]]: a node that is Byzantine for the whole run. Only with a protocol that tolerates that."""
 
     node: str
     strategy: str
-    """How it misbehaves: a name in `sim.faults.byzantine.client_lies.STRATEGIES`. Hyphens may replace spaces."""
+    """How it misbehaves: a name from `sim.faults.byzantine.naming.strategies_of`. Hyphens may replace spaces."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -429,6 +430,15 @@ def serving_of(scenario: Scenario) -> dict[str, int | bool]:
     }
 
 
+def tolerates_byzantine(protocol: str) -> bool:
+    """Raises ScenarioError if the protocol is a plugin that cannot be loaded."""
+    try:
+        return abilities_of(protocol).byzantine
+    except plugins.PluginError as error:
+        raise ScenarioError(str(error)) from None
+
+
 def plugin_of(shape: ClusterShape) -> ProtocolDescription | None:
-    """Returns the description of a cluster's protocol if it is a plugin, else None."""
-    return plugins.protocol(shape.protocol) if plugins.is_plugin(shape.protocol) else None
+    """Returns the description of a plugin protocol that says itself which nodes it needs. None for a built-in protocol, and if
+    the cluster's committee decides that."""
+    return plugins.protocol(shape.protocol) if plugins.is_plugin(shape.protocol) and shape.committee is None else None

@@ -112,7 +112,7 @@ class VirtualCluster:
         self._seed, self._folder = seed, folder
         shape = scenario.cluster
         domains = self._domains = deal(shape.nodes, shape.domains)
-        byzantine = {member.node: strategy_name(member.strategy) for member in scenario.liars}
+        byzantine = {member.node: strategy_name(member.strategy, shape.protocol) for member in scenario.liars}
         self.nodes = [Machine(name, domain, byzantine.get(name, "")) for name, domain in domains.items()]
         self.trace = Trace() if trace_messages and seconds_of(scenario) <= SHORT_S else None
         try:

@@ -63,9 +63,9 @@ def plan_of(scenario: Scenario, seed: int, domains: dict[str, str]) -> Plan:
 
 
 def _core_times(scenario: Scenario, timing: dict[str, int], storage: dict[str, int]) -> dict[str, int]:
-    """Returns the time-outs and limits of the protocol. Empty for a plugin protocol."""
+    """Returns the time-outs and limits of the protocol. Of plugins, only those with a committee get any."""
     if plugins.is_plugin(scenario.cluster.protocol):
-        return {}
+        return {} if scenario.cluster.committee is None else {key: timing[f"{key}_ms"] * 1000 for key in ("idle", "round")}
     if scenario.cluster.committee is not None:
         return _bft_times(timing, storage)
     return raft_times(config.Timing(**timing), config.Limits(), config.Storage(commit_domains=storage["commit_domains"]))

@@ -46,6 +46,7 @@ from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
+from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, BY_DOMAINS, EPOCH, RAFT, Address, ConfigError, Member, parse_address
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
@@ -94,6 +95,11 @@ class Deployment(ClusterFolder):
     """If the cluster has several operators: the only member whose files are in this folder."""
 
     @property
+    def has_committee(self) -> bool:
+        """Whether the protocol tolerates Byzantine members, so that the members have signing keys."""
+        return abilities_of(self.protocol).byzantine
+
+    @property
     def own_members(self) -> tuple[Member, ...]:
         """The members whose files are in this folder."""
         return tuple(member for member in self.members if not self.own or member.id == self.own)
@@ -102,7 +108,7 @@ class Deployment(ClusterFolder):
     def quorum(self) -> int:
         """How many members a write needs."""
         names = tuple(member.id for member in self.members)
-        if self.protocol == BFT:
+        if self.has_committee:
             return Committee(self.cluster, EPOCH, names, self.stop, self.lie).quorum
         return majority(names)
 
@@ -160,7 +166,7 @@ def create(
         members=tuple(members),
         machine=machine,
         http_port=http_port,
-        founders=() if protocol == BFT else tuple(member.id for member in members),
+        founders=tuple(member.id for member in members) if abilities_of(protocol).changes_members else (),
         settings=new_settings(settings or {}, machine, protocol),
         protocol=protocol,
         stop=stop,
@@ -177,7 +183,7 @@ def new_settings(settings: Mapping[str, Mapping[str, Any]], machine: str, protoc
 
 def _create_all_keys(made: Deployment) -> Deployment:
     certificates.create_authority(made.authority, made.cluster)
-    if made.protocol != BFT:
+    if not made.has_committee:
         return made
     members = [dataclasses.replace(one, key=bytes.fromhex(made.create_signing_key(one.id))) for one in made.members]
     return dataclasses.replace(made, members=tuple(members))
@@ -332,7 +338,7 @@ def _complete_node(made: Deployment, member: Member, platform: Platform) -> list
 def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
     host = every_address(member.address.host)
     of_protocol: dict[str, Any]
-    if made.protocol == BFT:
+    if made.has_committee:
         committee = {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY, "leaders": BY_DOMAINS}
         of_protocol = {"protocol": BFT, "committee": committee}
     else:
@@ -357,7 +363,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
 def _describe(made: Deployment, platform: Platform) -> None:
     """Write or overwrite the files that list all nodes."""
     values: dict[str, Any] = {"cluster": made.cluster, "tls": {**_TLS, "ca": made.trusted}}
-    if made.protocol == BFT:
+    if made.has_committee:
         values |= {"lie": made.lie, "hash": made.settings.get("storage", {}).get("hash")}
     text = documents.dump({**values, "members": member_tables(made.members)})
     platform.add_files(made)
@@ -450,7 +456,7 @@ def introduction(deployment: Deployment) -> str:
         )
         lines.append(f"`ridethrough cluster committee {COMMITTEE_FILE}` shows it, with the members and the warnings.")
         lines.append("Every member must have an operator of its own, and all of you must accept each warning.")
-    if deployment.protocol == BFT:
+    if deployment.has_committee:
         lines.append(f"Back up this folder, without nodes/*/data, and keep it secret. A lost {SIGNING_KEY} cannot be replaced.")
     return "\n".join(lines)
 

@@ -18,7 +18,7 @@ from node import cache
 from node.admin.deployment.files import COMMITTEE_FILE, CREDENTIALS, README, Deployment, copy_program, fill, introduction
 from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, SIGNING_KEY
-from node.io.config.config import BFT, Address, Limits, Member
+from node.io.config.config import Address, Limits, Member
 from node.io.durable_file import remove_folder, replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, CERTIFICATE, KEY
@@ -199,7 +199,7 @@ def manifests(deployment: Deployment, image: str) -> str:
         http=deployment.http_port,
         zones=_zones(deployment),
         quorum=deployment.quorum,
-        bft=deployment.protocol == BFT,
+        bft=deployment.has_committee,
         own_address=first.address if deployment.own else None,
         segment=segment_name(1),
         on_delete=_ON_DELETE,
@@ -212,15 +212,15 @@ def memory_limit_gib(deployment: Deployment) -> int:
     run for months, and then be killed at every start: all nodes have the same state, and a start needs it twice.
 
     The parts are those of the table in docs/reference/configuration.md."""
-    limits, is_bft = Limits(**deployment.settings.get("limits", {})), deployment.protocol == BFT
+    limits, has_committee = Limits(**deployment.settings.get("limits", {})), deployment.has_committee
     seen_items = limits.max_state_bytes // 4 if deployment.machine == "ranking" else 0
     parts = {
         "process": 75 << 20,
         "connections": 2 * limits.connection_bytes + (70 << 20),
-        "uncommitted commands": limits.max_inflight_bytes * (len(deployment.members) if is_bft else 1),
+        "uncommitted commands": limits.max_inflight_bytes * (len(deployment.members) if has_committee else 1),
         "log entries": (256 + 16) << 20,
         "waiting queries": 2 * limits.queries_in_queue * (128 << 10),
-        "state": (limits.max_state_bytes + seen_items + limits.max_result_bytes) * (4 if is_bft else 2),
+        "state": (limits.max_state_bytes + seen_items + limits.max_result_bytes) * (4 if has_committee else 2),
     }
     return math.ceil(sum(parts.values()) / (1 << 30))
 
@@ -228,7 +228,7 @@ def memory_limit_gib(deployment: Deployment) -> int:
 def _zones(deployment: Deployment) -> int:
     """Return over how many zones the pods must be spread, so that a quorum is left without any one of them."""
     count = len(deployment.members)
-    if deployment.protocol != BFT:
+    if not deployment.has_committee:
         return min(3, count)
     return math.ceil(count / max(1, count - deployment.quorum))
 
@@ -264,7 +264,7 @@ certificates have expired, or if you accept that it stops for a while, restart w
     whose_keys = "all nodes"
     operator = "for changes of the members, which are not possible in Kubernetes yet"
     after_loss = ""
-    if deployment.protocol == BFT:
+    if deployment.has_committee:
         after_loss = " Once the ConfigMap is gone, such a node rejoins by itself."
         operator = "for you: this client may also download backups"
     if deployment.own:

@@ -13,7 +13,7 @@ from node.admin.deployment import install
 from node.admin.deployment.files import README, Deployment, copy_program, fill, introduction
 from node.admin.deployment.install import UNIT
 from node.admin.folder import BATTERY
-from node.io.config.config import BFT, Member
+from node.io.config.config import Member
 from node.io.durable_file import replace, sync_tree
 
 INSTALLER: Final = "install.py"
@@ -82,7 +82,7 @@ forgotten its votes. {_after_loss(deployment, member)}
 
 
 def _after_loss(deployment: Deployment, member: Member) -> str:
-    if deployment.protocol == BFT:
+    if deployment.has_committee:
         return f"""Run {INSTALLER} with --declare-lost. The node then signs nothing until it has rejoined. Do
 the same after you have restored an older copy of its disk. Let only one member rejoin at a time."""
     return f"Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`."
@@ -90,7 +90,7 @@ the same after you have restored an older copy of its disk. Let only one member 
 
 def _readme(deployment: Deployment) -> str:
     copies = "".join(f"    {copy_command(member)}\n" for member in deployment.own_members)
-    privilege = "download backups" if deployment.protocol == BFT else "change the members"
+    privilege = "download backups" if deployment.has_committee else "change the members"
     return f"""\
 {introduction(deployment)}
 

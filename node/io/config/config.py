@@ -112,12 +112,12 @@ class Member:
     domain: Name
     address: WrittenAddress
     key: Annotated[bytes, ParsedText(read_public)] = b""
-    """With `protocol = "bft"`: the public Ed25519 key of the member, 32 bytes."""
+    """With a protocol that tolerates Byzantine members: the public Ed25519 key of the member, 32 bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class CommitteeConfig:
-    """The [committee] section; only with `protocol = "bft"`."""
+    """The [committee] section; only with a protocol that tolerates Byzantine members."""
 
     stop: int
     """Number of faulty members to tolerate, crashed and Byzantine ones together."""
@@ -266,7 +266,7 @@ class NodeConfig:
     protocol: ProtocolName = RAFT
     machine: MachineName = "ranking"
     committee: CommitteeConfig | None = None
-    """Set if and only if `protocol` is "bft"."""
+    """Set if and only if the protocol tolerates Byzantine members."""
     first_state: FirstState | None = None
     """None if the log begins with an empty state."""
     timing: Timing = Timing()
@@ -323,7 +323,8 @@ class NodeConfig:
         if self.committee is None:
             raise ValueError(f"protocol {self.protocol} has no committee")
         # Sorted, because a member's number must be the same on all nodes, but their files may list the members in any order.
-        names = tuple(sorted(member.id for member in self.members))
+        order = plugins.in_order if plugins.is_plugin(self.protocol) else sorted
+        names = tuple(order([member.id for member in self.members]))
         domains: tuple[str, ...] = ()
         if self.committee.leaders == BY_DOMAINS:
             domain_of = {member.id: member.domain for member in self.members}

@@ -14,7 +14,8 @@ from consensus.bft.committee import Committee, CommitteeError
 from consensus.raft.membership import read_texts
 from node.formats import take_version
 from node.io.config import plugins, voters
-from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, NodeConfig, Timing
+from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
+from node.io.config.config import BY_NAMES, EPOCH, RAFT, Address, ConfigError, Member, NodeConfig, Timing
 from node.io.documents import read_toml
 from node.io.schema import Reader, Whole, must_be
 from node.io.security import keys, tls_files
@@ -45,10 +46,8 @@ def load(path: Path, *, check_files: bool = True) -> tuple[NodeConfig, list[str]
             _check_signing_key(config.committee.key, config.me, problems, warnings)
     if problems:
         raise ConfigError(path, problems)
-    if plugins.is_plugin(config.protocol):
-        return config, warnings + _plugin_domain_warnings(config)
     if config.committee is None:
-        return config, warnings + _raft_warnings(config)
+        return config, warnings + (_plugin_domain_warnings if plugins.is_plugin(config.protocol) else _raft_warnings)(config)
     domains = Counter(member.domain for member in config.members)
     return config, warnings + voters.domain_warnings(domains, config.bft_committee().quorum)
 
@@ -79,13 +78,18 @@ def _add_usual_tolerance(values: dict[str, Any]) -> None:
 def _check(config: NodeConfig, reader: Reader) -> None:
     """Record the contradictions between keys. A key that has a problem already is left out. Runs the code of plugins."""
     protocol = config.protocol
-    members = check_members(config.members, protocol, reader)
+    try:
+        byzantine = reader.valid("protocol") and abilities_of(protocol).byzantine
+    except plugins.PluginError as error:
+        reader.problem("protocol", str(error))
+        byzantine, protocol = config.committee is not None, RAFT  # so that the plugin is not loaded again
+    members = check_members(config.members, config.protocol, reader, has_keys=byzantine)
     names = [member.id for member in members]
     if names and reader.valid("node") and config.node not in names:
         reader.problem(
             "node", f"{config.node!r} is not among the members ({', '.join(dict.fromkeys(names))}); add it to [[members]]"
         )
-    _check_committee(config, names, reader)
+    _check_committee(config, names, reader, byzantine)
     reader.problems.extend(timing_problems(config.timing))
     _check_http(config, reader)
     _check_ranking(config, reader)
@@ -106,9 +110,9 @@ def _check(config: NodeConfig, reader: Reader) -> None:
     reader.problems.extend(commit_domain_problems(config.storage.commit_domains, protocol, domains))
 
 
-def check_members(members: tuple[Member, ...], protocol: str, reader: Reader) -> tuple[Member, ...]:
-    """Check that there are members, that no two have the same id, address or key, and that they have keys exactly if the
-    protocol is BFT. Returns the members whose id and domain are valid."""
+def check_members(members: tuple[Member, ...], protocol: str, reader: Reader, *, has_keys: bool = False) -> tuple[Member, ...]:
+    """Check that there are members, that no two have the same id, address or key, and that they have keys exactly if
+    `has_keys` is true. Returns the members whose id and domain are valid."""
     if not reader.valid("members"):
         return ()
     if not members:
@@ -119,9 +123,9 @@ def check_members(members: tuple[Member, ...], protocol: str, reader: Reader) ->
         table = f"members[{number}]"
         if reader.valid(f"{table}.id", f"{table}.domain"):
             named.append(member)
-        if member.key and protocol != BFT:
+        if member.key and not has_keys:
             reader.problem(f"{table}.key", _only_for_bft(protocol))
-        elif not member.key and protocol == BFT and reader.valid(f"{table}.key"):
+        elif not member.key and has_keys and reader.valid(f"{table}.key"):
             reader.problem(f"{table}.key", "is missing")
         for key, subject in (("id", f"{member.id!r} is"), ("address", f"{member.address} is"), ("key", "is")):
             value = getattr(member, key)
@@ -131,18 +135,21 @@ def check_members(members: tuple[Member, ...], protocol: str, reader: Reader) ->
 
 
 def _only_for_bft(protocol: str) -> str:
-    return f'is only for protocol = "bft"; this file has {protocol!r}'
+    return f'is only for protocol = "bft", {NEEDS_BYZANTINE}; this file has {protocol!r}'
 
 
-def _check_committee(config: NodeConfig, names: list[str], reader: Reader) -> None:
-    if config.first_state is not None and config.protocol != BFT:
-        reader.problem("first_state", _only_for_bft(config.protocol))
-    committee = config.committee
+def _check_committee(config: NodeConfig, names: list[str], reader: Reader, byzantine: bool) -> None:
+    committee, abilities = config.committee, abilities_of(config.protocol)
+    built_in_only = f'is only for protocol = "bft"; this file has {config.protocol!r}'
+    if config.first_state is not None and not (byzantine and abilities.has_backups):
+        reader.problem("first_state", built_in_only)
     if committee is None:
-        if config.protocol == BFT and reader.valid("committee"):
+        if byzantine and reader.valid("committee"):
             reader.problem("committee", "is missing; add a table [committee]")
-    elif config.protocol != BFT:
+    elif not byzantine:
         reader.problem("committee", _only_for_bft(config.protocol))
+    elif reader.valid("committee.leaders") and committee.leaders != BY_NAMES and not abilities.has_leader_schedules:
+        reader.problem("committee.leaders", f"{built_in_only}, which chooses its leaders itself; remove the key")
     elif names and reader.valid("committee.stop", "committee.lie"):
         count = Whole(0, len(config.members))
         if reader.check(count, committee.stop, "committee.stop") & reader.check(count, committee.lie, "committee.lie"):

@@ -14,7 +14,8 @@ import structlog
 import trio
 
 from node.io.config import plugins
-from node.io.config.config import BFT, Address, TlsFiles
+from node.io.config.abilities import abilities_of
+from node.io.config.config import Address, TlsFiles
 from node.io.http.calls import Backend, Call, Handler, Request, Route, ServerState, mark_unverified
 from node.io.http.connection import Disconnected
 from node.io.http.direct import DirectRanking
@@ -90,7 +91,7 @@ def _routes_of(backend: Backend) -> list[Route]:
         of_machine = [*test_model.ROUTES, *ranking.ROUTES, *manage.ROUTES, *models.ROUTES]
     else:
         of_machine = [*(raw.PLUGIN_ROUTES if plugins.is_plugin(backend.machine) else raw.KV_ROUTES)]
-    return [*of_machine, *(status.BFT_ROUTES if backend.protocol == BFT else ()), *status.ROUTES]
+    return [*of_machine, *(status.BFT_ROUTES if abilities_of(backend.protocol).byzantine else ()), *status.ROUTES]
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +171,7 @@ class App:
             state.in_progress -= 1
         if request.head.query and route is not None:
             report_unused(response, request.head.query, route.url_parameters)
-        if state.backend.protocol == BFT:
+        if state.is_distrusted:
             mark_unverified(response)
         accepted = request.head.headers.get("accept-encoding")
         if accepted and response.status == 200 and template.endswith("/infer"):

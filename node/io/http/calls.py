@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl
 import trio
 
 from node.io.client.types import BadCommand, ClientError, NoDiskSpace, NotDone, OutcomeUnknown, Overloaded, Result, SessionLost
+from node.io.config.abilities import abilities_of
 from node.io.http.limits import Limits
 from node.io.http.parameters import read_json_object
 from node.io.http.slots import Busy, RequestSlots
@@ -160,6 +161,8 @@ class ServerState:
     """Slots for requests that may wait for other nodes (`Limits.waits`)."""
     checks: RequestSlots = field(init=False)
     """Slots for requests for health, status and metrics (`Limits.checks`)."""
+    is_distrusted: bool = field(init=False)
+    """Whether a single node may be Byzantine, so that its own responses are marked as unverified."""
     in_progress: int = 0
     """Number of requests that are being handled or queued."""
     connections: int = 0
@@ -181,6 +184,7 @@ class ServerState:
     def __post_init__(self) -> None:
         if self.metrics is not None:
             self.metrics.http_now(lambda: self.connections, lambda: self.in_progress)
+        self.is_distrusted = abilities_of(self.backend.protocol).byzantine
         limits = self.limits
         self.reads = RequestSlots(limits.reads, "requests", queue=limits.queue, queue_s=limits.queue_s)
         half = max(1, limits.waits // 2)

@@ -17,7 +17,6 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
-from node.io.config.config import BFT
 from node.io.http.calls import Backend, ServerState, mark_unverified
 from node.io.http.listen import Offer
 from node.io.http.origin import Origins
@@ -95,11 +94,11 @@ class DirectRanking:
                 places.append(place)
                 users.append(found[1])
         self._shared_s = 0.0 if is_crowded else SHARED_S
-        is_bft, answered = state.backend.protocol == BFT, 0
+        answered = 0
         for form, (places, users) in batches.items():
             while users and (ranked := self._rank(form.query, users)):
                 for place, response in zip(places, render(form.wanted, *ranked, state.backend), strict=False):
-                    if is_bft:
+                    if state.is_distrusted:
                         mark_unverified(response)
                     if accepted := offers[place][0].headers.get("accept-encoding"):
                         compress(response, accepted)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Final
 
-from node.io.config.config import BFT
+from node.io.config.abilities import abilities_of
 from node.io.http.calls import UNMEASURED
 from node.io.http.ignored import IGNORED_HEADER, MAX_NAMES
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
@@ -507,10 +507,11 @@ _OPERATIONS: Final = {
 def render(routes: Iterable[tuple[str, str]], protocol: str) -> bytes:
     """Returns the document as JSON. `routes`: the methods and paths of the server. `protocol`: that of the cluster. With `bft`,
     the document says that responses are marked as unverified, because a single node may be Byzantine."""
+    byzantine = abilities_of(protocol).byzantine
     paths: dict[str, dict[str, Any]] = {}
     for method, template in routes:
         operation = _OPERATIONS[f"{method} {template}"]
-        paths.setdefault(template, {})[method.lower()] = _describe(method, template, operation, protocol == BFT)
+        paths.setdefault(template, {})[method.lower()] = _describe(method, template, operation, byzantine)
     return json.dumps(
         {
             "openapi": "3.1.0",

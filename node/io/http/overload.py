@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from node.io.config.config import BFT
 from node.io.http.calls import Backend, ServerState, mark_unverified
 from node.io.http.ignored import report_unused
 from node.io.http.origin import Foreign, Origins
@@ -242,7 +241,7 @@ class Overload:
         self._origins = origins
         self._adaptive_limit = AdaptiveLimit(state.limits.reads + state.limits.queue)
         busy = unavailable(str(state.reads.busy_error()), "busy").response()
-        if state.backend.protocol == BFT:
+        if state.is_distrusted:
             mark_unverified(busy)
         self._refusal = busy.render(keep_alive=True)
 
@@ -269,7 +268,7 @@ class Overload:
             if popular is not None:
                 if head.query:
                     report_unused(popular, head.query)
-                if self._state.backend.protocol == BFT:
+                if self._state.is_distrusted:
                     mark_unverified(popular)
                 return popular.render(keep_alive=True)
         except Foreign:

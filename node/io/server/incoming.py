@@ -14,7 +14,7 @@ import trio
 
 from consensus import wire
 from node.io.config import plugins
-from node.io.config.config import BFT, FORMAT_KEY, RAFT, NodeConfig
+from node.io.config.config import FORMAT_KEY, RAFT, NodeConfig
 from node.io.logs import RateLimitedLog
 from node.io.net.client_connection import (
     CLIENT_FRAME_BYTES,
@@ -248,8 +248,8 @@ class IncomingConnections:
         if frames.identity.role != "node":
             frames.max_frame = CLIENT_FRAME_BYTES
             frames.accepted = _CLIENT_KINDS
-        elif self._config.protocol == BFT:
-            frames.accepted, frames.pace = _PEER_FRAMES, self._peer_pace
+        elif self._config.committee is not None:
+            frames.accepted, frames.pace = _PEER_FRAMES | plugins.message_kinds(self._config.protocol), self._peer_pace
         try:
             messages = await frames.receive()
             if not messages:

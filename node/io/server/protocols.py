@@ -3,30 +3,32 @@
 from __future__ import annotations
 
 import random
+from typing import TYPE_CHECKING
 
 from consensus.core import Core, CoreAbilities
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
-from node.io.config.config import BFT, Limits, NodeConfig, Storage, Timing
+from node.io.config.config import Limits, NodeConfig, Storage, Timing
 from node.io.security import keys
 from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
 from node.state.signed_requests import RequestCheck, nonce_batch
 
+if TYPE_CHECKING:
+    from consensus.seat import Seat
+
 
 def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck | None]:
-    """Returns (protocol core, check of signed client requests). The check is None except for BFT, because only its clients sign
-    requests. Raises SigningKeyError if the node's signing key cannot be read, and PluginError if a plugin protocol cannot be
-    used."""
-    if config.protocol == BFT:
-        return _bft(config, machine, rng)
+    """Returns (protocol core, check of signed client requests). Clients sign requests only if the protocol tolerates Byzantine
+    members; otherwise the check is None. Raises SigningKeyError if the node's signing key cannot be read, and PluginError if a
+    plugin protocol cannot be used."""
+    if config.committee is not None:
+        return _seated_core(config, machine, rng)
     if plugins.is_plugin(config.protocol):
         members = plugins.in_order([member.id for member in config.members])
         core = plugins.protocol(config.protocol).make(config.node, members, rng)
-        if (timeouts := CoreAbilities(core).timeouts) is not None:
-            timeouts.set_timeouts(config.timing.heartbeat_ms * 1000, config.timing.election_ms * 1000)
-        return core, None
+        return _with_timeouts(core, config.timing.heartbeat_ms, config.timing.election_ms), None
     timing = RaftTiming(**raft_times(config.timing, config.limits, config.storage))
     domains = {member.id: member.domain for member in config.members}
     founders = config.founders or tuple(member.id for member in config.members)
@@ -58,24 +60,43 @@ def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:
     }
 
 
-def _bft(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck]:
+def _with_timeouts(core: Core, heartbeat_ms: int, election_ms: int) -> Core:
+    if (timeouts := CoreAbilities(core).timeouts) is not None:
+        timeouts.set_timeouts(heartbeat_ms * 1000, election_ms * 1000)
+    return core
+
+
+def keyring_of(config: NodeConfig) -> keys.MemberKeyring:
+    """Returns the keys of a member of a committee. Raises SigningKeyError."""
+    assert config.committee is not None
+    return keys.MemberKeyring(keys.load_key(config.committee.key), {member.id: member.key for member in config.members})
+
+
+def _seated_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck]:
+    from consensus.seat import Seat  # here, because a Raft node starts faster without the modules of a committee
+
+    formats = MachineAbilities(machine).formats
+    requests = RequestCheck(
+        config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
+    )
+    seat = Seat(config.node, config.bft_committee(), keyring_of(config), requests.check)
+    if not plugins.is_plugin(config.protocol):
+        return _bft(config, seat, rng), requests
+    seated = plugins.protocol(config.protocol).seated
+    assert seated is not None  # otherwise the configuration would have no committee
+    return _with_timeouts(seated(seat, rng), config.timing.idle_ms, config.timing.round_ms), requests
+
+
+def _bft(config: NodeConfig, seat: Seat, rng: random.Random) -> Core:
     from consensus.bft.core import BftCore
     from consensus.bft.timing import Timing
 
-    assert config.committee is not None
-    key = keys.load_key(config.committee.key)
-    keyring = keys.MemberKeyring(key, {member.id: member.key for member in config.members})
     timing = Timing(
         **bft_times(config.timing.round_ms, config.timing.idle_ms),
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )
-    formats = MachineAbilities(machine).formats
-    requests = RequestCheck(
-        config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
-    )
-    core = BftCore(config.node, config.bft_committee(), keyring, rng, timing, requests.check, lambda: draw_nonce(config.cluster))
-    return core, requests
+    return BftCore(seat.node, seat.committee, seat.keyring, rng, timing, seat.check, lambda: draw_nonce(config.cluster))
 
 
 def draw_nonce(cluster: str) -> tuple[int, bytes]:
@@ -92,7 +113,7 @@ def proof_of(core: Core, index: int) -> Proof:
     from consensus.bft.core import BftCore
 
     if not isinstance(core, BftCore):
-        raise NoProof("finality proofs exist only in BFT clusters")
+        raise NoProof("only the protocol bft makes finality proofs; with this one, ask several nodes and compare their answers")
     tree = core.tree
     if index > tree.committed.block.index:
         raise NoProof(f"entry {index} is not committed here yet; the newest committed entry is {tree.committed.block.index}")

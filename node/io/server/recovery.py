@@ -13,7 +13,8 @@ import structlog
 from node.disk import DiskError
 from node.formats import NewerFormat
 from node.io.config import plugins
-from node.io.config.config import BFT, NodeConfig, Storage
+from node.io.config.abilities import NO_REPLACEMENT, abilities_of
+from node.io.config.config import NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
@@ -160,8 +161,10 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             problem = f"the data is damaged and cannot be repaired: {error} ({'; '.join(found.notes)})"
         else:
             problem = f"the journal and the snapshots contradict each other: {error}"
-        advice = f"Keep the folder for inspection, and replace the node by a new one (`replace {config.node}`)"
-        if config.protocol == BFT:
+        abilities, advice = abilities_of(config.protocol), NO_REPLACEMENT
+        if abilities.changes_members:
+            advice = f"Keep the folder for inspection, and replace the node by a new one (`replace {config.node}`)"
+        elif abilities.rejoins:
             # The node does not give up its files by itself, because a wrong configuration would make all members do so at once.
             advice = f"If its configuration is right, {declare_advice(config.node)}"
         raise NodeFailed(f"{config.data}: {problem}. This node must not vote with this data. {advice}", code=2) from None
@@ -170,10 +173,12 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
 def declare_lost(config: NodeConfig) -> None:
     """Note durably in the data folder of a stopped BFT member that its disk was lost or restored from a copy. Raises NodeFailed
     if the protocol is another one, or if the folder is in use or cannot be written."""
-    if config.protocol != BFT:
+    abilities = abilities_of(config.protocol)
+    if not abilities.rejoins:
+        replace = f"Replace the node by a new one (`ridethrough cluster replace {config.node}`)"
         raise NodeFailed(
-            f"only a BFT member can rejoin under its own name, and the protocol here is {config.protocol}; replace the node by a"
-            f" new one (`ridethrough cluster replace {config.node}`)",
+            f"only a member with the protocol bft can rejoin under its own name, and the protocol here is {config.protocol}. "
+            f"{replace if abilities.changes_members else NO_REPLACEMENT}",
             code=2,
         )
     try:

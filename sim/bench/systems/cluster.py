@@ -28,7 +28,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, Settings, Signing
 from node.io.config import config
-from node.io.config.config import BFT
+from node.io.config.abilities import abilities_of
 from node.io.config.plugins import is_plugin
 from node.io.net import reactor
 from node.io.net.frames import FrameError, FrameStream, HandshakeError, connect
@@ -40,6 +40,7 @@ from node.kv import get, put
 from node.protocol import Answer, Consistency, Hello, Ping, Pong, Query, QueryRefused
 from node.version import VERSION
 from sim.bench.loads import READ, Load, LoadRecorder
+from sim.bench.plugins import tolerates_byzantine
 from sim.bench.systems.system import (
     DRAIN_S,
     READ_KEYS,
@@ -86,8 +87,9 @@ def write_cluster(
     members = tuple(config.Member(f"n{place + 1}", f"N{place + 1}", config.Address(HOST, base + place)) for place in range(nodes))
     files.create_certificates({member.id: LOOPBACK for member in members}, ["bench"])
     tables, further = member_tables(members), with_hash(settings)
-    if protocol == BFT:
-        further["committee"] = {"key": SIGNING_KEY, "leaders": config.BY_DOMAINS}
+    if tolerates_byzantine(protocol):
+        leaders = config.BY_DOMAINS if abilities_of(protocol).has_leader_schedules else config.BY_NAMES
+        further["committee"] = {"key": SIGNING_KEY, "leaders": leaders}
         tables = [{**table, "key": files.create_signing_key(table["id"])} for table in tables]
     for member in members:
         files.create_journal(member.id, config.Storage().reserve_bytes)
@@ -216,7 +218,7 @@ class OwnCluster:
         with killed(leader_process, recorder) if load.failover else nullcontext():
             if load.operation != READ:
                 await drive(client, recorder, self._puts, asked)
-            elif self._protocol == BFT:
+            elif tolerates_byzantine(self._protocol):
                 await drive(client, recorder, self._gets, asked)
             else:
                 leader = next(member for member in self._members if member.id == asked)
@@ -226,7 +228,7 @@ class OwnCluster:
     @asynccontextmanager
     async def client(self, settings: Settings, connected: bool = True) -> AsyncIterator[Client]:
         """Provide a client. If `connected`, it is connected to all nodes and knows the leader."""
-        signing = Signing((len(self._members) - 1) // 3, hash=BLAKE3) if self._protocol == BFT else None
+        signing = Signing((len(self._members) - 1) // 3, hash=BLAKE3) if tolerates_byzantine(self._protocol) else None
         async with open_client(
             self._members, self._tls, cluster=self._cluster, name="bench", settings=settings, signing=signing
         ) as client:

@@ -2,8 +2,8 @@
 
 Raft and a user's protocol: the first member is made the leader. The client sends each update to the leader, which replies
 when it is committed. If a user's protocol has no leader, the nearest member takes that part.
-BFT: the client sends each update to the nearest member. Every member replies when it has committed the update, and the client
-waits for r + 1 replies, of which one is from an honest member.
+BFT, built in or a user's: the client sends each update to the nearest member. Every member replies when it has committed the
+update, and the client waits for r + 1 replies, of which one is from an honest member.
 
 Only messages and writes to disk take time. Processors and bandwidth are unlimited.
 """
@@ -65,14 +65,14 @@ class Simulation:
         regions = {**dict(zip(names, setup.regions, strict=True)), CLIENT: client_region}
         self._network = Network(setup.conditions, regions, seed)
         self._protocol = protocol
-        self._electing = protocol != BFT
-        self._replies_needed = 1
+        self._byzantine = plugins.tolerates_byzantine(protocol)
+        self._electing = not self._byzantine
+        committee = Committee.usual("wan", 1, names)
+        self._replies_needed = committee.honest if self._byzantine else 1
         usual = self._network.usual_us
         self._contact = min(names, key=lambda name: usual[CLIENT, name] + usual[name, CLIENT])
         if protocol == BFT:
-            committee = Committee.usual("wan", 1, names)
             cores = self._bft_cores(committee)
-            self._replies_needed = committee.honest
         else:
             cores = self._raft_cores() if protocol == RAFT else self._plugin_cores()
             for core in cores.values():
@@ -150,7 +150,7 @@ class Simulation:
 
     def _replies_to_client(self, member: NodeId) -> bool:
         if self._leaderless:
-            return self._protocol == BFT or member == self._contact
+            return self._byzantine or member == self._contact
         return self._cluster.hosts[member].up.observe().role == "leader"
 
     def _route(self, sender: NodeId, receiver: NodeId, message: Any) -> int | None:

@@ -213,7 +213,7 @@ def assemble(
     replay: Replay,
     audit: AuditReport,
     members: Collection[str] | None = None,
-    final_digests: Mapping[str, tuple[int, bytes]],
+    final_digests: Mapping[str, tuple[int, bytes]] | None,
     availability: Availability,
     outages: Sequence[Outage],
     cuts: Sequence[Cut],
@@ -231,7 +231,8 @@ def assemble(
     """Combine all results into the verdict. Also returns its checks, whose delays the verdict does not keep.
 
     `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
-    write; None: all in `audit`. `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
+    write; None: all in `audit`. `final_digests`: None if the nodes do not hash their states.
+    `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
     had none. `faults`: network and process faults with their counts. `void_reasons`: further reasons of the caller why the run
     is void. `stopping`: see `check_outages`. `queries`: whether the load was meant to have any. `failed_updates`: see
     `check_quality`."""
@@ -242,7 +243,7 @@ def assemble(
         *map(check_of, [*replay.findings, *findings]),
         check_audit(audit),
         check_replicas_complete(operations, logs),
-        check_digests(final_digests, replay.digests),
+        *([] if final_digests is None else [check_digests(final_digests, replay.digests)]),
         *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
         reads or check_ranking(operations, availability, required),
         *(check_quality(name, quality, required, failed_updates) for name, quality in qualities.items() if quality),

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, PROTOCOLS, RAFT, Timing
 from node.io.terminal import echo
 from sim.bench import page, workers
@@ -93,6 +94,7 @@ def describe(contenders: list[Contender], results: Results) -> dict[str, Any]:
     loads = {(one.system, str(load)): load for one in contenders for load in one.loads}
     # Each node verifies each signature, and the nodes share this machine's cores.
     limit = round((os.cpu_count() or 1) * 1e6 / (first.nodes * machine["verify_us"]))
+    signs = abilities_of(first.system).byzantine
     return {
         "environment": {**machine, "load": [round(load, 2) for load in os.getloadavg()], "node": "loopback"},
         "settings": {
@@ -101,7 +103,7 @@ def describe(contenders: list[Contender], results: Results) -> dict[str, Any]:
             "storage": "archive on, no power marks",
         },
         "apply_us_per_update": apply_cost_us(first.value_bytes),
-        **({"verify_us": machine["verify_us"], "limit_at_one_signature_per_s": limit} if first.system == BFT else {}),
+        **({"verify_us": machine["verify_us"], "limit_at_one_signature_per_s": limit} if signs else {}),
         "loads": [_row(run, loads[run.system, run.load], results.stopped.get(run.group, "")) for run in results.runs],
         "problems": results.problems,
     }  # fmt: skip
@@ -118,6 +120,6 @@ def _row(run: Run, load: Load, stopped: str) -> dict[str, Any]:
         "updates": run.acknowledged,
         "updates_per_s": run.per_s,
         "dark": stopped,
-        "bundle": load.bundle if run.system == BFT else 0,
+        "bundle": load.bundle if abilities_of(run.system).byzantine else 0,
         **{name: getattr(run, name) for name in same},
     }

@@ -18,6 +18,7 @@ from node.io.terminal import echo
 from sim.bench import page
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
+from sim.bench.plugins import tolerates_byzantine
 from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
 from sim.bench.scale import Scale, measure_scale
 from sim.bench.systems.system import BenchError
@@ -126,7 +127,7 @@ def contender(
     only. With `dark`, the loads are repeated with one node stopped, but only in our own clusters, and only if they have at
     least four nodes."""
     count = nodes_of(system, nodes)
-    if system == BFT:
+    if tolerates_byzantine(system):
         loads = [
             replace(load, bundle=bundle) for load in loads for bundle in (per_signature if load.operation == WRITE else (MANY,))
         ]
@@ -155,12 +156,14 @@ def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str
     """Measure clusters of 3 to 9 real nodes, and larger simulated ones.
 
     The real nodes share this machine's processors, while each simulated node has its own. Raft is simulated with up to 31 nodes,
-    which is its limit, and your own protocols with up to 201."""
+    which is its limit, and your own protocols with up to 201, unless they tolerate Byzantine nodes."""
     loads = chosen_loads((1, 1000), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, count, 256, loads, (MANY,), False) for count in NODES for system in systems]
     result, runs = measurement.run(contenders)
-    simulated = _simulate([RAFT, *filter(is_plugin, protocols)], result["problems"])
+    simulated = _simulate(
+        [RAFT, *(one for one in protocols if is_plugin(one) and not tolerates_byzantine(one))], result["problems"]
+    )
     result["simulated"] = [asdict(one) for one in simulated]
     if not measurement.as_json:
         rows = [

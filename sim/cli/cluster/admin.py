@@ -16,6 +16,7 @@ from node.admin.deployment import kubernetes, operators, review, systemd
 from node.admin.deployment.files import HTTP_PORT, PORT, README, Deployment, Platform
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
+from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from node.version import VERSION
 from sim.cli.cluster.model_settings import parse, set_option
@@ -137,19 +138,23 @@ def deploy(
         return _update(target)
     if platform is None:
         raise ClusterError("say what runs the nodes: --to systemd or --to kubernetes")
-    if protocol not in PROTOCOLS:
-        raise ClusterError(f"`deploy` is for {' and '.join(PROTOCOLS)}; for {protocol}, write each node's config.toml yourself")
+    abilities = abilities_of(protocol)
+    if not abilities.can_be_deployed:
+        raise ClusterError(
+            f"`deploy` is for {' and '.join(PROTOCOLS)}, because it installs no other code on the hosts; for {protocol}, write "
+            "each node's config.toml yourself"
+        )
     runs = _platform(platform, image, namespace, cluster_domain)
     if committee_file is not None or keys_folder is not None:
-        if protocol != BFT and given_options("protocol"):
+        if not abilities.byzantine and given_options("protocol"):
             raise ClusterError(f"--committee and --keys are for the protocol {BFT}")
         committee, own_keys = _committee_and_keys(
             committee_file, keys_folder, "hosts", "nodes", "machine", "assignments", "port", "stop", "lie"
         )
         made, warnings = operators.deploy(target, committee, own_keys, runs, http_port=http_port)
         return _report_deployment(made, [*review.warnings(committee), *warnings], platform, committee)
-    members = _members(platform, hosts, nodes or (BFT_NODES if protocol == BFT else NODES), port)
-    if protocol == BFT:
+    members = _members(platform, hosts, nodes or (BFT_NODES if abilities.byzantine else NODES), port)
+    if abilities.byzantine:
         stop, lie = tolerance(len(members), stop, lie)
         operators.check_tolerance(members, stop, lie)
     elif stop is not None or lie is not None:

@@ -89,7 +89,7 @@ def replace(
 
     In a BFT cluster, NODE keeps its name and key instead. It sets its old files aside, and fetches the state from the other
     members. If its disk was restored from a copy, you must also run this command before NODE starts."""
-    if rejoining.is_bft(folder):
+    if rejoining.can_rejoin(folder):
         return _rejoin(folder, node, domain, host, wait)
     if host is not None:
         return _invite(folder, host, node)

@@ -7,13 +7,16 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from node.io.config.plugins import PluginError, is_plugin
 from node.io.schema import shown, suggest
 from sim.drill.explore.schedules import WEIGHTS, Drawer, Values
 from sim.drill.run import VIRTUAL, DrillOptions, check_options, for_own_nodes
 from sim.drill.settings import check_settings
 from sim.drill.systems.plan import Subject, fit, subject_of
+from sim.faults.byzantine.naming import strategies_of
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.tables import tolerates_byzantine
 from sim.scenario.writing import values_of
 
 _OF_OWN_SCHEDULE: Final = (
@@ -79,15 +82,22 @@ def _without_schedule(name: str) -> Values:
     return values
 
 
+def _lies(protocol: str) -> Sequence[str]:
+    try:
+        return list(strategies_of(protocol)) if is_plugin(protocol) else _LIES
+    except PluginError as error:
+        raise ScenarioError(str(error)) from None
+
+
 def _drawn_base(options: DrillOptions, subject: Subject | None, seed: int, rng: Random) -> Values:
     if subject is not None:
         nodes = min(subject.system.nodes, scenarios.MAX_NODES)
         return {"cluster": {"nodes": nodes, "domains": nodes}, "workload": {"machine": "kv"}}
     base: Values = {"cluster": {"nodes": rng.choice((3, 5)), "domains": 3}}
-    if options.protocol == "bft":
-        base["cluster"] = {"nodes": 4, "domains": 4, "protocol": "bft"}
+    if options.protocol is not None and tolerates_byzantine(options.protocol):
+        base["cluster"] = {"nodes": 4, "domains": 4, "protocol": options.protocol}
         if rng.random() < 0.3:
-            base["liars"] = [{"node": f"n{rng.randint(1, 4)}", "strategy": rng.choice(_LIES)}]
+            base["liars"] = [{"node": f"n{rng.randint(1, 4)}", "strategy": rng.choice(_lies(options.protocol))}]
     # Every other seed has the ranking model.
     has_model = options.machine == "ranking" if options.machine else seed % 2 == 1
     return base if has_model else base | {"workload": {"machine": "kv"}}

@@ -6,7 +6,8 @@ from collections.abc import Mapping, Sequence
 
 from consensus.core import NodeId
 from node.io.config import plugins
-from node.io.config.config import BFT
+from node.io.config.abilities import NEEDS_BYZANTINE
+from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import PluginError
 from node.io.schema import suggest
 from sim.faults.byzantine.base import ByzantineStrategy
@@ -46,7 +47,7 @@ def strategy_name(text: str, protocol: str = BFT) -> str:
     return name
 
 
-def parse(text: str, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
+def parse(text: str, nodes: Sequence[NodeId], protocol: str = BFT) -> dict[NodeId, str]:
     """Parse `NODE:STRATEGY[,NODE:STRATEGY...]` into strategies by node. A node is given by name or by number, starting with 1.
     `none` means that no node is Byzantine. Raises ByzantineSetupError."""
     found: dict[NodeId, str] = {}
@@ -64,21 +65,23 @@ def parse(text: str, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
             raise ByzantineSetupError(
                 f"{part!r}: {node} is named twice; a node has only one strategy (`whimsical` alternates between several)"
             )
-        found[node] = strategy_name(how)
+        found[node] = strategy_name(how, protocol)
     return found
 
 
-def check(byzantine: Mapping[NodeId, str], nodes: Sequence[NodeId], lie: int | None) -> None:
-    """Check that these nodes may be Byzantine. `lie`: how many Byzantine nodes the cluster tolerates; None for Raft, which
-    tolerates none. Raises ByzantineSetupError."""
+def check(byzantine: Mapping[NodeId, str], nodes: Sequence[NodeId], lie: int | None, protocol: str | None) -> None:
+    """Check that these nodes may be Byzantine. `lie`: how many Byzantine nodes the cluster tolerates; None if its protocol
+    tolerates none. `protocol`: whose strategies they must have; None leaves these unchecked. Raises ByzantineSetupError."""
     if not byzantine:
         return
     if lie is None:
-        raise ByzantineSetupError("Raft does not tolerate Byzantine nodes; use --protocol bft")
+        name = "Raft" if protocol == RAFT else protocol or "this protocol"
+        raise ByzantineSetupError(f"{name} does not tolerate Byzantine nodes; use --protocol bft, {NEEDS_BYZANTINE}")
     for node, strategy in byzantine.items():
         if node not in nodes:
             raise ByzantineSetupError(f"there is no node {node!r}; there are: {', '.join(nodes)}")
-        strategy_name(strategy)
+        if protocol is not None:
+            strategy_name(strategy, protocol)
     if len(byzantine) > lie:
         raise ByzantineSetupError(
             f"{len(byzantine)} Byzantine nodes ({', '.join(byzantine)}) among {len(nodes)}: this cluster tolerates {lie}. "

@@ -55,6 +55,7 @@ from node.io.client.file import CLIENT_FILE
 from node.io.client.types import Signing
 from node.io.config import config, plugins, voters
 from node.io.config import file as config_file
+from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
 from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
 from node.io.disk.file_system import data_warnings
 from node.io.documents import MissingFile, read_toml
@@ -145,11 +146,18 @@ class Cluster(ClusterFolder):
     """The nodes with which the cluster began. Empty: all `nodes`."""
 
     @property
+    def has_committee(self) -> bool:
+        """Whether the protocol tolerates Byzantine members. For a plugin the nodes' keys tell, so that it need not be loaded."""
+        if plugins.is_plugin(self.protocol):
+            return any(place.key for place in self.nodes)
+        return abilities_of(self.protocol).byzantine
+
+    @property
     def signing(self) -> Signing | None:
         """The settings with which a client signs its requests to a BFT cluster. Each access makes a new key. None with other
         protocols."""
         hash = self.settings.get("storage", {}).get("hash", SHA256)
-        return Signing(self.lie, hash=hash) if self.protocol == BFT else None
+        return Signing(self.lie, hash=hash) if self.has_committee else None
 
     @property
     def byzantine(self) -> dict[str, str]:
@@ -184,7 +192,7 @@ class Cluster(ClusterFolder):
     def committee(self) -> Committee:
         """Return the committee of a BFT cluster: its members, and how many of them may fail or be Byzantine. Raises ClusterError
         for other protocols."""
-        if self.protocol != BFT:
+        if not self.has_committee:
             raise ClusterError(f"{self.folder}: the protocol of this cluster is {self.protocol}, not {BFT}")
         names = tuple(sorted(place.id for place in self.nodes))
         domains = tuple(self.node(name).domain for name in names) if self.leaders == config.BY_DOMAINS else ()
@@ -311,17 +319,18 @@ def _contradictions(cluster: Cluster) -> list[str]:
     pairs = sorted((one, other) for one in names for other in names if one != other)
     if sorted((one, other) for one, other, _ in cluster.links) != pairs:
         found.append("links: there must be exactly one from each node to each other node")
-    bft = cluster.protocol == BFT
+    bft = cluster.has_committee
     wrong_keys = [place.id for place in cluster.nodes if bool(_KEY.fullmatch(place.key)) != bft]
     if wrong_keys:
         needed = "64 hexadecimal digits" if bft else f"none, with the protocol {cluster.protocol}"
         found.append(f"nodes: the key of {', '.join(wrong_keys)} must be {needed}")
     try:
-        naming.check(cluster.byzantine, names, cluster.lie if bft else None)
+        known = None if plugins.is_plugin(cluster.protocol) else cluster.protocol  # reading a folder loads no plugin
+        naming.check(cluster.byzantine, names, cluster.lie if bft else None, known)
         if bft:
             cluster.committee()
         elif cluster.stop or cluster.lie:
-            found.append(f"stop, lie: only allowed with the protocol {BFT}")
+            found.append(f"stop, lie: only allowed with the protocol {BFT}, {NEEDS_BYZANTINE}")
     except (naming.ByzantineSetupError, CommitteeError) as error:
         found.append(str(error))
     return found
@@ -375,15 +384,16 @@ def create(
     )
     if network not in NETWORKS:
         raise ClusterError(f"unknown network {network!r}; there are: {', '.join(NETWORKS)}")
+    abilities = abilities_of(protocol)
     tables = with_model(with_hash(settings or {}), machine, protocol)
     require_unused(folder)
     base = _choose_ports(nodes, base_port)
     with new_folder(folder, last=CLUSTER_FILE, mode=PRIVATE) as unfinished:
         files = ClusterFolder(unfinished, certificates.new_cluster_id())
         places, links = _assign(deal(nodes, domains), base)
-        places = _with_byzantine(places, byzantine or {}, lie if protocol == BFT else None)
+        places = _with_byzantine(places, byzantine or {}, lie, protocol)
         places = tuple(dataclasses.replace(place, witness=number >= nodes - witnesses) for number, place in enumerate(places))
-        if protocol == BFT:
+        if abilities.byzantine:
             places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
         names = tuple(place.id for place in places[:founders])
         cluster = Cluster(
@@ -398,7 +408,7 @@ def create(
             protocol=protocol,
             stop=stop,
             lie=lie,
-            leaders=leaders if protocol == BFT else config.BY_NAMES,
+            leaders=leaders if abilities.has_leader_schedules else config.BY_NAMES,
             founders=names,
         )
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
@@ -418,7 +428,7 @@ def check_options(
     _check_shape(nodes, domains)
     check_names(protocol, machine, nodes)
     stop, lie = _fault_limits(nodes, protocol, stop, lie)
-    _check_byzantine(byzantine, list(deal(nodes, domains)), lie if protocol == BFT else None)
+    _check_byzantine(byzantine, list(deal(nodes, domains)), lie, protocol)
     if witnesses and (protocol != RAFT or witnesses > max_witnesses(nodes)):
         most = max_witnesses(nodes)
         raise ClusterError(f"at most {most} of {nodes} nodes can be witnesses, and only with the protocol {RAFT}")
@@ -518,21 +528,22 @@ def set_byzantine(folder: Path, byzantine: Mapping[str, str]) -> Cluster:
     """Make these nodes of a stopped cluster Byzantine, with the given strategies, and all others honest. Returns the cluster.
     Raises ClusterError."""
     cluster = load(folder)
-    places = _with_byzantine(cluster.nodes, byzantine, cluster.lie if cluster.protocol == BFT else None)
+    places = _with_byzantine(cluster.nodes, byzantine, cluster.lie, cluster.protocol)
     if places != cluster.nodes:
         write_configs(dataclasses.replace(cluster, nodes=places))
     return load(folder)
 
 
-def _check_byzantine(byzantine: Mapping[str, str], nodes: list[str], lie: int | None) -> None:
+def _check_byzantine(byzantine: Mapping[str, str], nodes: list[str], lie: int, protocol: str) -> None:
     try:
-        naming.check(byzantine, nodes, lie)
-    except ByzantineSetupError as error:
+        if byzantine:
+            naming.check(byzantine, nodes, lie if abilities_of(protocol).byzantine else None, protocol)
+    except (ByzantineSetupError, plugins.PluginError) as error:
         raise ClusterError(str(error)) from None
 
 
-def _with_byzantine(places: tuple[Place, ...], byzantine: Mapping[str, str], lie: int | None) -> tuple[Place, ...]:
-    _check_byzantine(byzantine, [place.id for place in places], lie)
+def _with_byzantine(places: tuple[Place, ...], byzantine: Mapping[str, str], lie: int, protocol: str) -> tuple[Place, ...]:
+    _check_byzantine(byzantine, [place.id for place in places], lie, protocol)
     return tuple(dataclasses.replace(place, lies=byzantine.get(place.id, "")) for place in places)
 
 
@@ -588,8 +599,8 @@ def write_client_file(cluster: Cluster) -> None:
     tls = cluster.client_tls()
     values: dict[str, Any] = {
         "cluster": cluster.cluster,
-        "lie": cluster.lie if cluster.protocol == BFT else None,
-        "hash": cluster.settings.get("storage", {}).get("hash") if cluster.protocol == BFT else None,
+        "lie": cluster.lie if cluster.has_committee else None,
+        "hash": cluster.settings.get("storage", {}).get("hash") if cluster.has_committee else None,
         "tls": {
             "ca": str(tls.ca.relative_to(cluster.folder)),
             "certificate": str(tls.certificate.relative_to(cluster.folder)),
@@ -655,7 +666,7 @@ def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
         address = {other.id: other.listen for other in cluster.nodes}
     settings = {name: dict(table) for name, table in cluster.settings.items()}
     storage = {"archive": True, "platter": "platter", **settings.pop("storage", {})}
-    if cluster.protocol == BFT:
+    if cluster.has_committee:
         settings["committee"] = {"stop": cluster.stop, "lie": cluster.lie, "key": SIGNING_KEY, **_leaders_key(cluster)}
     return {
         "cluster": cluster.cluster,
@@ -685,9 +696,9 @@ def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
 
 def _fault_limits(nodes: int, protocol: str, stop: int | None, lie: int | None) -> tuple[int, int]:
     """Return how many nodes may stop and how many of them may be Byzantine. Raises ClusterError."""
-    if protocol != BFT:
+    if not abilities_of(protocol).byzantine:
         if stop is not None or lie is not None:
-            raise ClusterError("--stop and --lie need --protocol bft")
+            raise ClusterError(f"--stop and --lie need --protocol bft, {NEEDS_BYZANTINE}")
         return 0, 0
     try:
         stop, lie = committee_counts(nodes, stop, lie)

@@ -94,7 +94,8 @@ def test_a_leader_counts_only_with_a_quorum_that_it_reaches():
             return {"role": role, "term": term, "leader": leads, "members": ["n1", "n2", "n3"], "facts": {"leader": leads}}
 
         nodes = {name: {"status": view and own(name, *view), "lies": None} for name, view in views.items()}
-        return operate.leader_in({"nodes": nodes, "faults": {"p": {"kind": "partition", "pairs": blocked}}}, protocol, 1)
+        faults = {"p": {"kind": "partition", "pairs": blocked}}
+        return operate.leader_in({"nodes": nodes, "faults": faults}, protocol, 1, in_turn=protocol == "bft")
 
     agreed = dict.fromkeys(("n1", "n2", "n3"), (1, "n1"))
     for protocol in ("raft", "bft"):

@@ -43,7 +43,7 @@ def test_only_a_bft_member_can_be_declared_lost(tmp_path: Path) -> None:
     LocalCluster(tmp_path / "raft", nodes=1, machine="kv").init()
     code, output = declare(tmp_path / "raft", "n1")
     assert code == 2
-    assert "only a BFT member can rejoin" in output
+    assert "only a member with the protocol bft can rejoin" in output
     assert not list(tmp_path.glob("raft/nodes/n1/data/lost-*"))
 
 
@@ -64,7 +64,7 @@ def test_for_a_deployed_member_the_commands_for_its_machine_are_given(tmp_path: 
     in_pods, _ = deployment.create(tmp_path / "pods", kubernetes.members(4, 7000), kubernetes.Kubernetes("image"), **bft)
     others = {"a": SIGNS, "b": SIGNS, "c": SIGNS}
     monkeypatch.setattr(rejoining.blocking, "run", lambda _: others)
-    assert rejoining.is_bft(on_hosts.folder)
+    assert rejoining.can_rejoin(on_hosts.folder)
     steps = rejoining.instructions(on_hosts, "n2")
     assert steps["where"] == "as root on 127.0.0.2"
     assert steps["commands"][1].endswith("--declare-lost")

@@ -42,8 +42,8 @@ def test_unknown_nodes_and_strategies_are_refused_with_a_list_of_the_known_ones(
 
 
 def test_there_may_be_as_many_byzantine_nodes_as_the_committee_tolerates_and_none_with_raft() -> None:
-    check({}, NODES, None)
-    check({"n2": "silent"}, NODES, 1)
+    check({}, NODES, None, "raft")
+    check({"n2": "silent"}, NODES, 1, "bft")
     for liars, lie, words in (
         ({"n2": "silent", "n3": "late"}, 1, "2 Byzantine nodes (n2, n3) among 4: this cluster tolerates 1"),
         ({"n2": "silent"}, 0, "tolerates 0"),
@@ -52,5 +52,5 @@ def test_there_may_be_as_many_byzantine_nodes_as_the_committee_tolerates_and_non
         ({"n2": "fibs"}, 1, "no strategy 'fibs'"),
     ):
         with pytest.raises(ByzantineSetupError) as caught:
-            check(liars, NODES, lie)
+            check(liars, NODES, lie, "raft" if lie is None else "bft")
         assert words in str(caught.value)
