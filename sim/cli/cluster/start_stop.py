@@ -34,11 +34,11 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--stop", type=click.IntRange(0),
-            help="With bft: how many nodes may fail in total.  [default: (nodes - 1) / 3]",
+            help="With a BFT protocol: how many nodes may fail in total.  [default: (nodes - 1) / 3]",
         ),
         click.option(
             "--lie", type=click.IntRange(0),
-            help="With bft: how many of the failed nodes may lie instead of just stopping."
+            help="With a BFT protocol: how many of the failed nodes may lie instead of just stopping."
 "  [default: all, but at most (nodes - 1) / 3]",
         ),
     )  # fmt: skip
@@ -55,11 +55,11 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
     metavar="[FOLDER]",
     help="The cluster's folder. This is another way to give --folder.",
 )
-@click.option("--nodes", type=int, help="Number of nodes.  [default: 5; with bft 4]")
+@click.option("--nodes", type=int, help="Number of nodes.  [default: 5; with BFT 4]")
 @click.option(
     "--domains",
     type=int,
-    help="Number of power domains (groups of nodes that lose power together).  [default: 3; with bft one per node]",
+    help="Number of power domains (groups of nodes that lose power together).  [default: 3; with BFT one per node]",
 )
 @click.option(
     "--machine",
@@ -147,12 +147,12 @@ def _caller() -> int:
     metavar="[FOLDER]",
     help="The cluster's folder. This is another way to give --folder.",
 )
-@click.option("--nodes", type=int, help="Number of nodes, if the cluster is new.  [default: 5; with bft 4]")
+@click.option("--nodes", type=int, help="Number of nodes, if the cluster is new.  [default: 5; with BFT 4]")
 @click.option(
     "--domains",
     type=int,
     help="Number of power domains (groups of nodes that lose power together), if the cluster is new.  [default: 3; with "
-    "bft one per node]",
+    "BFT one per node]",
 )
 @click.option(
     "--machine",
@@ -164,7 +164,7 @@ def _caller() -> int:
 @click.option(
     "--byzantine",
     metavar="NODE:STRATEGY[,...]",
-    help="With bft: make nodes lie. For example, 2:equivocate lets n2 sign contradicting messages, and `none` makes all "
+    help="With BFT: make nodes lie. For example, 2:equivocate lets n2 sign contradicting messages, and `none` makes all "
     "nodes honest again.  [default: as at the last start]",
 )
 @set_option
