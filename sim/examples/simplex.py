@@ -500,7 +500,8 @@ def own_vote(seat: Seat, kind: str, round: int, digest: bytes) -> Votes:
 
 
 class Attack(ByzantineStrategy):
-    """Collects the certificates that its node sends, and calls `attack` whenever one of them ends a round."""
+    """Collects the certificates that its node sends, and calls `attack` whenever one of them ends a round. To readers it
+    claims that nothing has happened yet."""
 
     def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
@@ -510,7 +511,7 @@ class Attack(ByzantineStrategy):
         if isinstance(message, Votes) and len(message.signers) > 1 and message.round > self.seen[-1].round:
             self.seen.append(message)
             self.attack(message.round + 1, now)
-        return [(dest, message)]
+        return [(dest, replace(message, round=0) if isinstance(message, ReadReply) else message)]
 
     def attack(self, round: int, now: int) -> None:
         raise NotImplementedError
@@ -573,7 +574,7 @@ class BadBlocks(Attack):
 
 
 class Forge(Attack):
-    """As the leader, it sends certificates that its peers must reject. It also claims to readers that nothing has happened."""
+    """As the leader, it sends certificates that its peers must reject."""
 
     name = "forge"
 
@@ -615,9 +616,6 @@ class Forge(Attack):
         return replace(suitable[-1], kind=kind, round=round, digest=digest)
 
     def incoming(self, sender: str, message: Any, now: int) -> list[tuple[str, Any]]:
-        if isinstance(message, ReadRequest):
-            self.send(sender, ReadReply(message.token, 0))
-            return []
         for peer, block in self.blocks.items():
             if isinstance(message, Votes) and message.round == block.round and message.kind != SKIP:
                 self.send(peer, replace(message, digest=block.digest()))  # as if it were a vote for that peer's block

@@ -44,7 +44,7 @@ def counted_as(fault: Fault) -> str:
 
 def menu(options: Options) -> list[str]:
     """Returns every label that can be drawn with these options: a kind, or a kind with one of its variants."""
-    strategies = subjects.protocol(options.protocol).strategy_names
+    strategies = options.strategies or subjects.protocol(options.protocol).strategy_names
     return [one for name in drawable(options) for one in _labels(name, strategies if name == "byzantine" else ())]
 
 

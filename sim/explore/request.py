@@ -153,7 +153,7 @@ def check(request: Request) -> None:
         raise FaultError("--members: impossible with this protocol, or with --theme")
     check_plan(request, request.plan(0))
     possible = drawable(request.drawn_from)
-    for kind in options.kinds:
+    for kind in options.bare_kinds:
         if kind not in possible:
             raise FaultError(f"--fault {kind}: this fault is impossible with the other options")
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import max_witnesses
+from node.io.schema import suggest
 from sim.explore.machines import with_machine
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
@@ -49,6 +50,7 @@ hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faul
 ROUNDS: Final = 4
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
+_WITH_STRATEGY: Final = "byzantine "
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -62,7 +64,7 @@ class Options:
     """Number of nodes. If it is 0, the protocol chooses a number for each seed."""
     clients: int = 5
     kinds: tuple[str, ...] = ()
-    """Kinds of faults to draw from. Empty: all."""
+    """Kinds of faults to draw from. Empty: all. `byzantine NAME` stands for the kind `byzantine` with only this strategy."""
     without: tuple[str, ...] = ()
     """Kinds of faults to exclude."""
     over_budget: bool = False
@@ -74,6 +76,16 @@ class Options:
     themes: tuple[str, ...] = ()
     """The user's own functions that choose all faults of a run, as `module:function` (`sim.faults.themes`). If there are
     any, each run uses one of them."""
+
+    @property
+    def strategies(self) -> tuple[str, ...]:
+        """The strategies that `kinds` names."""
+        return tuple(kind.removeprefix(_WITH_STRATEGY) for kind in self.kinds if kind.startswith(_WITH_STRATEGY))
+
+    @property
+    def bare_kinds(self) -> tuple[str, ...]:
+        """`kinds` without the names of strategies."""
+        return tuple(dict.fromkeys(_WITH_STRATEGY.strip() if kind.startswith(_WITH_STRATEGY) else kind for kind in self.kinds))
 
 
 def usual_nodes(protocol: str) -> int:
@@ -96,7 +108,7 @@ def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHA
 
 
 def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
-    for kind in (*options.kinds, *options.without):
+    for kind in (*options.bare_kinds, *options.without):
         if kind not in KINDS:
             raise FaultError(not_in_plans(kind, KINDS))
     rng = Streams(seed).fresh("plan")
@@ -198,7 +210,11 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     expendable = names[subject.vital :]
     damageable = rng.sample(expendable, min(max_damaged, len(expendable)))
     # Byzantine nodes are chosen among the damageable nodes, so both count towards the same budget.
-    return Topology(names, places, damageable, damageable[: subject.liars(plan.nodes)], subject.strategy_names)
+    for name in options.strategies:
+        if subject.byzantine and name not in subject.strategy_names:
+            raise FaultError(f"no strategy {name!r}; {suggest(name, subject.strategy_names)}")
+    liars = damageable[: subject.liars(plan.nodes)]
+    return Topology(names, places, damageable, liars, options.strategies or subject.strategy_names)
 
 
 def _with_shortcuts(plan: Plan) -> Plan:
@@ -342,7 +358,7 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 def _allowed(topology: Topology, options: Options) -> list[str]:
     """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members,
     older disks and limping nodes are among them only if the user asks for these kinds."""
-    known = [name for name in (options.kinds or KINDS) if name not in options.without]
+    known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
     if not options.kinds:

@@ -26,6 +26,8 @@ MEMBERS_AGAIN_US: Final = 300_000
 """Microseconds after which a change of the members is requested again."""
 READ_TIMEOUT_US: Final = 200_000
 """Deadline of a linearizable read in microseconds."""
+BYZANTINE_READ_TIMEOUT_US: Final = 1_500_000
+"""The same for a plugin that tolerates Byzantine members. Its reads may have to wait for several rounds of an idle chain."""
 ATTACK_SHARE: Final = 0.6
 """Share of the runs with hostile clients in which one of them attacks again after the scheduled faults."""
 QUERY_WAIT_US: Final = 100_000
@@ -321,6 +323,7 @@ class Healing:
         world = self._world
         client = world.clients[0]
         asked: dict[str, Operation | None] = dict.fromkeys(world.able_to_serve())
+        timeout_us = BYZANTINE_READ_TIMEOUT_US if world.protocol.byzantine and is_plugin(world.plan.protocol) else READ_TIMEOUT_US
 
         def unanswered() -> list[str]:
             found = []
@@ -328,8 +331,8 @@ class Healing:
                 if operation is not None and operation.outcome == "ok":
                     continue
                 found.append(name)
-                if operation is None or world.timeline.now - operation.invoke > 2 * READ_TIMEOUT_US:
-                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, READ_TIMEOUT_US)
+                if operation is None or world.timeline.now - operation.invoke > 2 * timeout_us:
+                    asked[name] = client.ask(name, Consistency.LINEARIZABLE, timeout_us)
             return found
 
         enough = 1 if world.protocol.vital else len(asked)
@@ -338,7 +341,7 @@ class Healing:
             raise Violation(
                 "linearizable reads",
                 f"{', '.join(silent)}: no read answered within {self._limit}, although everything is repaired; "
-                "followers must serve read barriers, too",
+                f"followers must serve read barriers, too, and each read waits for only {timeout_us // 1000} ms",
                 silent,
             )
 

@@ -147,6 +147,7 @@ class Host(Receiver):
         """If set: (sender, message) -> whether a message from another node reaches the replica."""
         self.lied = False
         """Whether the node has ever been Byzantine. Oracles accept whatever such a node sends."""
+        self._traced_round = -1
         self.judged = True
         """False if the node was Byzantine in a way that may have confused its own core. It may then crash, stall or have any
         state. The strategies against the built-in protocol leave the replica correct, so there it is still judged."""
@@ -514,6 +515,9 @@ class Host(Receiver):
         """Add the log indexes to the trace if they have changed, and the rarely taken branches reached since the last turn."""
         view, now = replica.core.observe(), self._timeline.now
         reach = (view.last_index, view.durable_index, view.commit_index, replica.state.applied_index)
+        if view.term != self._traced_round and self.world.protocol.byzantine and is_plugin(self.world.plan.protocol):
+            self._traced_round = view.term  # such a core does not report its rounds with `Out.changed`
+            trace.tell(now, "role", self.name, role=view.role, term=view.term, leader=leader_in(view))
         trace.tell_log(now, self.name, reach)
         trace.tell_marks(now, self.name, marks.reached())
 
@@ -539,7 +543,7 @@ class Host(Receiver):
         world, view = self.world, self.view
         assert view is not None
         if world.trace is not None:
-            world.trace.tell(world.timeline.now, "role", self.name, role=view.role, term=view.term, leader=view.leader)
+            world.trace.tell(world.timeline.now, "role", self.name, role=view.role, term=view.term, leader=leader_in(view))
         for hook in world.observers.changed:
             hook(self, view)
 
@@ -999,13 +1003,19 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes
 
 
+def leader_in(view: CoreView) -> str | None:
+    """Returns who leads. With BFT, `CoreView.leader` is always the node itself, because every member accepts requests."""
+    leader: str | None = view.facts.get("leader", view.leader)
+    return leader
+
+
 def of_host(host: Host) -> str:
     """Returns one line: what a node is doing, and what blocks it."""
     if host.replica is None:
         return f"{host.name}: {'; '.join(obstacles(host))}"
     view = host.replica.core.observe()
     facts = [
-        f"{host.name}: {view.role}, term {view.term}, vote {view.voted_for}, leader {view.leader}",
+        f"{host.name}: {view.role}, term {view.term}, vote {view.voted_for}, leader {leader_in(view)}",
         f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}",
         f"applied {host.replica.state.applied_index}",
     ]

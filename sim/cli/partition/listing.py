@@ -16,6 +16,8 @@ from sim.scenario import scenario
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.observers import Observer
+from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.slots import OneValuePerSlot
 from sim.virtual.oracles.standard import STANDARD
 
 
@@ -35,11 +37,11 @@ def _description(kind: type[Observer]) -> str:
 
 def _oracles() -> dict[str, str]:
     own = [kind for name in ("raft", "bft") for kind in subjects.protocol(name).oracles]
-    return {kind.name: _description(kind) for kind in (*STANDARD, *own)}
+    return {kind.name: _description(kind) for kind in (*STANDARD, *own, SignedLog, OneValuePerSlot)}
 
 
 def _protocols() -> dict[str, str]:
-    bring = "your own: a class `Class(node, members, rng)` like consensus.core.Core, or a sim.virtual.subjects.ProtocolSubject"
+    bring = "your own: a subclass of ridethrough.Core, with `byzantine = True` if it tolerates liars, or a ProtocolSubject"
     return {
         "raft": "the project's Raft with its default timeouts",
         "bft": "the project's BFT protocol, with signed requests and Byzantine nodes",

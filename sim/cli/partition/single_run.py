@@ -5,15 +5,18 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import signal
 import sys
 import time
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from node.io.config.plugins import is_plugin
 from node.io.documents import UnreadableFile
 from node.io.schema import shown
 from node.io.terminal import echo
@@ -71,11 +74,15 @@ def load_plan(what: str, request: Request) -> tuple[Plan, str]:
                 f"{shown(what)} is neither a seed nor a file that can be read: {error.__cause__.reason}"
             ) from None
         raise
+    line = plan_line(request, path)
+    if is_plugin(plan.protocol) and is_plugin(request.options.protocol):  # this is how an author checks a repair
+        plan = replace(plan, protocol=request.options.protocol)
+        line += f" --protocol {shlex.quote(plan.protocol)}"
     try:
         check_plan(request, plan)
     except (SubjectError, FaultError) as error:
         raise ScheduleError(f"{what}: {error}") from error
-    return request.suited(plan), plan_line(request, path)
+    return request.suited(plan), line
 
 
 @click.command("replay")
@@ -105,7 +112,8 @@ def replay_(
     """Run one seed, or a saved plan, and show the run in detail.
 
     A plan describes one run: the cluster, its load and its faults. A seed gives the same plan as in `explore` only with the same
-    options, so copy the command that `explore` has printed."""
+    options, so copy the command that `explore` has printed. A saved plan ignores these options, except that --protocol runs it
+    with another protocol of your own."""
     if at is not None and around is None:
         raise click.UsageError("--at needs --around MS: how long before and after this time events are shown")
     if hash_only and report is not None:

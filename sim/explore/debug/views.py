@@ -11,7 +11,7 @@ from consensus.core import EntryKind, Record, entry_position
 from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
-from sim.virtual.host import DiskLanes, Host, obstacles, of_host
+from sim.virtual.host import DiskLanes, Host, leader_in, obstacles, of_host
 from sim.virtual.network import Link
 from sim.virtual.trace import Moment, note_of
 
@@ -77,7 +77,7 @@ def state_of(run: PausedRun, node: str) -> dict[str, Any]:
     }
     if host.replica is not None:
         view = host.replica.core.observe()
-        row |= {"role": view.role, "vote": view.voted_for, "leader": view.facts.get("leader", view.leader), **numbers(host)}
+        row |= {"role": view.role, "vote": view.voted_for, "leader": leader_in(view), **numbers(host)}
         row["first"], row["match"] = view.first_index, view.match_index
     return row
 

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus.hashing import BLAKE3, SHA256
+from node.io.config.plugins import is_plugin
 from node.protocol import (
     Answer,
     Consistency,
@@ -71,6 +72,8 @@ class BftClient(Client):
         self.enough = enough
         links = world.plan.weather
         self._query_wait = max(QUERY_WAIT_US, _HOPS * (links.low + links.spread))
+        self._is_patient = is_plugin(world.plan.protocol)
+        """Whether a query waits as long as its deadline. A user's protocol may need many rounds to answer one."""
         self._opened_reports: dict[str, tuple[int, int, int, bytes]] = {}
         """Node -> the new session, as this node has reported it."""
         self._outcomes: dict[int, dict[str, tuple[int, int, bytes, bytes]]] = {}
@@ -149,7 +152,10 @@ class BftClient(Client):
         self._queries[request] = asked
         for name in self.world.names:
             self._connection(name).to_node(asked.message)
-        self.world.timeline.after(self._query_wait, self._retry_query, request)
+        self.world.timeline.after(self._wait_for(asked.message), self._retry_query, request)
+
+    def _wait_for(self, query: Query) -> int:
+        return max(self._query_wait, query.timeout_us) if self._is_patient else self._query_wait
 
     def _retry_query(self, request: int) -> None:
         asked = self._queries.pop(request, None)
@@ -323,6 +329,8 @@ class BftClient(Client):
             if (other.index, other.chain, other.result) == (message.index, message.chain, message.result)
         ]
         if len(same) < self.enough:
+            if self._is_patient and len(asked.said) == len(self.world.names):
+                self._retry_query(message.request)  # all have answered, each from another state
             return
         del self._queries[message.request]
         # At least one of these nodes is honest, so the answer is at most as old as the highest reported age.

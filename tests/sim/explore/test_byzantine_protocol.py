@@ -16,6 +16,7 @@ from ridethrough import ByzantineStrategy
 from sim.cli.partition import output
 from sim.examples import simplex
 from sim.examples.simplex import SKIP, Simplex
+from sim.explore.coverage import menu
 from sim.explore.request import Request
 from sim.explore.shrink import simpler_params
 from sim.explore.summary import Summary
@@ -29,6 +30,7 @@ from sim.virtual import plan as plans
 from sim.virtual import subjects
 from sim.virtual.plan import Load, Plan
 from sim.virtual.result import CONFLICTS, SIGNATURES_SEEN
+from sim.virtual.trace import Trace
 from sim.virtual.world import observed
 
 SIMPLEX = "sim.examples.simplex:Simplex"
@@ -101,6 +103,44 @@ def test_campaigns_draw_twins_and_amnesia_for_a_plugin_and_only_on_request_for_t
     variants = {fault.params["variant"] for plan in drawn for fault in plan.schedule if fault.kind == "byzantine"}
     assert variants == set(strategies_of(SIMPLEX))
     assert all(plans.loads(plans.dumps(plan)) == plan for plan in drawn[:20])
+
+
+def test_a_campaign_can_be_limited_to_one_strategy():
+    options = Options(protocol=SIMPLEX, nodes=4, kinds=("byzantine forge",))
+    assert {fault.params["variant"] for seed in range(3) for fault in draw(seed, options).schedule} == {"forge"}
+    assert menu(options) == ["byzantine forge"]
+    with pytest.raises(FaultError, match="did you mean 'forge'"):
+        draw(0, replace(options, kinds=("byzantine forg",)))
+
+
+def test_the_trace_shows_each_round_with_its_leader():
+    trace = Trace()
+    observed(plan_with("", seconds=0.3), trace).run()
+    seen = {(moment.data["term"], moment.data["leader"]) for moment in trace.moments if moment.kind == "role"}
+    assert {(1, "n2"), (2, "n3"), (3, "n4")} <= seen
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+def test_a_protocol_whose_reads_take_half_a_second_passes(monkeypatch):
+    plain = Simplex._finish_reads
+
+    def slowly(self, now, out):
+        if all(now > read.expires - 2 * self.round_timeout + 500_000 for read in self.reads.values()):
+            plain(self, now, out)
+
+    monkeypatch.setattr(Simplex, "_finish_reads", slowly)
+    monkeypatch.setattr(Simplex, "__init__", with_long_rounds(Simplex.__init__))
+    result = run(plan_with("", seconds=0.3))
+    assert result.outcome == "ok", result.text
+
+
+def with_long_rounds(plain):
+    def init(self, seat, rng):
+        plain(self, seat, rng)
+        self.round_timeout = 1_000_000
+
+    return init
 
 
 # ------------------------------------------------------------------------------------------------------------ adversaries
@@ -239,6 +279,8 @@ def test_a_scenario_of_twins_is_saved_as_a_plan_that_fails_in_the_same_way(tmp_p
     saved = partition(tmp_path, *failure["replay"].partition(" partition ")[2].split(), "--save", "plan.json")
     assert failure["text"] in saved.stdout
     assert json.loads(partition(tmp_path, "replay", "plan.json", "--json").stdout)["text"] == failure["text"]
+    (tmp_path / "repaired.py").write_text(Path(simplex.__file__).read_text())
+    assert partition(tmp_path, "replay", "plan.json", "--protocol", "repaired:Simplex").returncode == 0
 
 
 @pytest.mark.medium
