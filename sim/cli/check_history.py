@@ -208,13 +208,15 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
     colour = {Outcome.LINEARIZABLE: "green", Outcome.NOT: "red", Outcome.UNDECIDED: "yellow"}[verdict.outcome]
     heading = f"{printable(loaded.source)}: {verdict.outcome.value}"
     console.print(Text(heading, style=f"bold {colour}"), soft_wrap=True)
-    counted = len(verdict.cells)
+    keys = sum(cell.key is not None for cell in verdict.cells)
+    on_keys = f" on {keys:,} key{'s' if keys != 1 else ''}" if keys else ""
     console.print(
-        f"{verdict.operations:,} operations on {counted:,} cell{'s' if counted != 1 else ''} ({loaded.unanswered:,} without an "
-        f"answer; {loaded.failed:,} more failed and were ignored), model {loaded.model}, format {loaded.format}; "
-        f"{verdict.seconds:.3f} s",
+        f"Checked {verdict.operations:,} operations{on_keys} in {verdict.seconds:.3f} s, {loaded.unanswered:,} of them without "
+        f"an answer (model {loaded.model}, format {loaded.format}).",
         soft_wrap=True,
     )
+    if loaded.failed:
+        console.print(f"{loaded.failed:,} more failed, and were left out.", soft_wrap=True)
     if left_out := passed_over(loaded):
         console.print(Text(f"ignored: {left_out}"), soft_wrap=True)
     for note in notes:
@@ -232,9 +234,11 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
             name = " " * len(name)
         lines = timeline(loaded.ops, cell, max(console.width, 80)) if cell.outcome is not Outcome.UNDECIDED else []
         if lines:
-            about = "up to the point of failure" if cell.failed is not None else "the first operations"
+            about = "The operations up to the failure" if cell.failed is not None else "The first operations"
             console.print(
-                f"\n{about}; ● operation takes effect, ▸ never returned; numbers: position in the linearization", style="dim"
+                f"\n{about}, numbered in the order in which they take effect (●). ▸ marks one that never returned.",
+                style="dim",
+                soft_wrap=True,
             )
         for text, illegal in lines:
             console.print(Text(text, style="bold red" if illegal else ""), soft_wrap=True)

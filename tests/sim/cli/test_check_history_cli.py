@@ -91,7 +91,7 @@ def test_a_history_without_operations_of_clients_is_refused() -> None:
     ("text", "words"),
     [
         ("0 :invoke :read nil\n0 :fail :read nil", "1 more failed"),
-        ("0 :invoke :write 1\n0 :info :write :timed-out", "1 without an answer"),
+        ("0 :invoke :write 1\n0 :info :write :timed-out", "1 of them without an answer"),
     ],
 )
 def test_a_history_without_successful_operations_passes_with_the_remark_that_nothing_was_checked(text: str, words: str) -> None:

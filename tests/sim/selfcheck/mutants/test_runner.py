@@ -264,7 +264,7 @@ def test_the_commands_that_replay_and_shrink_print_for_a_mutant_fail_again(tmp_p
         command = [sys.executable, "scripts/partition.py", *words]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
         lines = [line for line in done.stdout.splitlines() if " scripts/partition.py " in line]
-        return done.returncode, shlex.split(lines[-1])[2:]
+        return done.returncode, shlex.split(lines[-1].partition(" scripts/partition.py ")[2])
 
     as_mutant = ["--mutant", "vote-does-not-wait"]
     assert partition("replay", "0", *as_mutant) == (1, ["replay", "0", "--on-crash", "go-on", *as_mutant])
