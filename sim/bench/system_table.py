@@ -158,9 +158,9 @@ def _untested(row: Row, verdicts: Mapping[str, RunVerdict]) -> list[str]:
         # Only a partition gives a replica the chance to be stale, whatever the drills with cuts have checked.
         if row.linearizable is None:
             made.discard(_LINEARIZABLE)
-        runs.append({_LINEARIZABLE: f"Not tested: whether reads can be stale (the drill {ISOLATION} has no result)."})
+        runs.append({_LINEARIZABLE: f"Not tested: whether reads can be stale, because the drill {ISOLATION} has no result."})
         if row.write_outage_ms is None:
-            runs.append({FAILED_OVER: f"Not tested: a failover (the drill {LEADER_DARK} has no result)."})
+            runs.append({FAILED_OVER: f"Not tested: whether a failover works, because the drill {LEADER_DARK} has no result."})
     topics = (*_PROMISES, UNSYNCED, UNFLUSHED, FAILED_OVER)
     return never_tested(({name: run[name] for name in topics if name in run} for run in runs), made)
 

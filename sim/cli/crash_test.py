@@ -42,47 +42,67 @@ class _Cuts(click.ParamType[int | str]):
 @click.command(TOOL)
 @system_option
 @click.option(
-    "--run", metavar="CMD", help="Instead of --system: a command that writes, and prints a line for each acknowledged write."
+    "--run",
+    metavar="CMD",
+    help="Test this command instead of a --system. It must print a line for each write that it acknowledges.",
 )
 @click.option(
-    "--check", metavar="CMD", help="With --run: judges the folder after a cut; gets the lines so far on standard input."
+    "--check", metavar="CMD", help="Command that checks the data after a cut. It reads the lines of --run from standard input."
 )
-@click.option("--setup", metavar="CMD", help="With --run: prepares the folder. The cuts then cover --run from its start.")
+@click.option(
+    "--setup",
+    metavar="CMD",
+    help="Command that prepares the folder for --run. With it, cuts also come before the first line of --run.",
+)
 @click.option("--cuts", type=_Cuts(), default=crash.CUTS, show_default=True, help="How many crash states to try, or `all`.")
-@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Decides what is written, and when to cut.")
-@click.option("--jobs", type=click.IntRange(1, 64), help="Disks at the same time.  [default: by the cores; with --run: 1]")
-@click.option("--seconds", type=Finite(), help=f"How long a program writes at most.  [default: {crash.SECONDS:g}]")
-@click.option("--timeout", type=Finite(), help=f"Seconds for a program's start, and for --check.  [default: {crash.TIMEOUT_S:g}]")
-@click.option("--losses", type=Names(tuple(LOSSES)), help=f"What cuts take of unflushed writes.  [default: {','.join(LOSSES)}]")
+@click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Seed for the writes and the cuts.")
+@click.option(
+    "--jobs", type=click.IntRange(1, 64), help="Number of cuts to check at once.  [default: depends on the cores; 1 with --run]"
+)
+@click.option("--seconds", type=Finite(), help=f"Longest time for which the program writes.  [default: {crash.SECONDS:g}]")
+@click.option(
+    "--timeout",
+    type=Finite(),
+    help=f"Seconds to wait for the program to start, and for --check to end.  [default: {crash.TIMEOUT_S:g}]",
+)
+@click.option(
+    "--losses",
+    type=Names(tuple(LOSSES)),
+    help=f"The ways in which a cut may lose writes that were not flushed.  [default: {','.join(LOSSES)}]",
+)
 @click.option(
     "--file-system",
     type=click.Choice(list(FILE_SYSTEMS)),
     help=f"File system to test on. Each one masks different bugs.  [default: {DEFAULT.name}]",
 )
-@click.option("--mount-options", metavar="OPTIONS", help="As for mount -o, such as data=writeback,noauto_da_alloc.")
+@click.option("--mount-options", metavar="OPTIONS", help="Options as for mount -o, such as data=writeback,noauto_da_alloc.")
 @click.option(
-    "--no-write-back", "write_back", flag_value=False, default=None, help="Leave out the second run, the one with write-back."
+    "--no-write-back",
+    "write_back",
+    flag_value=False,
+    default=None,
+    help="Record only the first run, in which no write-back is provoked.",
 )
-@click.option("--size", type=int, metavar="MIB", help=f"Size of a program's disk.  [default: {crash.SIZE_MIB}]")
-@click.option("--out", type=click.Path(path_type=Path), help="Folder for a program's results.  [default: runs/<time>-crash-...]")
+@click.option("--size", type=int, metavar="MIB", help=f"Size of the test's disk.  [default: {crash.SIZE_MIB}]")
+@click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-crash-...]")
 @click.option("--recording", type=click.Path(path_type=Path), help="Replay the recording of a failed test, in this folder.")
-@click.option("--cut", type=int, metavar="NUMBER", help="With --recording: only this cut.")
+@click.option("--cut", type=int, metavar="NUMBER", help="Replay only this cut of the --recording.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def main(as_json: bool, **options: Any) -> None:
-    """Crash-test a program: cut the power of a real file system under it. Needs root, FUSE and loop devices.
+    """Cut the power of a real file system under a program, and check its data. Needs root, FUSE and loop devices.
 
-    The program is recorded twice, each time on a new disk. During the second run, the kernel's write-back is provoked. With
-    --system, the program must start again after each cut, and have all that it had acknowledged.
-
-    The disks that a power cut can leave are its crash states. The test lists them, and tries dangerous and unusual ones first. If
-    one fails, it names the cause, and packs an archive for the program's maintainer.
+    The test runs the program twice on a disk that records every write. During the second run, it makes the kernel write unsynced
+    data back early. It then builds the disks that a power cut could have left, which are called crash states, and tries the most
+    dangerous ones first. With --system, the program must start on each of them and still have every acknowledged write. If a cut
+    fails, the test names the cause and packs an archive for the program's maintainer.
 
     --setup, --run and --check are shell commands. They start in the data folder, $RIDETHROUGH_DATA, so name your own files with
-    their full path. --check gets the lines that --run had printed before the cut, also in the file $RIDETHROUGH_ACKNOWLEDGED. Any
-    exit code but 0 is a failure; 10 means a lost write, 11 that the program does not start, 12 wrong data.
+    their full path. --check gets the lines that --run had printed before the cut, on standard input and in the file
+    $RIDETHROUGH_ACKNOWLEDGED. It fails with any exit code but 0. Use 10 for a lost write, 11 if the program does not start, and
+    12 for wrong data.
 
-    Exit codes: 0 no promise was broken, 1 a promise was broken, 2 bad input, the test proves nothing, or this machine lacks
-    something. After Ctrl-C, the failures so far are reported, and the recording is kept."""
+    The test exits with 0 if no cut failed, and with 1 if one did. It exits with 2 if the input is bad, this machine lacks
+    something, or the test proves nothing. Ctrl-C reports the failures found so far, and keeps the recording."""
     if all(options[name] is None for name in ("system", "run", "check")):
         command_line.fail(TOOL, BAD_INPUT, "name the program: --system, such as --system sqlite, or --run and --check", as_json)
     plugins.search_current_folder()

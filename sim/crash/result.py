@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +18,8 @@ RESULT: Final = "result.json"
 INTERRUPTED: Final = 130
 """The exit code after Ctrl-C."""
 _LISTED_CUTS: Final = 10
+_NOT_CHECKED: Final = "not checked: "
+"""The beginning of a note about a limit of the test."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -82,7 +84,7 @@ class CrashCause:
         yield f"{title}: {self.text or 'The evidence does not show why these cuts failed.'}"
         yield from (f"  {sentence}" for sentence in (self.remedy, self.evidence) if sentence)
         if len(self.cuts) > 1:
-            yield f"  This group has {count(len(self.cuts), 'cut')}: {listed([str(cut) for cut in self.cuts], _LISTED_CUTS)}."
+            yield f"  {count(len(self.cuts), 'cut')} failed in this way: {listed([str(cut) for cut in self.cuts], _LISTED_CUTS)}."
         yield from example.lines()
         if self.archive is not None:
             yield f"  for the program's maintainer: {self.archive}" + (f" ({self.archive_doubt})" if self.archive_doubt else "")
@@ -143,7 +145,7 @@ class CrashResult:
             lines += ["", *cause.lines(title if cause.text else "No clear cause", by_cut[cause.example])]
         if self.failures:
             lines += ["", f"All failed cuts are in {self.folder / RESULT}."]
-        return "\n".join([*lines, *(f"note: {note}" for note in self.notes), self.summary]).lstrip("\n")
+        return "\n".join([*lines, *_note_lines(self.notes), self.summary]).lstrip("\n")
 
     @property
     def exit_code(self) -> int:
@@ -161,6 +163,14 @@ class CrashResult:
         if self.interrupted:
             more["error"] = "interrupted"
         return json.dumps({**asdict(self), **more}, default=str)
+
+
+def _note_lines(notes: Sequence[str]) -> list[str]:
+    """What was not checked comes last, so that it stands next to the verdict."""
+    limits = [f"Not checked: {note.removeprefix(_NOT_CHECKED)}" for note in notes if note.startswith(_NOT_CHECKED)]
+    lines = [*(f"Note: {note}" for note in notes if not note.startswith(_NOT_CHECKED)), *limits]
+    # A note of several lines ends with the output of a program.
+    return [line if "\n" in line or line.endswith(".") else f"{line}." for line in lines]
 
 
 class CrashTestInterrupted(KeyboardInterrupt):

@@ -96,10 +96,7 @@ class ShellSubject:
             raise CrashTestError(with_output(text, list(finding.details)))
 
     def not_covered(self, names: Sequence[str]) -> str:
-        return (
-            f"no cut came before the first line of --run, so its changes to {listed(names)} until then were not interrupted. "
-            "With --setup, the cuts cover the whole run"
-        )
+        return f"not checked: changes to {listed(names)} before the first line of --run, because only --setup allows cuts there"
 
     def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
         (folder / "acknowledged").write_bytes(_lines_before(run, position))
@@ -209,9 +206,9 @@ class ShellSubject:
         again = self._ask(run, run.end, self.timeout)
         run.check_repeats = again is None
         # --run may count on an empty folder, and nothing says how its new lines would relate to the old ones.
-        run.notes.append("not checked: writes after a recovery, unless --check itself writes, restarts and reads")
+        run.notes.append("not checked: writes after a recovery, unless your --check makes some and reads them back")
         if again is not None:
-            run.notes.append(f"not checked: a restart after a recovery, or a cut during one; when run twice, {again.text}")
+            run.notes.append(f"not checked: a restart after a recovery or a cut during one, because on a second try {again.text}")
         self._find_what_the_check_sees(run)
 
     def _find_what_the_check_sees(self, run: RecordedRun) -> None:
@@ -225,7 +222,7 @@ class ShellSubject:
             sees_damage = self._ask(run, run.end, seconds) is not None
         run.check_is_blind = not sees_damage
         if sees_damage:
-            run.notes.append("not checked: lost writes; --check rejects damaged files, but it also accepts an empty folder")
+            run.notes.append("not checked: lost writes, because --check also accepts an empty folder")
 
     def with_timeout(self, seconds: float) -> ShellSubject:
         hasty = copy.copy(self)

@@ -98,7 +98,7 @@ class SystemSubject:
         pass
 
     def not_covered(self, names: Sequence[str]) -> str:
-        return f"no cut came during the program's first start and create(), which changed {listed(names)}"
+        return f"not checked: cuts during the program's first start and create(), which changed {listed(names)}"
 
     def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
         kind, module = type(self._system), self._module
@@ -251,7 +251,7 @@ class SystemSubject:
                 with self._start() as program:
                     found = in_child(read, program, 2 * self.timeout + 5 * run.read_s)
             except (NoAnswer, CrashTestError) as error:
-                run.notes.append(f"not checked: whether all its data is in node.data; in an empty one, {error}")
+                run.notes.append(f"not checked: whether all its data is in node.data, because in an empty one {error}")
                 return
         if kept := sum(found.get(write.key) == write.value for write in run.writes):
             raise CrashTestError(

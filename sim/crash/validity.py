@@ -62,11 +62,11 @@ def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator
         return
     run = max(runs, key=lambda run: (sum(value_sizes(run)), run.end - run.first))
     which = "the run" if len(runs) == 1 else "the larger run"
-    disk = f"the disk got {_size(run.end - run.first)}"
+    writes = len(run.acknowledgements())
+    text = f"{which} acknowledged {writes:,} write{'s' * (writes != 1)}"
     if sizes := value_sizes(run):
-        yield f"{which} wrote {_size(sum(sizes))} of values, the largest of {_size(max(sizes))}; {disk}"
-    else:
-        yield f"during {which}, {disk}" if run.from_start else f"after the first line of {which}, {disk}"
+        text += f" ({_size(sum(sizes))} of values, the largest of {_size(max(sizes))})"
+    yield f"{text}, and sent {_size(run.end - run.first)} to the disk"
 
 
 def value_sizes(run: RecordedRun) -> list[int]:

@@ -150,16 +150,13 @@ def _void_reasons(evidence: Evidence) -> tuple[str, ...]:
 def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str]:
     for run in evidence.runs:
         yield from run.recorded.notes
-    if evidence.judged():
-        runs = "the run has" if len(evidence.runs) == 1 else f"the {len(evidence.runs)} runs have"
-        yield f"{runs} {count(sum(len(run.recorded.acknowledgements()) for run in evidence.runs), 'acknowledged write')}"
     yield from validity.notes([run.recorded for run in evidence.runs if run.outcomes], evidence.undecided())
     doubts = [outcome.doubt for outcome in evidence.outcomes() if outcome.doubt]
     yield from doubts[:1]
     if second_cuts := sum(outcome.second_cuts for outcome in evidence.outcomes()):
-        yield f"{count(second_cuts, 'more cut')} came while the program recovered"
+        yield f"the power was also cut {count(second_cuts, 'time')} while the program recovered"
     elif evidence.judged() and not failures and not doubts:
-        yield f"no recovery was cut; that is tried after every {second_cut.EVERY}th cut, if the recovery writes anything"
+        yield f"not checked: a cut during a recovery, which is tried on every {second_cut.EVERY}th recovery if it writes anything"
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
         yield f"not counted: {count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
     if untried := evidence.planned_cuts - len(evidence.outcomes()):
@@ -170,7 +167,7 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
         elif failures:
             yield f"{untried:,} cuts were not tried, because {evidence.obstacle}"
     elif not failures and not any(run.write_back for run in evidence.runs):
-        yield "no cut was of a run during which write-back was provoked"
+        yield "not checked: early write-back by the kernel, because no run provoked it"
     buffered = next((run.recorded for run in evidence.runs if run.recorded.bursts), None)
     if buffered and not failures:
         how = "all at once" if buffered.bursts == 1 else f"in only {buffered.bursts:,} bursts"
@@ -180,7 +177,7 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
         )
     if failures and all(failure.loss == "sectors" for failure in failures) and len(evidence.judged()) > 1:
         yield "only torn 4 KiB blocks failed; for a disk that writes those atomically, leave `sectors` out of --losses"
-    rest = "--cuts all tries every crash state" if len(evidence.outcomes()) != evidence.states() else ""
+    rest = "to try every crash state, give --cuts all" if len(evidence.outcomes()) != evidence.states() else ""
     if failures:
         yield "; ".join(filter(None, [_coverage(evidence), rest]))
     elif rest and evidence.judged():

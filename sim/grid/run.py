@@ -131,7 +131,7 @@ class PreparedGrid:
         for task in waiting:
             shutil.rmtree(task.folder, ignore_errors=True)  # what an interrupted run has left
         if self.finished:
-            progress(f"{len(self.finished)} of them are there already")
+            progress(f"{len(self.finished)} of them were finished earlier")
         if not waiting:
             return
         began = time.monotonic()

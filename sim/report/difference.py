@@ -13,10 +13,8 @@ from sim.check.verdict import RunVerdict, checks_not_made, sentence, title_of
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import VERDICT, RunFolderError, read_facts, read_verdict
 
-"""The content of a run's `verdict.json`."""
-NOISE: Final = 0.05
-"""If a figure changes by a smaller share than this, the change means nothing: two runs of the same scenario (the description of
-an experiment) differ by as much."""
+_FAILED_CHECKS: Final = "checks that failed"
+_LOST_WRITES: Final = "acknowledged writes lost"
 
 
 @dataclass(slots=True, frozen=True)
@@ -30,15 +28,12 @@ class Row:
     """1 if higher is better, -1 if lower is better, 0 if neither."""
 
     @property
-    def verdict(self) -> str:
-        """Whether the second of two runs is `better` or `worse`. Empty if the values differ by less than `NOISE`, if one is
-        missing, if neither higher nor lower is better, or if there are more than two runs."""
-        first, last = self.values[0], self.values[-1]
-        if len(self.values) != 2 or first is None or last is None or not self.better:
-            return ""
-        if abs(last - first) <= NOISE * max(abs(first), abs(last)):
-            return ""
-        return "better" if (last - first) * self.better > 0 else "worse"
+    def is_worse(self) -> bool:
+        """Whether the second of two runs has failed in a way in which the first has not. That is all that two runs can show:
+        between seeds of one scenario, an outage or a 99th percentile easily differs by half."""
+        return (
+            self.name in (_FAILED_CHECKS, _LOST_WRITES) and len(self.values) == 2 and self.values[0] == 0 and bool(self.values[1])
+        )
 
 
 @dataclass(slots=True, frozen=True)
@@ -68,8 +63,8 @@ class RunComparison:
 
 # Each row: field of RunFigures, name for people, the factor that converts the field to the unit in this name, and `Row.better`.
 _FIGURES: Final[tuple[tuple[str, str, int, int], ...]] = (
-    ("failed_checks", "checks that failed", 1, -1),
-    ("acked_updates_lost", "acknowledged writes lost", 1, -1),
+    ("failed_checks", _FAILED_CHECKS, 1, -1),
+    ("acked_updates_lost", _LOST_WRITES, 1, -1),
     ("acked_updates", "acknowledged writes", 1, 0),
     ("writes_per_s", "acknowledged writes a second under load", 1, 0),
     ("write_p50_ms", "latency of writes, median, ms", 1, -1),

@@ -16,12 +16,12 @@ from sim.scenario import scenario as scenarios
 
 
 @click.command("map")
-@click.option("--jobs", type=click.IntRange(1, 64), help="Parallel simulations.  [default: one per core]")
+@click.option("--jobs", type=click.IntRange(1, 64), help="Number of simulations to run at once.  [default: one per core]")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def map_(jobs: int | None, as_json: bool) -> None:
     """Show the loads at which a cluster does not recover by itself.
 
-    Simulates three nodes, of which one is without power for a while."""
+    The command simulates three nodes under various loads, and cuts the power of one of them for various times."""
     from rich.progress import Progress
 
     from sim.incidents.overload import sweep
@@ -33,7 +33,8 @@ def map_(jobs: int | None, as_json: bool) -> None:
         echo(json.dumps([dataclasses.asdict(point) for point in points]))
         return
     echo(
-        f"share of requests answered in time, {sweep.AFTER_S} s after the power is back; columns: load in percent of the capacity"
+        f"Each number is the share of requests that are answered in time, {sweep.AFTER_S} s after the power is back.\n"
+        "The columns give the load in percent of the capacity."
     )
     for protected in (False, True):
         echo(f"\n{'with protections' if protected else 'without protections (common defaults)'}")
@@ -53,8 +54,8 @@ def map_(jobs: int | None, as_json: bool) -> None:
 def placement(site: Path, trials: bool, as_json: bool) -> None:
     """Analyse the power supply of a site, described in the TOML file SITE.
 
-    Prints which failures stop writes or ranking, which dependencies the power domains (nodes with a common power supply) share,
-    and a better placement of the nodes. Exit code 1 if a single failure stops writes."""
+    The command prints which failures stop writes or rankings, which parts of the supply several power domains depend on, and a
+    better placement of the nodes. The exit code is 1 if a single failure stops writes."""
     from rich.progress import Progress
 
     from sim.incidents import confirm

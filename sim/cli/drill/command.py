@@ -1,7 +1,7 @@
 """Cut the power and the network of a cluster under load, and check that no acknowledged write was lost.
 
-Exit codes: 0 every check passed, 1 a check failed, 2 bad input, 3 the run was not possible, 4 void (the run proves nothing, for
-example because a fault had no effect)."""
+The exit code is 0 if every check passed, 1 if a check failed, 2 for bad input, and 3 if the run was not possible. It is 4 if the
+run is void, which means that it proves nothing, for example because a fault had no effect."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SECTIONS: Final = {
     ),
     "Run many drills": (
         Entry("explore", "sim.cli.drill.explore", "Run drills with random faults, and shrink those that fail."),
-        Entry("grid", "sim.cli.drill.grid", "Vary keys of a scenario; get a table and plots."),
+        Entry("grid", "sim.cli.drill.grid", "Vary the settings of a scenario, and plot the results."),
     ),
     "Use the results": (
         Entry("compare", "sim.cli.drill.results", "Compare the settings, checks and figures of runs."),

@@ -41,38 +41,46 @@ _STYLES = {"passed": "green", "failed": "bold red", "void": "yellow", NOT_POSSIB
 )
 @click.option("--seeds", type=click.IntRange(1, MAX_SEEDS), default=10, show_default=True, help="Number of seeds.")
 @click.option("--first", type=click.IntRange(0, MAX_SEED), default=1, show_default=True, help="The first seed.")
-@click.option("--protocol", help="Protocol: raft, bft or your own as module:Class.  [default: the scenario's, or raft]")
-@click.option("--machine", help="State machine: ranking, kv, or your own as module:Class.  [default: the first two in turn]")
+@click.option("--protocol", help="Protocol to run: raft, bft, or your own as module:Class.  [default: the scenario's, or raft]")
+@click.option("--machine", help="State machine: ranking, kv, or your own as module:Class.  [default: ranking and kv in turn]")
 @system_option
-@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails a run, but a stale read does not.")
+@click.option(
+    "--allow-stale-reads", is_flag=True, help="With --system, do not fail a run for a stale read. A lost write still fails it."
+)
 @click.option(
     "--fault",
     "kinds",
     multiple=True,
     metavar="KIND",
-    help=f"Draw only this kind: {', '.join(WEIGHTS)}. May be repeated.  [default: all; with --system, not damage]",
+    help=f"Draw only faults of this kind: {', '.join(WEIGHTS)}. May be repeated.  [default: all, but no damage with --system]",
 )
 @click.option(
     "--world",
     type=click.Choice(drills.WORLDS),
     default=drills.LOCAL,
     show_default=True,
-    help="Where it runs; local: real processes; virtual: simulated time, network and disks.",
+    help="Run real processes (local), or simulate time, network and disks (virtual).",
 )
 @click.option("--stop-after", type=click.IntRange(0), default=0, help="Stop after this many failures.  [default: run all seeds]")
-@click.option("--shrink/--no-shrink", default=True, help="Make the first failure of each kind smaller.  [default: shrink]")
+@click.option("--shrink/--no-shrink", default=True, help="Remove the faults that a failure does not need.  [default: shrink]")
 @click.option(
     "--budget",
     type=command_line.Finite(0),
     default=SHRINKING_S,
     metavar="SECONDS",
-    help=f"Time for shrinking. A run that has begun is finished.  [default: {SHRINKING_S:g}]",
+    help=f"Time for shrinking. No new run begins after it.  [default: {SHRINKING_S:g}]",
 )
-@click.option("--repeat", type=click.IntRange(0, 100), default=3, show_default=True, help="Runs of each shrunk scenario.")
+@click.option(
+    "--repeat",
+    type=click.IntRange(0, 100),
+    default=3,
+    show_default=True,
+    help="How often to rerun each shrunk scenario, to see how reliably it fails.",
+)
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
-    help="Folder for the results; a campaign that it has already is resumed.  [default: runs/<time>-explore]",
+    help="Folder for the results. If it already holds a campaign, that one is resumed.  [default: runs/<time>-explore]",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the summary as JSON on standard output.")
 def explore(
@@ -95,7 +103,7 @@ def explore(
     """Run drills with random faults, and shrink those that fail.
 
     Each seed draws cuts and faults that overlap, and takes about half a minute, or a minute with --system. A failure is saved as
-    a scenario for `run`. After Ctrl-C, the failures so far are listed, and the exit code is 1 if there are any."""
+    a scenario that `drill run` can repeat. Ctrl-C lists the failures found so far, and exits with 1 if there are any."""
     options = DrillOptions(protocol=protocol, machine=machine, world=world, system=system, allow_stale_reads=allow_stale_reads)
     display = _Display()
     show = Progress(starts=display.starts, event=display.event, ends=display.ends, found=display.found)
@@ -104,7 +112,7 @@ def explore(
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
             campaign = Campaign(scenario, options, seeds=range(first, first + seeds), kinds=kinds, out=out, show=show)
-            console.print(Text(f"results go to {campaign.result.folder}"), soft_wrap=True)
+            console.print(Text(f"The results go to {campaign.result.folder}"), soft_wrap=True)
             with display.line:
                 campaign.run(stop_after=stop_after, shrinks=shrink, repeats=repeat, budget_s=budget)
     except (ScenarioError, DataError, SystemUnavailable) as error:
@@ -148,7 +156,9 @@ class _Display:
 
     def ends(self, run: Outcome) -> None:
         self.event("")
-        usual = f"{run.acknowledged_writes:,} writes" + "; the faults exceeded what is promised" * bool(run.beyond_promise)
+        usual = f"{run.acknowledged_writes:,} writes were acknowledged"
+        if run.beyond_promise:
+            usual += "; at times the faults were so severe that only safety was checked"
         line = wrapped(", ".join(run.failed) or "; ".join(run.reasons) or usual, console.width, f"  {run.outcome}: ")
         line.stylize(_STYLES[run.outcome], 2, 2 + len(run.outcome))
         console.print(line, soft_wrap=True)
@@ -159,12 +169,12 @@ class _Display:
 
 def _summary(result: Exploration) -> Iterator[Text]:
     width = console.width
-    effects = ", ".join(f"{kind} {result.effective[kind]} of {count}" for kind, count in result.drawn.most_common())
-    yield wrapped(effects, width, "took effect: ")
+    effects = ", ".join(f"{kind} ({result.effective[kind]} of {count})" for kind, count in result.drawn.most_common())
+    yield wrapped(f"Faults that took effect: {effects}.", width)
     for finding in result.findings:
         yield from _described(finding, width)
     yield from (wrapped(sentence, width) for sentence in result.not_tested)
-    counts = ", ".join(f"{result.outcomes[outcome]} {outcome}" for outcome in _STYLES if result.outcomes[outcome])
+    counts = ", ".join(_counted(result.outcomes[outcome], outcome) for outcome in _STYLES if result.outcomes[outcome])
     if result.exit_code == PASSED:
         mark = "PASSED"
         counts += "; see above for what was not tested" * bool(result.not_tested)
@@ -175,17 +185,23 @@ def _summary(result: Exploration) -> Iterator[Text]:
     else:
         mark = "NOT POSSIBLE" if result.outcomes[NOT_POSSIBLE] else "VOID"
         counts = "; ".join([counts, *result.void_reasons])
-    yield wrapped(f"{mark}: of {len(result.runs)} seed{'s' * (len(result.runs) > 1)}, {counts}", width)
-    yield Text(f"runs that did not pass: {result.folder / 'runs'}" if result.outcomes["passed"] < len(result.runs) else "")
+    yield wrapped(f"{mark}: {len(result.runs)} seed{'s' * (len(result.runs) > 1)} ran, of which {counts}", width)
+    if result.outcomes["passed"] < len(result.runs):
+        yield Text(f"The runs that did not pass are in {result.folder / 'runs'}")
+
+
+def _counted(seeds: int, outcome: str) -> str:
+    verb = "" if outcome in ("passed", "failed") else "was " if seeds == 1 else "were "
+    return f"{seeds} {verb}{outcome}"
 
 
 def _described(finding: Finding, width: int) -> Iterator[Text]:
     seeds = ", ".join(map(str, finding.seeds))
     where = "while shrinking seed" if finding.while_shrinking else f"in seed{'s' * (len(finding.seeds) > 1)}"
     yield wrapped(f"{finding.check} failed {where} {seeds}: {finding.detail}", width)
-    yield wrapped("; ".join(finding.faults), width, "  faults: ")
+    yield wrapped("; ".join(finding.faults), width, "  Faults: ")
     if len(finding.faults) > 1 and not finding.is_smallest:
         yield Text("  Fewer faults may be enough, because shrinking has not finished.")
     if finding.repeats:
-        yield Text(f"  it failed in {finding.repeats_failed} of {finding.repeats} further runs")
+        yield Text(f"  This scenario failed in {finding.repeats_failed} of {finding.repeats} further runs.")
     yield Text(f"  {finding.command}")

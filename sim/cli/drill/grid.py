@@ -37,30 +37,32 @@ MAX_LISTED: Final = 10
 
 
 @click.command()
-@click.argument("scenario", help="A name from `list`, or a TOML file.")
+@click.argument("scenario", help="A name from `drill list`, or a TOML file.")
 @click.option(
     "--vary",
     multiple=True,
     required=True,
     metavar="KEY=A,B,...",
-    help="A key of the scenario with its values. May be repeated; the first one is the horizontal axis of the plots.",
+    help="A key of the scenario, and the values to try. May be repeated. The first key is the horizontal axis of the plots.",
 )
 @click.option(
     "--seeds",
     type=click.IntRange(1, MAX_RUNS),
     default=SEEDS,
     show_default=True,
-    help=f"Run each combination with the seeds 1 to this; at most {MAX_RUNS} runs in all.",
+    help=f"Number of seeds for each combination. A grid may have {MAX_RUNS} runs in all.",
 )
 @click.option(
     "--world",
     type=click.Choice(WORLDS),
-    help="Where they run; virtual: simulated time, on all cores; local: real processes, one drill at a time.  "
+    help="Simulate the drills on all cores (virtual), or run real processes, one drill at a time (local).  "
     "[default: virtual; with --system local]",
 )
 @system_option
-@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails a run, but a stale read does not.")
-@click.option("--jobs", type=click.IntRange(1, 256), help="Parallel simulations.  [default: one per core]")
+@click.option(
+    "--allow-stale-reads", is_flag=True, help="With --system, do not fail a run for a stale read. A lost write still fails it."
+)
+@click.option("--jobs", type=click.IntRange(1, 256), help="Number of simulations to run at once.  [default: one per core]")
 @click.option("--engine", metavar="ADDRESS", help="Simulate on the dask.distributed cluster with this scheduler.")
 @click.option(
     "--format",
@@ -68,19 +70,19 @@ MAX_LISTED: Final = 10
     type=command_line.Names(FORMATS),
     default=CSV,
     show_default=True,
-    help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
+    help=f"Formats of the tables, separated by commas: {', '.join(FORMATS)}.",
 )
 @click.option(
     "--plot",
     "plots",
     multiple=True,
     metavar="FIGURE[:EVENT[:PHASE]]",
-    help="Also draw this figure alone, for a paper, as SVG and PDF; for example write_p99_ms:cut-1:during. May be repeated.",
+    help="Also draw a plot of this figure alone, such as write_p99_ms:cut-1:during, as SVG and PDF. May be repeated.",
 )
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
-    help="Folder for the results; runs that an earlier grid has finished there are kept.  [default: runs/<time>-grid-<scenario>]",
+    help="Folder for the results. Runs that are already finished there are not repeated.  [default: runs/<time>-grid-<scenario>]",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def grid(
@@ -101,12 +103,13 @@ def grid(
     """Run a scenario with every combination of some values, and compare goodput, latency and outages.
 
     \b
-    A key, by its path:      --vary cluster.nodes=4,7 --vary cuts.1.dark_s=1,5
-    Keys that go together:   --vary cluster.nodes+cluster.domains=3+3,5+3
-    Without a liar or fault: --vary liars.1.strategy=none,equivocate
+    Name a key by its path:    --vary cluster.nodes=4,7 --vary cuts.1.dark_s=1,5
+    Change two keys together:  --vary cluster.nodes+cluster.domains=3+3,5+3
+    Leave out a liar or fault: --vary liars.1.strategy=none,equivocate
 
-    Only runs that pass count for the means, and only safety or a limit that you have stated fails a run. Exit code 1 if a run
-    failed, else 3 if one was not possible or the grid was interrupted, else 4 if one is void."""
+    The means include only the runs that passed. A run fails only if it violates safety or a limit that you have stated yourself.
+    The exit code is 1 if a run failed. Otherwise it is 3 if a run was not possible or the grid was interrupted, and 4 if a run
+    is void."""
     command_line.interrupt_on_sigterm()
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
@@ -171,7 +174,7 @@ def _show(result: GridResult) -> None:
         if event != LOAD or show_load:
             tables.show(_table(result, event))
     if divided:
-        echo(f"In {_runs(divided)}, the longest outage spans several phases. Each has its part; the table `load` has all of it.")
+        echo(f"In {_runs(divided)}, the longest outage spans several phases. The table `load` shows its whole length.")
     if unfinished := [run for run in result.runs if run.ends_in_outage]:
         echo(f"In {_runs(unfinished)}, the load ended before writes resumed; to measure the whole outage, raise `seconds`.")
     for line in (*result.warnings, *result.not_tested):
@@ -183,10 +186,10 @@ def _show(result: GridResult) -> None:
     for run in result.not_passed:
         if run.verdict == FAILED:
             echo(_why_not_passed(run))
-    counts = {**result.counts, "not made": result.missing}
+    counts = {**result.counts, "not run": result.missing}
     left_out = "; only those that passed are in the means" if result.not_passed else ""
     echo(f"runs: {', '.join(f'{count} {verdict}' for verdict, count in counts.items() if count)}{left_out}")
-    echo(f"in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
+    echo(f"The tables and plots are in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
 
 
 def _runs(runs: Sequence[GridRun]) -> str:
@@ -216,7 +219,8 @@ def _table(result: GridResult, event: str) -> tables.Grid:
             rows.append([phase, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
     numbers = ["passed", *(title.replace(", ", ",\n") for title in PANELS.values())]
     columns = ["phase", *("+\n".join(axis.keys) for axis in result.axes), *numbers]
-    title = f"{event}, writes: " + ("means over the seeds, with 95 % intervals" if result.seeds > 1 else "one seed")
+    title = f"Writes {'during the whole' if event == LOAD else 'around'} {event}: "
+    title += "means over the seeds, with 95 % intervals" if result.seeds > 1 else "one seed"
     return tables.Grid(title, columns, rows, right=frozenset(numbers), spare=(numbers[1], numbers[3]), framed=False)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from rich.console import Group
 from rich.progress_bar import ProgressBar
@@ -13,6 +13,11 @@ from rich.text import Text
 
 from sim.drill.live import Live
 from sim.report.difference import Row, RunComparison
+
+CHANCE: Final = (
+    "Single runs cannot tell whether a figure differs by more than chance. To find out, use `ridethrough drill grid`, which "
+    "repeats a scenario with several seeds."
+)
 
 
 def panel(live: Live) -> Group:
@@ -33,12 +38,12 @@ def panel(live: Live) -> Group:
 
 
 def figures_table(runs: Sequence[str], figures: Sequence[Row], rated: bool = True) -> Table:
-    """Return a table with a row per figure and a column per run. `runs`: the headings of these columns. With `rated`, each
-    row says whether the second of two runs is better or worse."""
+    """Return a table with a row per figure and a column per run. `runs`: the headings of these columns. With `rated`, a
+    row is marked if it shows that the second of two runs is worse."""
     table = _table("figure", runs, justify="right")
     for row in figures:
         cells = ["-" if value is None else f"{value:,.6g}" for value in row.values]
-        table.add_row(row.name, *cells, Text(row.verdict if rated else "", style="green" if row.verdict == "better" else "red"))
+        table.add_row(row.name, *cells, Text("worse" if rated and row.is_worse else "", style="red"))
     return table
 
 
@@ -55,8 +60,11 @@ def comparison(found: RunComparison) -> Group:
         for row in rows:
             table.add_row(*map(Text, (row.name, *row.values)))
         if rows or not found.obstacles:
-            parts.append(table if rows else Text(f"no {title} differs"))
-    return Group(*parts, figures_table(runs, found.figures, rated=not found.obstacles))
+            parts.append(table if rows else Text(f"No {title} differs."))
+    parts.append(figures_table(runs, found.figures, rated=not found.obstacles))
+    if not found.obstacles and any(len(set(row.values)) > 1 for row in found.figures):
+        parts.append(Text(CHANCE))
+    return Group(*parts)
 
 
 def _table(first: str, runs: Sequence[str], justify: Literal["left", "right"] = "left") -> Table:

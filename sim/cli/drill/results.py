@@ -31,9 +31,10 @@ from sim.report.run_tables import export as export_tables
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 def compare(runs: tuple[Path, ...], as_json: bool) -> None:
-    """Compare two or more runs, given by their folders: settings, checks and figures.
+    """Compare the settings, checks and figures of two or more runs.
 
-    Says why, if the runs cannot be compared, for example because their loads differ."""
+    The second of two runs is called worse only if it failed a check or lost a write and the first did not. Other figures also
+    differ by chance. If the runs cannot be compared, for example because their loads differ, the command says why."""
     if len(runs) < 2:
         fail(2, f"a comparison needs at least two runs; only {runs[0]} was given", as_json)
     try:
@@ -54,7 +55,7 @@ def compare(runs: tuple[Path, ...], as_json: bool) -> None:
     type=command_line.Names(FORMATS),
     default=CSV,
     show_default=True,
-    help=f"Formats of the tables, with commas: {', '.join(FORMATS)}.",
+    help=f"Formats of the tables, separated by commas: {', '.join(FORMATS)}.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the tables.  [default: RUN/tables]")
 @click.option("--exact", is_flag=True, help=EXACT_HELP)
@@ -72,4 +73,6 @@ def export(run: Path, formats: tuple[str, ...], out: Path | None, exact: bool, a
     if as_json:
         echo(json.dumps({"folder": str(to), "formats": formats, "rows": counts}))
     else:
-        echo(f"{', '.join(f'{name} {count:,}' for name, count in counts.items())} rows in {to}")
+        echo(f"Wrote {len(counts)} tables to {to}:")
+        for name, count in counts.items():
+            echo(f"  {name} ({count:,} row{'s' * (count != 1)})")

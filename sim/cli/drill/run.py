@@ -16,7 +16,7 @@ from node.io.terminal import echo
 from sim.check.history import HistoryError
 from sim.check.verdict import exit_code
 from sim.cli.drill.output import console, fail
-from sim.cli.drill.progress import figures_table, panel
+from sim.cli.drill.progress import CHANCE, figures_table, panel
 from sim.cli.drill.summary import changes, summary, wrapped
 from sim.cli.system_option import system_option
 from sim.drill import run as drills
@@ -44,47 +44,51 @@ def list_(as_json: bool) -> None:
 
 @click.command()
 @click.argument(
-    "scenario", required=False, help="A name from `list`, or a TOML file.  [default: `default`; with --system `durability`]"
+    "scenario", required=False, help="A name from `drill list`, or a TOML file.  [default: `default`; with --system `durability`]"
 )
 @click.option(
     "--protocol",
-    help="Protocol, instead of the scenario's: raft, bft or your own as module:Class; without SCENARIO, bft runs the "
-    "scenario `bft`.",
+    help="Use this protocol instead of the scenario's: raft, bft, or your own as module:Class. If you name no scenario, bft "
+    "runs the scenario `bft`.",
 )
-@click.option("--machine", help="State machine, instead of the scenario's: kv, or your own as module:Class.")
+@click.option("--machine", help="Use this state machine instead of the scenario's: kv, or your own as module:Class.")
 @system_option
-@click.option("--kill-only", is_flag=True, help="A control for --system: cuts kill the nodes, but drop no unsynced data.")
-@click.option("--allow-stale-reads", is_flag=True, help="With --system: a lost write fails the run, but a stale read does not.")
+@click.option(
+    "--kill-only", is_flag=True, help="With --system, cuts only kill the nodes and drop no unsynced data. Use it as a control."
+)
+@click.option(
+    "--allow-stale-reads", is_flag=True, help="With --system, do not fail the run for a stale read. A lost write still fails it."
+)
 @click.option(
     "--seed",
     type=click.IntRange(0, MAX_SEED),
-    help="Decides the load, what happens to unsynced bytes, and which links a partition cuts.  [default: random]",
+    help="Seed for the load, the fate of unsynced bytes, and the links that a partition cuts.  [default: random]",
 )
 @click.option(
     "--world",
     type=click.Choice(drills.WORLDS),
     default=drills.LOCAL,
     show_default=True,
-    help="Where it runs; local: real processes with TLS; virtual: the same nodes with simulated time, network and disks.",
+    help="Run real processes (local), or run the same nodes with simulated time, network and disks (virtual).",
 )
 @click.option(
     "--links",
     type=click.Choice(NETWORKS),
     default=RELAY,
     show_default=True,
-    help="Network of --world local: a relay, or network namespaces (needs root on Linux).",
+    help="Connect real processes through a relay, or through network namespaces, which need root.",
 )
 @click.option(
     "--against",
     type=click.Path(path_type=Path),
     metavar="FOLDER",
-    help="Use the running cluster in this folder (see `ridethrough cluster up`); its model keeps what it learns from the load.",
+    help="Use the running cluster in this folder (see `ridethrough cluster up`). Its model keeps what it learns from the load.",
 )
 @click.option(
     "--before",
     type=click.Path(path_type=Path),
     metavar="FOLDER",
-    help="A checkout of another version, which the nodes run until the scenario upgrades them; only with --world local.",
+    help="Start the nodes from this checkout of another version, until the scenario upgrades them. Needs --world local.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-<scenario>-<seed>]")
 @click.option("--ratings", type=click.Path(path_type=Path), help="Train with this table of ratings or other interactions.")
@@ -109,7 +113,10 @@ def run(
     all_checks: bool,
     as_json: bool,
 ) -> None:
-    """Run a scenario and check the result."""
+    """Run a scenario and check the result.
+
+    A scenario describes a cluster, its load, and the power cuts and faults that it must survive. Try `ridethrough drill run
+    quick`, which takes less than a minute."""
     if scenario in incident_names():
         if (
             protocol
@@ -144,11 +151,11 @@ def run(
             drill = prepare(scenario, options, seed, out)
     except (scenarios.ScenarioError, DataError, LinksError, ClusterError, SystemUnavailable) as error:
         fail(2, str(error), as_json)
-    about = f"links: {links if world == drills.LOCAL else 'virtual'}" + (f"; {drill.stream.report}" if drill.stream else "")
-    if drill.subject is not None:
-        about = f"system: {system}"
     console.print(drill.command, style="bold", soft_wrap=True)
-    console.print(f"{drill.scenario.title}; {about}; results go to {drill.folder}", soft_wrap=True)
+    console.print(f"Scenario: {drill.scenario.title}", soft_wrap=True)
+    if drill.stream:
+        console.print(f"Training data: {drill.stream.report}", soft_wrap=True)
+    console.print(f"The results go to {drill.folder}", soft_wrap=True)
     for warning in drill.warnings:
         console.print(warning, style="yellow", soft_wrap=True)
     try:
@@ -198,9 +205,9 @@ def show_result(result: DrillResult, as_json: bool, all_checks: bool = False) ->
         for paragraph in summary(verdict, console.width, all_checks):
             console.print(paragraph, soft_wrap=True)
         show_changes(result, all_checks)
-    console.print(f"report: {report}", soft_wrap=True)
+    console.print(f"Report: {report}", soft_wrap=True)
     if lanes.exists():
-        console.print(f"all messages, in a diagram: {lanes}", soft_wrap=True)
+        console.print(f"Diagram of all messages: {lanes}", soft_wrap=True)
 
 
 def show_changes(result: DrillResult, as_table: bool) -> None:
@@ -211,34 +218,36 @@ def show_changes(result: DrillResult, as_table: bool) -> None:
     figures = difference.compare_figures([read_verdict(earlier), result.verdict])
     if as_table:
         console.print(figures_table([earlier.name, "this run"], [row for row in figures if len(set(row.values)) > 1]))
+        console.print(wrapped(CHANCE, console.width), soft_wrap=True)
     else:
         console.print(wrapped(changes(earlier.name, figures), console.width), soft_wrap=True)
 
 
 @click.command()
-@click.argument("names", nargs=-1, help="Incidents from `list`.  [default: all]")
+@click.argument("names", nargs=-1, help="Incidents from `drill list`, or TOML files.  [default: all]")
 @click.option(
     "--seed",
     type=click.IntRange(0, MAX_SEED),
     default=1,
     show_default=True,
-    help="Decides the load and all other random choices.",
+    help="Seed for the load and all other random choices.",
 )
 @click.option(
     "--world",
     type=click.Choice(drills.WORLDS),
     default=drills.VIRTUAL,
     show_default=True,
-    help="Where it runs; virtual: simulated time; local: real processes (only one incident at a time; takes 4 minutes).",
+    help="Run on simulated time (virtual), or run real processes (local), which takes 4 minutes and only one incident.",
 )
-@click.option("--jobs", type=click.IntRange(1, 64), help="Parallel simulations.  [default: one per core]")
+@click.option("--jobs", type=click.IntRange(1, 64), help="Number of simulations to run at once.  [default: one per core]")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-incidents-<seed>]")
 @click.option("--json", "as_json", is_flag=True, help="Print the comparison as JSON on standard output.")
 def incidents(names: tuple[str, ...], seed: int, world: str, jobs: int | None, out: Path | None, as_json: bool) -> None:
-    """Run models of real outages: NAMES from `list`, or all.
+    """Run models of real outages.
 
-    Each is run four times with the same load: with all nodes on one power feed or on separate feeds, and with or without
-    protection against overload. Exit code 1 if a check fails with separate feeds and protection, 4 if that run is void."""
+    Each incident runs four times under the same load: with all nodes on one power feed or on separate feeds, and with or without
+    protection against overload. The run with separate feeds and protection must pass. The exit code is 1 if it fails or if any
+    run loses an acknowledged write, and 4 if it is void."""
     replay(names, seed, world, jobs, out, as_json)
 
 

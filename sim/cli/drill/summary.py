@@ -9,7 +9,8 @@ from typing import Final
 
 from rich.text import Text
 
-from sim.check.verdict import BUSY_MACHINE, CheckJson, RunVerdict, checks_not_made, is_empty, sentence
+from sim.check.verdict import BUSY_MACHINE, UNFLUSHED, CheckJson, RunVerdict, checks_not_made, is_empty, sentence
+from sim.drill.untested import not_checked
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
@@ -45,25 +46,26 @@ def summary(verdict: RunVerdict, width: int, all_checks: bool = False) -> Iterat
     yield wrapped(sentence(verdict).replace(f", because {'; '.join(verdict['void_reasons'])}.", "."), width)
     for text in _figures(verdict):
         yield wrapped(text, width)
+    if not all_checks:
+        # The sentence of a passed run has explained the unflushed writes already.
+        for text in not_checked(verdict, said=[UNFLUSHED] if verdict["passed"] else []):
+            yield wrapped(text, width)
 
 
 def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]]:
     """Yield pairs of a mark and a text, the worst first."""
     checks = [check for check in verdict["checks"] if not is_empty(check)]
-    not_made = checks_not_made(verdict)
     yield from (("FAILED", _described(check, all_checks)) for check in checks if not check["passed"])
     # A busy machine comes first, because it explains the other reasons.
     for reason in sorted(verdict["void_reasons"], key=lambda reason: not reason.startswith(BUSY_MACHINE)):
         yield "VOID", reason
     if all_checks:
         yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
-        yield from (("not made", f"{check['name']}: {check['reason']}") for check in not_made)
+        yield from (("not made", f"{check['name']}: {check['reason']}") for check in checks_not_made(verdict))
     yield from (("adapter", text) for text in _adapter_errors(verdict, all_checks))
     if verdict["passed"]:
         hint = "" if all_checks else "; --checks and the report list them"
         yield "PASSED", f"all {len(checks)} checks hold{hint}"
-    if not_made and not all_checks:
-        yield "not made", ", ".join(check["name"] for check in not_made)
 
 
 def _adapter_errors(verdict: RunVerdict, in_full: bool) -> Iterator[str]:
@@ -76,7 +78,8 @@ def _adapter_errors(verdict: RunVerdict, in_full: bool) -> Iterator[str]:
         else:
             counts[error["method"]] += error["count"]
     if counts:
-        yield f"failed calls: {', '.join(f'{method} {count:,}' for method, count in counts.items())}; --checks shows why"
+        failed = ", ".join(f"{count:,} of {method}" for method, count in counts.items())
+        yield f"some calls failed, as is usual during a fault ({failed}); --checks shows why"
 
 
 def _described(check: CheckJson, counted: bool) -> str:
@@ -86,22 +89,26 @@ def _described(check: CheckJson, counted: bool) -> str:
 
 def _figures(verdict: RunVerdict) -> Iterator[str]:
     if outages_ms := verdict["write_outage_ms"]:
-        yield f"longest write outage of a cut: {max(outages_ms):,.0f} ms"
+        yield f"After a power cut, writes stopped for at most {max(outages_ms):,.0f} ms."
         later_ms = max((gap["gap_us"] / 1000 for gap in later_gaps(verdict)), default=0.0)
         if later_ms > max(outages_ms):
-            yield f"longest pause of writes that no cut caused: {later_ms:,.0f} ms"
+            yield f"They also stopped for {later_ms:,.0f} ms at a time when no cut was the cause."
     full = verdict.get("full_ndcg_at_10")
     if quality := full or verdict["ndcg_at_10"]:
         among = "all items" if full else "100 sampled items"
-        yield f"NDCG@10 among {among}: {quality['with_cuts']:.4f} with cuts, {quality['without_cuts']:.4f} without"
+        yield (
+            f"The quality of the rankings (NDCG@10 among {among}) is {quality['with_cuts']:.4f}, and would be "
+            f"{quality['without_cuts']:.4f} without the cuts."
+        )
     if "alarms" in verdict and (false := verdict["alarms"]["false"]):
-        yield f"alarms without a cut or fault: {len(false)}"
+        yield f"{len(false)} {'alarm was' if len(false) == 1 else 'alarms were'} raised without a cut or fault."
     if "system" in verdict and verdict["system"]["promise"]:
-        yield f"what {verdict['system']['name']} promises: {verdict['system']['promise']}"
+        yield f"What {verdict['system']['name']} promises: {verdict['system']['promise']}"
 
 
 def changes(earlier: str, figures: Sequence[Row]) -> str:
-    """Say in one sentence how the figures of a run differ from those of the run with the name `earlier`."""
-    verdicts = [row.verdict for row in figures]
-    better, worse = verdicts.count("better"), verdicts.count("worse")
-    return f"compared with {earlier}: {better} better, {worse} worse of {len(figures)} figures"
+    """Say whether a run is worse than the one with the name `earlier`, as far as one run can show that."""
+    if worse := [row for row in figures if row.is_worse]:
+        rises = ", and ".join(f"the number of {row.name} rose from 0 to {row.values[-1]:,g}" for row in worse)
+        return f"This run is worse than the previous one ({earlier}): {rises}."
+    return f"One run cannot tell whether anything got better or worse since {earlier}; --checks shows the figures of both."

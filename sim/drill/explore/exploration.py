@@ -92,12 +92,12 @@ class Exploration:
         if not self.replicas or not self._judged():
             return
         longest_s = max(run.longest_fault_s for run in self._judged())
-        yield f"Not tested: what happens after a time-out of more than {longest_s:.0f} s, because no fault lasted longer."
+        yield f"Not tested: time-outs of more than {longest_s:.0f} s, because no fault lasted longer."
         needed = sorted(set(self.replicas) - {node for run in self._judged() for node in run.served_without})
         if needed and not self.knows_leader:
             yield (
-                f"Not tested: a failover from {' or '.join(needed)}. The system's class has no method `leads`, and no run showed "
-                "that the other nodes go on alone."
+                f"Not tested: a failover from {' or '.join(needed)}, because no run showed the other nodes going on alone. Give "
+                "the system's class a method `leads` to aim at the leader."
             )
 
     @property

@@ -89,11 +89,11 @@ class Ext4(FileSystem):
     """Where the superblock has a copy of the extents of the journal."""
 
     def hides(self) -> str:
-        folder = "a missing sync of a folder, if anything else is synced (try --file-system btrfs)"
+        folder = "a missing sync of a folder (try --file-system btrfs)"
         if {"noauto_da_alloc", "auto_da_alloc=0"} & set(self.options.split(",")):
-            return f"ext4 hides {folder}"
-        file = "a missing sync of a file that replaces another (auto_da_alloc; try --file-system xfs)"
-        return f"ext4 mostly hides {file}, and {folder}"
+            return f"ext4 can hide {folder}"
+        file = "a missing sync of a file that replaces another (try --file-system xfs)"
+        return f"ext4 can hide {file}, and {folder}"
 
     def journal(self, image: int) -> list[tuple[int, int]]:
         tree = os.pread(image, 60, self._JOURNAL_EXTENTS)
@@ -114,7 +114,7 @@ class Xfs(FileSystem):
     _SUPERBLOCK: Final = struct.Struct(">4xI40xQ28xI8xI24xB")
 
     def hides(self) -> str:
-        return "xfs hides a missing sync of a folder, if a later change of metadata is synced (try --file-system btrfs)"
+        return "xfs can hide a missing sync of a folder (try --file-system btrfs)"
 
     def journal(self, image: int) -> list[tuple[int, int]]:
         block, start, group_blocks, blocks, group_bits = self._SUPERBLOCK.unpack(os.pread(image, self._SUPERBLOCK.size, 0))

@@ -60,8 +60,12 @@ def test_what_no_drill_has_tested_is_said(bench: Bench) -> None:
         leader_dark={"loss_of_unsynced_data": "no root", "failed_over": "too short"},
     )
     assert done.exit_code == 0
-    for topic in ("what a power cut does to unsynced data (no root)", "whether reads can be stale", "a failover (too short)"):
-        assert f"etcd: Not tested: {topic}" in done.stdout
+    for topic in (
+        "the loss of unsynced data does harm, because no root",
+        "reads can be stale",
+        "a failover works, because too short",
+    ):
+        assert f"etcd: Not tested: whether {topic}" in done.stdout
 
 
 def test_a_table_of_void_drills_is_void_and_is_not_published(bench: Bench, tmp_path: Path) -> None:

@@ -65,7 +65,7 @@ def test_without_a_setup_the_same_migration_is_void_and_its_writes_are_named():
     run = f"{MIGRATION['setup']}; {MIGRATION['run']}; echo done"
     result = run_crash_test(run=run, check=MIGRATION["check"], cuts=2)
     assert (result.exit_code, "changed no file" in result.summary) == (2, True)
-    assert "its changes to accounts until then" in str(result)
+    assert "Not checked: changes to accounts before the first line" in str(result)
 
 
 def test_a_check_must_accept_what_the_setup_has_made():

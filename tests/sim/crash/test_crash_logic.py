@@ -221,4 +221,4 @@ def test_a_disk_that_cannot_be_mounted_is_not_counted_and_each_run_needs_enough_
     ]
     result = verdict(Evidence(planned_cuts=8, file_system=Xfs(), seed=0, folder=tmp_path, system={}, runs=runs), [])
     assert (result.exit_code, result.cuts, result.distinct_disks) == (exit_code, 8 - refused, 2)
-    assert ("xfs hides" in str(result)) == result.passed
+    assert ("xfs can hide" in str(result)) == result.passed

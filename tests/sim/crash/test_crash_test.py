@@ -90,7 +90,7 @@ def test_a_check_of_integrity_alone_passes_and_is_said_to_miss_lost_writes():
     only_digits = "! grep -qsav '^[0-9]*$' log"
     result = run_crash_test(run="for n in 1 2 3; do echo $n >> log; sync log; echo $n; done", check=only_digits, cuts=1)
     assert result.passed, str(result)
-    assert "not checked: lost writes" in str(result)
+    assert "Not checked: lost writes" in str(result)
 
 
 def test_a_run_without_an_acknowledgement_is_void():

@@ -46,7 +46,7 @@ def test_a_check_that_cannot_be_repeated_is_run_once_and_the_verdict_says_so():
     check = "mkdir seen && test -s log"
     result = run_crash_test(setup="echo 0 > log", run=APPENDS, check=check, cuts=5, write_back=False)
     assert result, str(result)
-    assert "not checked: a restart after a recovery" in str(result)
+    assert "Not checked: a restart after a recovery" in str(result)
 
 
 @pytest.mark.parametrize(("code", "failures"), [(1, 0), (11, 1)])

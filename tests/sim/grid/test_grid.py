@@ -118,7 +118,7 @@ def test_an_interrupted_grid_has_tables_of_its_finished_runs_and_goes_on(grid: G
     assert not (copy / "results/results.csv").exists()
     lines: list[str] = []
     assert figures(run_grid(scenario, VARY, seeds=2, out=copy, progress=lines.append).rows) == figures(grid.rows)
-    assert f"{finished} of them are there already" in lines
+    assert f"{finished} of them were finished earlier" in lines
 
 
 def test_runs_of_another_world_or_other_code_are_not_mixed_in(
@@ -166,7 +166,8 @@ def edit_verdicts(folder: Path, pattern: str, **changes: Any) -> None:
 @pytest.mark.medium
 def test_what_no_run_has_tested_is_said(scenario: Path, copy: Path) -> None:
     edit_verdicts(copy, "*/*", not_made=[{"name": "failed_over", "reason": "the fault was too short"}])
-    assert "Not tested: a failover (the fault was too short)." in command(scenario, copy, "--seeds", "2").stdout
+    shown = command(scenario, copy, "--seeds", "2").stdout
+    assert "Not tested: whether a failover works, because the fault was too short." in shown
     assert json.loads(command(scenario, copy, "--seeds", "2", "--json").stdout)["not_tested"]
 
 

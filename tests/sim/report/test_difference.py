@@ -44,15 +44,17 @@ def settings_of(folder: Path) -> dict[str, Any]:
     return found
 
 
-def test_a_longer_outage_is_worse_and_fewer_failures_are_better() -> None:
-    rows = {row.name: row for row in compare_figures([verdict(200, failed=4), verdict(300, failed=1)])}
-    assert rows["longest write outage, ms"].verdict == "worse"
-    assert rows["requests that failed, %"].verdict == "better"
-    assert rows["requests that failed, %"].values == (2.0, 0.5)
-    assert rows["acknowledged writes lost"].verdict == ""
+def test_a_longer_outage_may_be_chance_but_a_first_lost_write_is_worse() -> None:
+    rows = {row.name: row for row in compare_figures([verdict(200, failed=0), verdict(900, failed=4)])}
+    assert rows["requests that failed, %"].values == (0.0, 2.0)
     assert "NDCG@10" not in rows
-    small = {row.name: row for row in compare_figures([verdict(200), verdict(204)])}
-    assert small["longest write outage, ms"].verdict == ""
+    assert not any(row.is_worse for row in rows.values())
+
+    def worse(*lost: int) -> list[str]:
+        return [row.name for row in compare_figures([verdict(200) | {"acked_updates_lost": one} for one in lost]) if row.is_worse]
+
+    assert worse(0, 1) == ["acknowledged writes lost"]
+    assert worse(1, 0) == worse(3, 5) == worse(0, 1, 1) == []
 
 
 def test_settings_and_checks_that_differ_are_listed_and_nothing_else(changed: Change) -> None:

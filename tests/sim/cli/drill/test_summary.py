@@ -33,7 +33,7 @@ def counting(verdict: Any) -> list[str]:
 def test_a_passed_drill_has_a_few_lines_with_the_ndcg_among_all_items(passed: Any) -> None:
     shown = lines(passed)
     assert shown[0].startswith(f"PASSED    all {len(counting(passed))} checks hold; --checks")
-    assert "NDCG@10 among all items: 0.0412 with cuts, 0.0413 without" in shown
+    assert "(NDCG@10 among all items) is 0.0412, and would be 0.0413 without the cuts" in " ".join(shown)
     assert len(shown) <= 6
 
 
@@ -42,9 +42,27 @@ def test_the_flag_lists_every_check(passed: Any) -> None:
     assert listed == counting(passed)
 
 
-def test_a_check_that_had_nothing_to_check_is_not_said_to_hold(passed: Any) -> None:
+def test_a_check_that_does_not_apply_is_listed_only_on_request(passed: Any) -> None:
     assert "refused_stay_out" not in counting(passed)
-    assert "not made  refused_stay_out" in lines(passed)
+    assert not any("refused" in line or "Not checked" in line for line in lines(passed))
+    assert any(line.startswith("not made  refused_stay_out: ") for line in lines(passed, all_checks=True))
+
+
+@pytest.mark.parametrize(
+    ("name", "needs_count", "question"),
+    [
+        ("refused_stay_out", True, "whether refused writes had no effect"),
+        ("progress_during_faults", False, "whether writes go on during a fault"),
+        ("a_new_check", True, "whether a_new_check holds"),
+    ],
+)
+def test_an_empty_check_that_a_reader_would_expect_is_never_hidden(
+    passed: Any, name: str, needs_count: bool, question: str
+) -> None:
+    empty = {"name": name, "passed": True, "detail": "all 0 of them", "counted": 0, "needs_count": needs_count}
+    shown = " ".join(lines(passed | {"checks": [empty]}))
+    assert f"Not checked: {question}, because the " in shown
+    assert "all 0 of them" not in shown
 
 
 @pytest.mark.parametrize("all_checks", [False, True])
@@ -61,12 +79,14 @@ def test_a_failure_comes_first_and_then_why_the_run_is_void(passed: Any, all_che
     assert not any("PASSED" in line for line in void + failed)
 
 
-def test_checks_that_were_not_made_are_named_and_the_flag_says_why(passed: Any) -> None:
+def test_checks_that_were_not_made_are_explained_and_the_flag_names_them(passed: Any) -> None:
     verdict = passed | {"not_made": [{"name": "writes_kept", "reason": "no node could be read"}]}
-    assert "not made  writes_kept, refused_stay_out" in lines(verdict)
+    assert "Not checked: whether acknowledged writes are kept, because no node could be read." in " ".join(lines(verdict))
     assert "not made  writes_kept: no node could be read" in lines(verdict, all_checks=True)
 
 
-def test_the_previous_run_gets_one_line() -> None:
-    figures = [Row("a", (1, 2), 1), Row("b", (1, 2), -1), Row("c", (2, 1), 1), Row("d", (1, 1), 1)]
-    assert changes("one", figures) == "compared with one: 1 better, 2 worse of 4 figures"
+def test_a_run_is_called_worse_than_the_previous_one_only_for_a_new_failure() -> None:
+    noise = [Row("longest write outage, ms", (140, 208), -1), Row("checks that failed", (0, 0), -1)]
+    assert changes("one", noise).startswith("One run cannot tell whether anything got better or worse since one")
+    failure = changes("one", [noise[0], Row("checks that failed", (0, 2), -1)])
+    assert failure == "This run is worse than the previous one (one): the number of checks that failed rose from 0 to 2."

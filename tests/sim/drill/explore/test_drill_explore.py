@@ -170,9 +170,10 @@ def test_a_campaign_that_is_stopped_lists_what_it_has_found(tmp_path, monkeypatc
 def test_cuts_that_only_kill_are_named_and_prove_nothing_by_themselves(tmp_path, monkeypatch):
     drills = Drills(monkeypatch)
     drills.more_checks = lambda plan: {"writes_in_log": True}
-    drills.not_made = [{"name": "loss_of_unsynced_data", "reason": "use sudo"}]
+    drills.not_made = [{"name": "loss_of_unsynced_data", "reason": "of no root"}]
     mixed = campaign(tmp_path / "mixed", ["cut", "partition"]).run()
-    assert (mixed.exit_code, mixed.not_tested) == (0, ["Not tested: what a power cut does to unsynced data (use sudo)."])
+    expected = "Not tested: whether the loss of unsynced data does harm, because of no root."
+    assert (mixed.exit_code, mixed.not_tested) == (0, [expected])
     assert campaign(tmp_path / "cuts", ["cut"]).run().exit_code == 4
 
 
