@@ -2,7 +2,7 @@
 
 A drill on real processes records in `stalls.jsonl` for how long its processes could not run (`sim.local.stall_meter`). A check of
 real time fails because of certain *delays*, such as a gap between two acknowledged writes. If stalls during these delays explain
-them, the check has neither passed nor failed, and the run is void. docs/explanation/what-a-verdict-proves.md states the rules.
+them, the check has neither passed nor failed, and the run is void. `Stalls.explain` has the rule.
 """
 
 from __future__ import annotations
