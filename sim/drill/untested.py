@@ -99,9 +99,17 @@ def made_in(verdict: RunVerdict) -> list[str]:
 
 
 def never_tested(runs: Iterable[Mapping[str, str]], made: Collection[str]) -> list[str]:
-    """Returns a sentence for each check that no run has made. `runs`: `untested_in` of each. `made`: `made_in` of all."""
+    """Returns sentences about the checks that no run has made, one for each reason. `runs`: `untested_in` of each. `made`:
+    `made_in` of all."""
     sentences: dict[str, str] = {}
     for run in runs:
         for name, sentence in run.items():
             sentences.setdefault(name, sentence)
-    return [sentences[name] for name in _TOPICS if name in sentences and name not in made]
+    merged: dict[str, str] = {}
+    for sentence in (sentences[name] for name in _TOPICS if name in sentences and name not in made):
+        question, because, reason = sentence.partition(", because ")
+        if because and reason in merged:
+            merged[reason] = merged[reason].replace(because, f" and {question.removeprefix('Not tested: ')}{because}", 1)
+        else:
+            merged[reason or sentence] = sentence
+    return list(merged.values())

@@ -60,7 +60,6 @@ SMALLER: Final = {
     r"partition mutants --protocol raft$": r"\g<0> --only votes-twice --stop 1",
     r"partition mutants --protocol local$": r"\g<0> --only strangers-keep-their-places",
     r"partition mutants --random 20": "partition mutants --random 1 --seeds 4",
-    r"(partition disk --cuts) 1000": r"\1 100",
     r"(crash-test --system \S+ --cuts) 100": r"\1 10 --seconds 1",
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench protocols.*": r"\g<0> --seconds 1.5 --repeat 1",

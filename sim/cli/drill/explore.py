@@ -174,7 +174,7 @@ def _summary(result: Exploration) -> Iterator[Text]:
     for finding in result.findings:
         yield from _described(finding, width)
     yield from (wrapped(sentence, width) for sentence in result.not_tested)
-    counts = ", ".join(_counted(result.outcomes[outcome], outcome) for outcome in _STYLES if result.outcomes[outcome])
+    counts = " and ".join(_counted(result.outcomes[outcome], outcome) for outcome in _STYLES if result.outcomes[outcome])
     if result.exit_code == PASSED:
         mark = "PASSED"
         counts += "; see above for what was not tested" * bool(result.not_tested)

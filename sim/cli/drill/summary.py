@@ -78,7 +78,7 @@ def _adapter_errors(verdict: RunVerdict, in_full: bool) -> Iterator[str]:
         else:
             counts[error["method"]] += error["count"]
     if counts:
-        failed = ", ".join(f"{count:,} of {method}" for method, count in counts.items())
+        failed = ", ".join(f"{method}: {count:,}" for method, count in counts.items())
         yield f"some calls failed, as is usual during a fault ({failed}); --checks shows why"
 
 
@@ -111,4 +111,4 @@ def changes(earlier: str, figures: Sequence[Row]) -> str:
     if worse := [row for row in figures if row.is_worse]:
         rises = ", and ".join(f"the number of {row.name} rose from 0 to {row.values[-1]:,g}" for row in worse)
         return f"This run is worse than the previous one ({earlier}): {rises}."
-    return f"One run cannot tell whether anything got better or worse since {earlier}; --checks shows the figures of both."
+    return f"One run cannot tell whether this is better or worse than the previous one ({earlier}); --checks compares them."

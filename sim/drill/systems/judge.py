@@ -185,7 +185,7 @@ def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement, vo
 
 def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[_Result]:
     limits = run.facts["system"]["time_limits"]
-    reason = "Ridethrough's limit is not this system's; state [require] {} in a scenario of your own"
+    reason = "no limit is set for this system (state [require] {} in a scenario of your own)"
     if run.cuts:
         yield outages if "max_outage_ms" in limits else _not_made("write_outages", reason.format("max_outage_ms"))
     if scenario.faults:
@@ -198,7 +198,7 @@ def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
     if scenario.cuts and system["no_loss"]:
         yield _not_made("loss_of_unsynced_data", f"no unsynced data was dropped: {system['no_loss']}")
     elif any(not cut.network for cut in scenario.cuts):
-        yield _not_made(UNFLUSHED, "a drill's disk has no cache of its own, so a cut keeps what O_DIRECT wrote without a flush")
+        yield _not_made(UNFLUSHED, "a drill's cut keeps what O_DIRECT wrote without a flush (the crash test loses it)")
     if any(cut.trap for cut in scenario.cuts):
         yield _not_made("cut_between_write_and_fsync", "a cut cannot wait for this moment in another program")
     for name, required in (("answered_in_time", scenario.require.min_in_time), ("fresh_again", scenario.require.max_recovery_s)):

@@ -87,6 +87,6 @@ def test_checks_that_were_not_made_are_explained_and_the_flag_names_them(passed:
 
 def test_a_run_is_called_worse_than_the_previous_one_only_for_a_new_failure() -> None:
     noise = [Row("longest write outage, ms", (140, 208), -1), Row("checks that failed", (0, 0), -1)]
-    assert changes("one", noise).startswith("One run cannot tell whether anything got better or worse since one")
+    assert changes("one", noise).startswith("One run cannot tell whether this is better or worse than the previous one (one)")
     failure = changes("one", [noise[0], Row("checks that failed", (0, 2), -1)])
     assert failure == "This run is worse than the previous one (one): the number of checks that failed rose from 0 to 2."

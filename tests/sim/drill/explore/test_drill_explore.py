@@ -170,11 +170,19 @@ def test_a_campaign_that_is_stopped_lists_what_it_has_found(tmp_path, monkeypatc
 def test_cuts_that_only_kill_are_named_and_prove_nothing_by_themselves(tmp_path, monkeypatch):
     drills = Drills(monkeypatch)
     drills.more_checks = lambda plan: {"writes_in_log": True}
-    drills.not_made = [{"name": "loss_of_unsynced_data", "reason": "of no root"}]
+    drills.not_made = [{"name": "loss_of_unsynced_data", "reason": "it needs root"}]
     mixed = campaign(tmp_path / "mixed", ["cut", "partition"]).run()
-    expected = "Not tested: whether the loss of unsynced data does harm, because of no root."
+    expected = "Not tested: whether the loss of unsynced data does harm, because it needs root."
     assert (mixed.exit_code, mixed.not_tested) == (0, [expected])
     assert campaign(tmp_path / "cuts", ["cut"]).run().exit_code == 4
+
+
+def test_checks_that_were_not_made_for_the_same_reason_share_a_sentence(tmp_path, monkeypatch):
+    drills = Drills(monkeypatch)
+    drills.not_made = [{"name": name, "reason": "no limit is set"} for name in ("progress_during_faults", "all_recovered")]
+    assert campaign(tmp_path, ["partition"]).run().not_tested == [
+        "Not tested: whether all nodes recover and whether writes go on during a fault, because no limit is set."
+    ]
 
 
 def test_a_summary_names_the_nodes_that_a_system_without_leads_never_did_without():
