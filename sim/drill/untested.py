@@ -29,6 +29,7 @@ _QUESTIONS: Final = {
     "loss_at_every_cut": "whether recent writes survive every cut",
     "cut_between_write_and_fsync": "whether a cut between a write and its fsync does harm",
     "replicas_complete": "whether every node has every acknowledged write",
+    "digests_equal": "whether all nodes end with the same state",
     "refused_stay_out": "whether refused writes had no effect",
     "reads_were_written": "whether reads return only values that were written",
     "compare_and_set": "whether compare-and-set works",
