@@ -20,7 +20,7 @@ from typing import Any, Final, Literal
 from node.io.schema import shown, suggest, texts
 from sim.faults import shapes, twins
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.fault import FaultError, Params, Topology
+from sim.faults.fault import MAX_US, FaultError, Params, Topology
 from sim.faults.rules import (
     FLAG,
     LINKS,
@@ -413,7 +413,7 @@ ENTRIES: Final = (
                 twins.problem, fitted=twins.fitted,
                 meaning="partitions that take turns. Each lists its sides with bars between them, and `n1'` is the twin of `n1`",
             ),
-            "pace": required(PACE, "how long each partition lasts"),
+            "pace": required(whole(10_000, MAX_US), "how long each partition lasts"),
         },
         lies=True, note=_OF_PLUGINS,
     ),
