@@ -331,7 +331,9 @@ class Healing:
                 if operation is not None and operation.outcome == "ok":
                     continue
                 found.append(name)
-                if operation is None or world.timeline.now - operation.invoke > 2 * timeout_us:
+                # A node with a short queue refuses some of these reads at once. That needs no long wait.
+                wait_us = READ_TIMEOUT_US if operation is not None and operation.outcome == "refused" else timeout_us
+                if operation is None or world.timeline.now - operation.invoke > 2 * wait_us:
                     asked[name] = client.ask(name, Consistency.LINEARIZABLE, timeout_us)
             return found
 

@@ -543,6 +543,7 @@ class Host(Receiver):
         world, view = self.world, self.view
         assert view is not None
         if world.trace is not None:
+            self._traced_round = view.term
             world.trace.tell(world.timeline.now, "role", self.name, role=view.role, term=view.term, leader=leader_in(view))
         for hook in world.observers.changed:
             hook(self, view)

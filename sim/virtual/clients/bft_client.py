@@ -276,6 +276,13 @@ class BftClient(Client):
                 if len(asked.refused) == len(self.world.names):
                     del self._queries[message.request]
                     self._return(asked.operation, "refused")
+                else:
+                    self._retry_if_all_have_replied(message.request, asked)
+
+    def _retry_if_all_have_replied(self, request: int, asked: QueryAttempt) -> None:
+        """Too few replies agree, and no more will come, so a patient client need not wait any longer."""
+        if self._is_patient and len({*asked.said, *asked.refused}) == len(self.world.names):
+            self._retry_query(request)
 
     def _enough_equal(self, said: dict[str, Any], value: Any) -> bool:
         """Returns whether at least `enough` nodes have reported `value`. `said`: node -> what it has reported."""
@@ -329,8 +336,7 @@ class BftClient(Client):
             if (other.index, other.chain, other.result) == (message.index, message.chain, message.result)
         ]
         if len(same) < self.enough:
-            if self._is_patient and len(asked.said) == len(self.world.names):
-                self._retry_query(message.request)  # all have answered, each from another state
+            self._retry_if_all_have_replied(message.request, asked)
             return
         del self._queries[message.request]
         # At least one of these nodes is honest, so the answer is at most as old as the highest reported age.

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -12,7 +13,7 @@ from consensus.bft.committee import Committee
 from consensus.seat import Seat
 from node.io.config import plugins
 from node.io.config.plugins import PluginError
-from ridethrough import ByzantineStrategy
+from ridethrough import ByzantineStrategy, Out
 from sim.cli.partition import output
 from sim.examples import simplex
 from sim.examples.simplex import SKIP, Simplex
@@ -220,6 +221,27 @@ def test_a_strategy_cannot_send_what_the_wire_would_not_carry(monkeypatch):
     result = run(plan_with("byzantine", node="n2", variant="forge"))
     assert result.outcome == "crash"
     assert "the strategy 'forge' cannot send a message" in result.text
+
+
+def test_a_member_of_simplex_that_is_stuck_repeats_the_certificate_that_began_its_round():
+    """Without this, a quorum that was split over two rounds stood still until each laggard happened to ask the right peer."""
+    core, out = Simplex(seat_of("n1"), Random(0)), Out()
+    core.start(0, out)
+    votes = [simplex.own_vote(seat_of(node), SKIP, 1, b"") for node in NAMES[1:]]
+    certificate = replace(votes[0], signers=list(NAMES[1:]), signatures=[vote.signatures[0] for vote in votes])
+    core.receive("n2", certificate, 0, out)
+    core.timeout(core.deadline, out)
+    out.clear()
+    core.timeout(core.deadline, out)
+    assert ("n3", certificate) in out.wait
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+def test_seven_members_with_short_queues_answer_the_final_reads():
+    plan = replace(plan_with("", seconds=0.3, nodes=7), settings={"queries_in_queue": 2})
+    result = run(plan)
+    assert result.outcome == "ok", result.text
 
 
 # ---------------------------------------------------------------------------------------------------------------- oracles
