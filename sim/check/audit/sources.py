@@ -44,5 +44,5 @@ def read_applied_folder(folder: Path, read_journal: Source = read_folder) -> Ite
         # After a restart, `last` can be lower than before. Entries above it that were not applied again may be lost, so they are
         # not reported as committed.
         yield name, raft.commit(last)
-    else:
+    elif not any((folder / applied_log.FOLDER).glob("*.log")):  # an empty record is right before the first write
         yield Damage(name, "corrupt", "there is no record of the applied entries; it needs archive = true in [storage]")

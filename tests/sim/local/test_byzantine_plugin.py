@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -15,6 +18,7 @@ from node.admin.errors import ClusterError
 from node.io.config import file as config_file
 from node.io.config import plugins
 from node.io.config.config import ConfigError, NodeConfig
+from node.io.server.applied_log import AppliedLog
 from node.io.server.protocols import make_core
 from node.io.server.recovery import NodeFailed, declare_lost
 from node.kv import KvMachine, get, put
@@ -23,8 +27,10 @@ from sim.bench.throughput import nodes_of
 from sim.bench.wan.simulation import Simulation
 from sim.cli.bench.wan import usual_setup
 from sim.drill.run import run_drill
-from sim.examples.simplex import Simplex
+from sim.examples.simplex import ReadReply, ReadRequest, Simplex
+from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.local import LocalCluster, operate
+from sim.local.adversary import LyingNode
 from sim.local.folder import access, layout
 from sim.local.leaders import switch_leaders
 from sim.scenario import scenario
@@ -101,6 +107,15 @@ def test_a_wrong_configuration_has_one_problem(tmp_path: Path, old: str, new: st
     assert [text[: len(problem)] for text in caught.value.problems] == [problem]
 
 
+@pytest.mark.medium
+def test_an_empty_record_of_applied_entries_is_no_damage_but_a_missing_one_is(tmp_path: Path) -> None:
+    made = new_cluster(tmp_path).init()
+    assert all(log.damage for log in operate.verify(made.folder).nodes.values())
+    for data in made.data_folders().values():
+        AppliedLog(data).close()
+    assert not any(log.damage for log in operate.verify(made.folder).nodes.values())
+
+
 @pytest.mark.slow
 def test_real_nodes_keep_their_writes_through_power_cuts_while_one_of_them_equivocates(tmp_path: Path) -> None:
     with new_cluster(tmp_path, byzantine={"n2": "equivocate"}) as cluster:
@@ -151,6 +166,19 @@ def test_a_virtual_drill_with_a_liar_compares_the_logs_and_claims_no_check_that_
     assert "the logs of 3 nodes agree" in result.checks["folders_agree"].detail
     assert not {"digests_equal", "one_word_a_round", "blame_on_liars", "leaders_in_turn"} & set(result.checks)
     assert "only their logs were compared" in result.not_made["digests_equal"]
+
+
+def test_a_byzantine_node_sends_at_once_what_its_strategy_adds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = config_of(new_cluster(tmp_path).init())
+    unrecorded = replace(config, storage=replace(config.storage, archive=False))  # a node never closes its record
+    liar = LyingNode(unrecorded, lambda: None, "forge", 1, tmp_path / LIES_FILE)
+    with contextlib.closing(liar.disk):
+        sent: list[Any] = []
+        monkeypatch.setattr(liar, "_peers", SimpleNamespace(send=sent.extend))
+        monkeypatch.setattr(liar._strategy, "incoming", lambda sender, *_: liar._strategy.send(sender, ReadReply(7, 0)) or [])
+        liar._from_peer("n2", [ReadRequest(7)])
+        assert sent == [("n2", ReadReply(7, 0))]
+        assert liar.replica.core.seat.check(*liar._strategy.new_request()) is None
 
 
 @pytest.mark.medium
