@@ -19,6 +19,7 @@ TITLES: Final = {
     "election_ms": "Election timeout (ms)",
     "heartbeat_ms": "Heartbeat interval (ms)",
     "round_ms": "Round timeout (ms)",
+    "kind": "Fault",
     "idle_ms": "Idle interval (ms)",
     "barrier_ms": "Read barrier interval (ms)",
     "digest_ms": "Digest interval (ms)",

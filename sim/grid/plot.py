@@ -4,6 +4,7 @@ The first axis of the grid runs from left to right, and each combination of the 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -113,7 +114,9 @@ def _lines(result: GridResult, names: Sequence[str]) -> dict[str, list[Cell]]:
     for cell in result.cells:
         others = zip(names, cell.steps[1:], strict=True)
         lines.setdefault(", ".join(f"{name} = {label_of(step)}" for name, step in others), []).append(cell)
-    return lines
+    # A plugin is called by its class alone, unless two lines would then have the same label.
+    short = {re.sub(r"[\w.]+:(?=[A-Z])", "", label): cells for label, cells in lines.items()}
+    return short if len(short) == len(lines) else lines
 
 
 def _draw_lines(
