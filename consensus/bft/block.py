@@ -8,6 +8,8 @@ there. At a CHECKPOINT they also take a snapshot.
 
 The other fields summarize the chain up to this block: the log index, when the next mark is due, and the next leaders. So a
 replica needs only the parent to verify or create a block. Every voter computes these fields again (see `chain`).
+
+A leader has little to choose. It picks the batches of its block, and which votes it shows in the parent's certificate.
 """
 
 from __future__ import annotations

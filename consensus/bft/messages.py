@@ -4,6 +4,18 @@ A *quorum certificate* (qc) contains the signed votes of a quorum for a block. A
 timeouts of a quorum that has given up a round. Of two certificates, the one of the later round is the higher one. Fields for
 blocks and certificates contain their encoded bytes, or are empty if there is no such block or certificate. `epoch` is the number
 of the committee, the members that vote.
+
+A node verifies signatures in the same loop in which it votes. These limits keep a flood of expensive messages from stopping it:
+
+- A batch has at most 512 signed requests, and blocks above 64 KiB are not decoded.
+- If a member sends an invalid batch, the batches that it sends unasked are ignored for ten seconds. Honest members never send
+  one.
+- A node checks up to 16 invalid messages of one member in a row, and after that 50 a second. In between, it ignores all messages
+  from that member, whoever has signed their content.
+- Before a node fetches the batches of a block, it checks that the author leads that round, and that the batches fit into a block.
+- Each peer can fetch snapshots only at a limited rate.
+- The check of a command must never raise an exception. Otherwise a single command, such as one with an id that is nested a
+  thousand levels deep, could stop every node.
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 """The timers of the current round. In each round, one member, the leader, may propose a block. If that takes too long, the
-members give up the round."""
+members give up the round.
+
+A leader may let only some members see that its round has ended. So after two thirds of the time-out, members show the certificate
+to the next leader, which then still has time to propose. If the next leader collects the votes and proposes nothing, the members
+send their votes to all after 20 ms.
+"""
 
 from __future__ import annotations
 

@@ -12,6 +12,9 @@ Otherwise a Byzantine member could fill its queue at every node with different b
 member for which most nodes have no space, so it would not get enough votes. A fetched batch is never proposed, and is deleted
 when no block needs it any more. The core limits how many blocks may wait for their batches (see `consensus.bft.sync`), and how
 many bytes the batches of one block may have.
+
+A batch may enter the log twice. Preventing that would take a table of all batches in the log, and sessions already make a
+repeated command harmless.
 """
 
 from __future__ import annotations

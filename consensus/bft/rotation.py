@@ -1,4 +1,4 @@
-"""The schedule of leaders that follows the power domains. docs/explanation/bft.md gives the reasons for these rules.
+"""The schedule of leaders that follows the power domains. docs/explanation/bft.md has an overview.
 
 L1  Domains take turns: neighbours in the schedule are of different domains, unless one domain has more than half of it.
 L2  A member whose turn was skipped is passed over for `Rotation.exile` blocks, and until a vote of it appears. Each further
@@ -16,6 +16,20 @@ L4' If no more members are left than may fail, only as many are added as make on
     turns back for all that time.
 
 Everything is computed from the parent block and the round. So members that build on the same block agree on the leader.
+
+Two forks may have different leaders in one round, which does no harm, because the safety rules do not depend on who leads.
+
+Two of every 2,048 rounds are reserved (L5). The second goes to each member in turn, whatever its record, and the first goes to a
+different member each time. That is why Byzantine members cannot keep an honest one from leading.
+
+A Byzantine leader can leave a member's votes out of its certificates. But a missing vote matters only after that member's turn
+was skipped, and only until another leader shows the vote. A Byzantine leader can also end its round at different times for
+different members, so that the next leader's turn is skipped, or fail on purpose, so that its whole domain is passed over.
+
+None of this affects the reserved rounds, so every member leads at least once in 2,048 rounds for each member of the committee.
+The round before goes to each of the other members in turn, and only some of them may be faulty. After one try more than that
+number, an honest member therefore follows an honest leader. Its block is then certified, provided that the network is timely and
+the honest members are in the same round.
 """
 
 from __future__ import annotations

@@ -4,6 +4,19 @@ A member cannot tell a Byzantine peer from one that is far away, and any limit o
 Byzantine peer stay just within it. So the peers share the member's *time*: it asks the peer for which it has waited least so far.
 Whatever a peer sends, and however late, it uses up only its own share. A correct peer answers many requests in the time that a
 slow one takes for a single request. No request is sent twice for this purpose.
+
+Each kind of download has its own way to keep a slow peer from setting the pace:
+
+- For blocks and batches, the member shares its time among the voters. In a short catch-up, each slow peer costs about 200 ms. In
+  a long one, the honest peers get at least half of the time, as long as most of the voters are honest.
+- For a signed snapshot, the members that have signed it take turns of 200 ms. They keep the snapshot while it is being fetched,
+  unless their disks are short of space. The member collects the batches that arrive meanwhile in memory, and if there are too
+  many, it has to fetch another snapshot afterwards.
+- For the repair of a quarantined member, all pieces must come from one peer, because nobody has signed that snapshot. The peer
+  gets 5 s, plus a second for each 5 MB. Then the next peer is asked, and gets twice as long.
+- A backup begins with one member. After 2 s, it tries as many others alongside as may fail, and drops each of them again unless
+  it is twice as fast. The first complete download wins. If all members are equally fast, about a quarter of the data is fetched
+  twice.
 """
 
 from __future__ import annotations

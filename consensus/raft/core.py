@@ -18,6 +18,16 @@ membership   the members of the cluster; `member_change` is the leader's part in
 follower     entries and snapshots from the leader
 lending      entries from a server that does not lead, if only a server with an older log reaches a majority
 rollback     a server that runs on an older copy of its disk
+
+These rules about the order of writes also hold:
+
+- Records are written in the order of the changes, so after a power cut the disk contains a state that the server once had.
+- A write that is still in progress when the log is truncated counts only up to the truncation. It must not confirm the entries
+  that have replaced the removed ones.
+- A node applies an entry only when it is on its own disk, even if the other nodes have already committed it.
+- Snapshots and the journal are written in parallel. So a power cut can leave a snapshot that the journal does not mention yet,
+  and recovery then writes the missing records. It refuses the reverse case, a journal that starts after entries that no snapshot
+  covers.
 """
 
 from __future__ import annotations

@@ -1,5 +1,11 @@
 """Leader election (paper 5.2, 5.4.1; thesis 9.6, 4.2.3). Before a server requests votes, it asks for *pre-votes*: whether its
-peers would vote for it. A reference such as "CCF #8094" is a GitHub issue: that project had the bug that the code here avoids."""
+peers would vote for it. A reference such as "CCF #8094" is a GitHub issue: that project had the bug that the code here avoids.
+
+A failed pre-vote is repeated soon, but an election gets more time. A pre-vote needs no disk write and disturbs nobody. An
+election needs two syncs in a row, first the candidate's and then the voters'. If one short time-out had to cover both, candidates
+on slow disks would start term after term, and never see the answers. So a candidate's time-out begins only when its own vote is
+on disk.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,17 @@ takes up to three entries:
 2. Once the new members have caught up, the membership is *joint*: every decision needs a majority of the old voters and also a
    majority of the new ones.
 3. Once the joint membership is committed, only the new voters count.
+
+The paper leaves some questions open, which we answer like this:
+
+- Every step is in the log, including the plan to remove a member. So a new leader continues a change that an earlier one began.
+- A leader that is to be removed hands over first. If no other voter is up to date, it makes the change itself and then steps
+  down. If the voters that are up to date cannot reach a majority without it, the change waits, and writes go on.
+- A server may ask for votes until its removal is committed (thesis 4.2.2). If the last entry is only on servers that it removes,
+  these are the only servers that can be elected.
+- The first members come from `founders` in the configuration, which must never change. If an operator edited that list, a server
+  that had slept through several changes might find itself alone in it, and elect itself.
+- A name is never used twice. A server with an empty disk has forgotten its votes, so it comes back as another member.
 """
 
 from __future__ import annotations

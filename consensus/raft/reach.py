@@ -8,6 +8,12 @@ A server that the leader cannot reach knows the same from the answers to its pre
 passes that on.
 
 None of this decides who leads, so a lost, late or wrong message only costs time.
+
+A leader that is shutting down skips this search. If the only suitable member is one that the leader cannot reach, the leader
+steps down, and stays out of elections for 20 election time-outs.
+
+Each attempt at a handover stops writes for a moment, so the leader waits twice as long after each failure, up to 10 s or
+`settle_s`, whichever is longer. A change to battery power ends that wait.
 """
 
 from __future__ import annotations

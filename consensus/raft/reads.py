@@ -1,6 +1,13 @@
 """Read barriers (ReadIndex, thesis 6.4): `ReadRounds` for a leader, `RequestedBarriers` for a follower that asks its leader.
 
 A read barrier asks the leader for a log index. A server that has applied the log up to there can answer the read linearizably.
+
+Reads that arrive during a round wait for the next one. If reads are frequent, the leader sends each round only to the fastest
+majority, and the next heartbeat completes a round whose messages were lost. A new leader serves no read until it has committed an
+entry of its own term, because it does not know before then which entries are committed.
+
+An idle node also asks the leader for its commit index, to learn how old its own state is. No client waits for such a *lazy*
+request, so it starts no round of its own, and is answered with the next one.
 """
 
 from __future__ import annotations

@@ -11,6 +11,18 @@ After a blackout, nobody remembers acknowledgements. But servers have their comm
 If neither reaches a voter in time, the old copy can help to elect a leader that lacks a committed entry. A server that has
 the entry notices this (`conflict`, `snapshot_conflict`), writes that into its journal, and never takes part again: its disk may
 hold the only copy of acknowledged writes.
+
+Announcements are safe, because they only withhold votes. On honest disks they delay nothing, because a majority refuses such a
+log anyway. An announcer that fails cannot stop the cluster, because announcements are forgotten after 20 election time-outs.
+
+A node that has found a conflict protects its history like this:
+
+- It records the conflict in its journal, because after a restart the other nodes may have dropped the entries that show it.
+- It accepts no entries, snapshots or repairs, because each of these would replace its history by that of the majority. If it
+  crashes just while it is storing a fetched snapshot, it may load that file at its next start, but it keeps its journal even
+  then.
+- It takes no snapshot and begins no new segment, because both remove files.
+- It does not vote, and sends no digests or snapshots, so that its history does not spread to a part of the cluster.
 """
 
 from __future__ import annotations

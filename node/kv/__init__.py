@@ -12,6 +12,12 @@ Commands and queries are msgpack arrays; keys and values are byte strings.
     query [GET, key]               -> [value]
 
 If the key does not exist, `expected` and the value in a reply are None.
+
+The store hashes each large value when it is written. That takes an eighth of the CPU time, but it cannot be left for later,
+because a repair needs a digest within one turn.
+
+The code that encodes snapshots stays interpreted, because a compiled loop never releases the interpreter lock, and would stop the
+node's main loop.
 """
 
 from node.kv.machine import KvMachine, append, cas, get, put

@@ -5,7 +5,11 @@ has reached this index contains every write that was acknowledged before the bar
 
 A query may name the lowest log entry that the state must contain, so that clients read their own writes at any node. It waits
 until that entry is applied. A client of a BFT cluster may also ask for an answer from the state right after one particular entry.
-Such a query is *pinned* (`node.requests.pinned_queries`)."""
+Such a query is *pinned* (`node.requests.pinned_queries`).
+
+The model serves its queue in the order of arrival. Serving the newest request first would starve older ones even without an
+outage, and late requests leave the queue cheaply anyway.
+"""
 
 from __future__ import annotations
 

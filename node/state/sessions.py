@@ -10,7 +10,11 @@ are signed, the client's public key. Requests of other clients are refused as if
 
 Sessions are opened and forgotten only by log entries, so every replica has the same table at the same index. With Raft, if a
 session seems idle by the leader's clock, the leader proposes an entry that forgets it. The entry has no effect if the session has
-been used in the meantime."""
+been used in the meantime.
+
+Followers measure the idle time, too, so that sessions expire even if the leader changes often. A node that restarts begins to
+measure again. So a session may expire later than after `session_ttl_s`, but never earlier.
+"""
 
 from __future__ import annotations
 

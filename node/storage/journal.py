@@ -12,12 +12,47 @@ If a segment contains damaged bytes, the question is whether they had been durab
   the lost entries from its peers. Otherwise `JournalCorrupt` is raised. A BFT member then begins a new journal
   (`node.storage.forgetting`); any other node does not start.
 
-docs/explanation/durability.md lists all crash points and shows that each is safe. The layout is described in
-docs/reference/journal-format.md and `node.storage.segment`. This module only makes lists of `node.disk` operations. The exception
-is `Journal.open`, which performs some itself, because the journal must be repaired durably before the node uses its content.
+docs/explanation/durability.md says what the journal must survive. The layout is described in docs/reference/journal-format.md and
+`node.storage.segment`. This module only makes lists of `node.disk` operations. The exception is `Journal.open`, which performs
+some itself, because the journal must be repaired durably before the node uses its content.
 
 Space is reserved in advance: after the end of the segment, so that votes and terms can be written on a full disk, and for the
-next segment (`SPARE`). The journal frees space only by removing a whole segment."""
+next segment (`SPARE`). The journal frees space only by removing a whole segment.
+
+A torn write that was removed must not reappear after a second power cut. So opening a journal takes these steps, each durable
+before the next:
+
+1. If there is a newer, unfinished segment: remove it, fsync the folder.
+2. Overwrite everything after the intact end of the newest complete segment with zeros; fdatasync. Without this step, a later cut
+   could show old bytes after new ones.
+3. Append an empty batch that begins a new *incarnation* (the number of this start of the node); fdatasync; fsync the folder. This
+   also makes durable what was read back but perhaps never synced. The protocol core is about to rely on it.
+4. Remove older segments (or rename them to `archive-`); fsync the folder.
+
+Only then does the core get the records. Old batches are rejected even if the disk loses the zeros of step 2 although fdatasync
+returned: each batch continues a checksum over all batches before it, including the one from step 3, and a batch of an older
+incarnation is not accepted after one of a newer incarnation. Beginning a new segment at every start would also be safe, but it
+would have to copy the core's whole state before the core exists.
+
+A *rotation* replaces the current segment by a new one that begins with the core's complete state. So recovery never has to
+combine segments, at the price of writing that state again, at most once a snapshot. The steps are Sync(old), Create(new),
+Append(new: header and state), Sync(new), SyncDirectory, Remove or Rename(old), and SyncDirectory. The power may fail between any
+two:
+
+- Before Create, the node continues with old.
+- Before the first SyncDirectory returns, new may be missing, empty, torn or complete. If it is complete, it is used. Otherwise it
+  is removed and old is used. Any damage in old is then corruption, because Sync(old) returned before new existed. The header of
+  new also says how long old must be.
+- After that, new is used. If old is still there, it is removed or renamed again.
+
+Going back to the old segment is safe only if nothing was promised in the new one. Batches are written to it only after the
+rotation is complete, so the first of them says that the state was synced, and recovery never goes back if it finds one. By then,
+the removal of the old file is durable, too. An archived segment proves that the next one was durable, so the node refuses to
+start if no later segment is left.
+
+The argument depends on the order of the steps. So when the journal joins several jobs under one fsync, it joins only consecutive
+appends to the same file.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,15 @@ Damaged bytes are a *torn tail* if a crash may have interrupted their write. The
 they had been durable before. The batches after them can then still be read.
 
 CRC-32 (as in zlib) detects torn and damaged sectors, not forgery. It is fast (0.2 us per KiB), and only the node itself writes
-these files. Data that could be forged (snapshots from a peer, the log itself) is protected by a cryptographic hash elsewhere."""
+these files. Data that could be forged (snapshots from a peer, the log itself) is protected by a cryptographic hash elsewhere.
+
+A client's command might contain bytes that look like a batch header. The node would not accept them: the checksum of every header
+depends on a random number that only this node's disk contains.
+
+A batch has two checks because they serve different purposes. The chain value can be verified only together with all earlier
+batches, so a batch never counts if one before it is missing. The CRC of its header can be verified alone, so after damage,
+recovery can still trust the *synced up to* of a later batch.
+"""
 
 from __future__ import annotations
 

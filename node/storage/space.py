@@ -1,7 +1,12 @@
 """Keeps track of a replica's disk space: how many bytes of log entries still fit, and what to do when the disk is full. Space for
 votes, terms, the journal's next file (segment) and the next snapshot is reserved in advance. When nothing more can be reserved,
 the disk counts as full: the node accepts no more entries, but still votes, and can still take a snapshot, which makes the journal
-shorter."""
+shorter.
+
+When half of one of these reserves is missing and the disk has no more space, the core is told (`Core.disk_space`). The node then
+takes a snapshot early and begins a new segment, because removing old log entries may free enough space. Four times a second it
+asks the disk again. It accepts entries again as soon as there is space.
+"""
 
 from __future__ import annotations
 

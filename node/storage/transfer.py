@@ -1,5 +1,14 @@
 """Transfer of snapshots between replicas. The receiver requests one piece after the other, and checks each with the announced
-hash (the *root* of the snapshot)."""
+hash (the *root* of the snapshot).
+
+If a Raft follower needs entries that the leader has dropped, the leader's heartbeat offers it a snapshot instead. The follower
+requests the pieces and checks each one, so the leader need not track which of them have arrived. Snapshots at the same index have
+the same bytes, so another node can complete a transfer.
+
+Until the follower has caught up, the leader keeps the snapshot, unless its disk is short of space. It also keeps the entries
+after the snapshot in memory, up to four times `retain_bytes` plus twice the snapshot's size. Otherwise the follower would need
+the next snapshot as soon as it has this one.
+"""
 
 from __future__ import annotations
 

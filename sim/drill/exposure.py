@@ -2,6 +2,17 @@
 
 The handler of a fault only knows that it was carried out. That it hit a node which took no part, a leader that was gone already,
 or a cluster that nobody wrote to, shows in the record of the whole run.
+
+Each kind of fault also has a condition of its own (`sim.drill.judge`), without which it had no effect:
+
+- A power cut needs a member in its domain, and a write must have been acknowledged before at least one cut of the run.
+- `partition`, `delay` and `rate` must have dropped or held back data in a direction that the fault names.
+- `kill`, `pause`, `throttle`, `upgrade`, `erase`, `hang` and `damage` need a node that had power. Under Raft, the corruption of a
+  `damage` must also be found in the node's archive.
+- `members` must have changed the set of members, and the change must have been committed in time.
+- With `hostile`, every kind of attack must have reached a node. `busy` always counts, because it is only there for comparison.
+- The interactions of a `poison` must have been acknowledged, and must have lowered NDCG@10.
+- A Byzantine node must have sent or withheld something where an honest node would not have.
 """
 
 from __future__ import annotations

@@ -10,6 +10,17 @@ Start with `world.py`, then read `host.py`, a simulated machine with its node. E
 - `clients/`, `host`, `network` and `disk/` are its parts.
 - `environment` is what the parts share: a `plan` with its `subjects`, the `timeline`, random `streams`, `power`, the `trace`, and
   the `observers`.
+
+The same seed gives the same run for these reasons:
+
+- Time is counted in whole microseconds, and events of the same instant happen in the order in which they were scheduled.
+- Each link, disk, clock, client and fault has its own stream of random numbers, which is derived from the seed and its name. So
+  removing one fault does not change the random choices of the others. Shrinking depends on that.
+- Nothing depends on the order of a set, or on the `hash` of a string.
+- Nothing in a run reads the real clock, the environment, or data that an earlier run has left in the process.
+
+Each run has a *trace hash*, which covers every delivered message and the complete history of the clients. Tests check that it is
+the same in a fresh process, after other seeds, with another `PYTHONHASHSEED`, and with or without recording a trace.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,14 @@
 """Sends a client's queries: chooses the nodes to ask, and passes their replies to the state machine of the query.
 
 The state machine (`node.io.client.query_state`) decides how many nodes are asked, when, and which answer is accepted.
+
+A client of a BFT cluster needs equal answers from several nodes. While the log grows, two honest nodes would rarely give equal
+answers by chance. So when the first answers come from different entries, the client asks all nodes to answer from one entry that
+lies slightly ahead. Each node holds the query until it has applied exactly that entry, for at most 50 ms. The client starts from
+a position that is claimed by more nodes than may be Byzantine, so a Byzantine node cannot make it name an entry that never comes.
+
+When a client chooses a node, it considers how many of its requests that node has yet to answer. The latency alone shows an
+overload too late, so all requests would go to one node until it is the slowest, and then to the next.
 """
 
 from __future__ import annotations

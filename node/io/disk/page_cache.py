@@ -3,6 +3,15 @@
 If Linux fails to write a page, it reports the error to one fsync and marks the page as clean. Reads then return bytes that the
 disk does not have, and later fsyncs succeed without writing them (Rebello et al., "Can Applications Recover from fsync
 Failures?", USENIX ATC 2020).
+
+So a node that starts *reloads* its segments, its snapshots and the files that reserve space, in these steps:
+
+1. It syncs the file. A killed process leaves dirty pages, and the kernel does not drop those.
+2. It drops the file's pages from the cache.
+3. ext4 may answer reads of the blocks that it failed to write with EIO, until the next mount shows zeros there. The node writes
+   these zeros, but only to blocks of which the file system says that they have no place on the disk yet.
+4. If pages remain, because another program has mapped the file, it compares them with the disk. If they differ, it does not
+   start.
 """
 
 from __future__ import annotations

@@ -7,6 +7,19 @@ Refused clients retry, at this node or at another, so refusals would make the ov
 items. It fetches their list from its replica once a second. Sending it takes as little time as refusing the request.
 
 Items that were hidden or deleted since then are left out, and so are those that the user dislikes (`node.ranking.fallback`).
+
+The HTTP server also follows these rules:
+
+- It admits fewer requests when requests have to wait. If a request has waited 10 ms to be read, the node lowers the number of
+  requests that it admits at once, until none waits. It makes an exception if no more than 24 connections have a request, because
+  it has then only lacked a CPU for a moment.
+- The newest request goes first. The server has to queue requests before it has parsed their time limits. In the order of arrival,
+  every request would wait until it is just too late.
+- The node does no work for clients that have left. It first asks the kernel whether the client has closed the connection.
+- It stops listening for a moment when too many connections are silent. The kernel then refuses new ones, which costs almost
+  nothing. A client that merely opens a pool of connections does not trigger this, because its burst soon ends.
+- Otherwise it accepts up to 256 connections at once. If it accepted them one at a time, health checks would wait behind thousands
+  of rank requests.
 """
 
 from __future__ import annotations

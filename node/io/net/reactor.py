@@ -6,7 +6,7 @@ established connections itself, and calls the replica as soon as it has read the
 tasks: connecting, handshakes, time-outs, shutdown.
 
 In a node's process, trio runs as a guest of this loop (`Reactor.host`). Tests run several nodes in one trio loop; there, a trio
-task per node runs the loop (`Reactor.drive`). Reasons: docs/explanation/node-process.md.
+task per node runs the loop (`Reactor.drive`).
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 `NodeBackend` passes requests from the HTTP server to the replica, and returns the answers. `Writers` submits its writes.
 `HttpThread` starts and stops the thread. The modules of the HTTP server and of the client are imported in that thread, so the
 node joins its cluster without waiting for the import.
+
+In the main loop, 200 HTTP requests that arrive together would delay heartbeats by a tenth of a second. So HTTP has a thread of
+its own, and a request costs the main loop at most a query. The threads still share Python's interpreter lock, and a turn that had
+to wait for it several times would be tens of milliseconds late. That is why the node lowers Python's switch interval from 5 ms to
+0.5 ms. It is also why the HTTP thread has no lower priority than the main loop: it would hold the lock while it waits for a CPU.
 """
 
 from __future__ import annotations

@@ -1,7 +1,14 @@
 """Threads that perform a node's disk operations, so that its main loop can send heartbeats during an fsync or a long snapshot.
 
-Each thread has a queue of jobs, called a *lane*: one for the journal, one for snapshots. docs/explanation/node-process.md
-compares this with fsync calls in the main loop.
+Each thread has a queue of jobs, called a *lane*: one for the journal, one for snapshots.
+
+A small fsync takes tenths of a millisecond, but tens of milliseconds while a snapshot is being written to the same disk. In the
+main loop, each slow fsync would delay a heartbeat, and a node whose disk hangs could neither step down nor report the reason.
+That can happen to an idle node, too, so the thread is always used. Handing a job to the thread and back costs only tens of
+microseconds.
+
+If a job fails, the thread performs no later job, and the main loop stops before its next turn. So a write that failed is never
+acknowledged.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ those that its peers open (`node.io.server.incoming`).
 There are two connections per peer: one for the consensus protocol, and one for pieces of snapshots, so that heartbeats need not
 wait behind a snapshot. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
 and opens a new one, because a peer that loses power does not close its connections.
+
+If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two pings before it closes a
+connection.
 """
 
 from __future__ import annotations

@@ -5,6 +5,22 @@ which decides what to do. Then the node sends the messages and performs the disk
 The main thread runs the replica, and the connections to peers and clients. Two more threads write to disk
 (`node.io.server.lanes`). A fourth thread serves HTTP in a separate trio loop (`node.io.server.http_thread`), so that parsing
 requests never delays a leader's heartbeats. Reasons: docs/explanation/node-process.md.
+
+No turn should take longer than 50 ms, the time between two heartbeats. A node cannot control what others send to it, so it limits
+each kind of work before it begins:
+
+- Decoding. Data from clients, and from the peers of a BFT cluster, is decoded field by field, and nothing may be nested in a
+  list. Otherwise a frame of 4 MiB full of empty maps would take about a second to decode. Between two turns, the node decodes at
+  most 1 MiB from all clients together.
+- Requests. A turn spends at most 20 ms on messages and 10 ms on the requests of clients, and leaves the rest for the next turn.
+  Clients are served in rotation, so one that sends very many requests does not delay the others.
+- Invalid data. A client that sends a malformed frame or a bad signature loses its connection, so each attempt costs it a new TLS
+  handshake. A command that the model merely refuses gets an error, and the connection stays open.
+- Answers. Results can be much longer than their commands, so the node stops encoding them when the client's queue is full.
+- Ranking. A turn answers at most 16 queries. With a large model, it ranks for only as many users as take about 10 ms, but at
+  least for one.
+- Applying. A turn applies at most 32 KiB of log entries, but at least one entry. An interaction has only a few bytes and takes 10
+  to 20 µs, so with a higher limit, a node that catches up would be silent for long enough to lose its connections.
 """
 
 from __future__ import annotations

@@ -3,7 +3,15 @@
 Each condition has its own random number generator. So removing a fault from a run does not change the random choices of the
 others. After an error other than NoSpace, every call raises DiskError until the process restarts, as `node.disk` demands.
 
-docs/reference/virtual-disk.md lists the faults and their sources.
+docs/reference/virtual-disk.md lists the faults.
+
+Sources:
+
+- Power loss: Pillai et al., "All File Systems Are Not Created Equal: On the Complexity of Crafting Crash-Consistent Applications"
+  (ALICE), OSDI 2014.
+- Rot, misdirected and lost writes, unreadable sectors, and which of them a replicated log can tell from a crash: Alagappan et
+  al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
+- Failed fsync: Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
 """
 
 from __future__ import annotations
