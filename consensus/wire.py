@@ -326,6 +326,9 @@ def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
         return []
     value = [unpacker.unpack()]
     _entry(value[0], length, accepted)
+    if value[0] >= FIRST_PLUGIN_KIND:
+        # Only members may send these. They may nest, because what passes in the simulator must also pass on real nodes.
+        return _unpack(body)
     lists = _lists_of[value[0]]
     if lists is None:
         raise WireError(f"a message of kind {value[0]} may have at most {SHORT_BYTES} bytes, got {len(body)}")

@@ -48,6 +48,7 @@ SMALLER: Final = {
     r"^make drill$": r"\g<0> SCENARIO=tests/support/one-cut.toml",
     r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
+    r"(drill grid .*protocol-latency.*delay_ms=)1,15,30,50": r"\g<1>15,50",
     r"drill run default": "drill run quick",
     r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
     r"partition explore .*--out found$": r"\g<0> --jobs 1",  # all seeds, because the page goes on with one of them

@@ -37,7 +37,8 @@ def _description(kind: type[Observer]) -> str:
 
 def _oracles() -> dict[str, str]:
     own = [kind for name in ("raft", "bft") for kind in subjects.protocol(name).oracles]
-    return {kind.name: _description(kind) for kind in (*STANDARD, *own, SignedLog, OneValuePerSlot)}
+    own += [SignedLog, OneValuePerSlot]  # those of a Byzantine plugin
+    return {kind.name: _description(kind) for kind in (*STANDARD, *own)}
 
 
 def _protocols() -> dict[str, str]:
