@@ -278,6 +278,15 @@ def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted
         decode(encode(long), {18})
 
 
+def test_a_long_message_of_a_plugin_may_nest_even_if_its_sender_is_not_trusted() -> None:
+    nested = dataclasses.make_dataclass("nested", [("proofs", list[list[bytes]])], slots=True)
+    wire.register(9_999)(nested)
+    long = nested([[bytes(64)] * 100] * 100)
+    assert decode(encode(long), {9_999}) == long
+    with pytest.raises(WireError, match="not accepted from this sender"):
+        decode(encode(long), {5})
+
+
 def test_a_long_body_that_begins_with_an_empty_array_is_not_a_message() -> None:
     with pytest.raises(WireError, match="not a message: expected an array"):
         decode(msgpack.packb([]) + bytes(wire.SHORT_BYTES), {5})

@@ -3,13 +3,12 @@
 import json
 import subprocess
 import sys
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
 import pytest
 
-from consensus import wire
 from consensus.bft.committee import Committee
 from consensus.seat import Seat
 from node.io.config import plugins
@@ -73,18 +72,6 @@ def test_a_signature_holds_only_for_its_signer_statement_and_cluster():
 def test_swapped_arguments_of_sign_are_explained():
     with pytest.raises(TypeError, match=r"call sign\(slot, statement\)"):
         seat_of("n1").sign(b"yes", (1, "vote"))
-
-
-def test_a_real_node_takes_a_long_nested_message_of_a_plugin_from_a_peer_that_it_distrusts():
-    @wire.register(199)
-    @dataclass(slots=True)
-    class ViewChange:
-        proofs: list[list[bytes]]
-
-    message = ViewChange([[bytes(64)] * 100] * 100)
-    assert wire.decode(wire.encode(message), {199}) == message
-    with pytest.raises(wire.WireError, match="not accepted from this sender"):
-        wire.decode(wire.encode(message), {170})
 
 
 def test_the_built_in_protocol_and_a_plugin_make_the_same_declaration():
