@@ -28,7 +28,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "A node has stopped receiving messages (with BFT: votes) from another member."
+          summary: "This node no longer gets messages (with BFT: votes) from some other member."
           description: "If other nodes still receive messages from the member, check the network between the two. If not, check the member."
       - alert: MemberSlow
         expr: "ridethrough_server_slow_members > 0"

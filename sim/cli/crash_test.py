@@ -52,7 +52,7 @@ class _Cuts(click.ParamType[int | str]):
 @click.option(
     "--setup",
     metavar="CMD",
-    help="Command that prepares the folder for --run. With it, cuts also come before the first line of --run.",
+    help="Command that prepares the folder for --run. Without it, no cut comes until --run has printed a line.",
 )
 @click.option("--cuts", type=_Cuts(), default=crash.CUTS, show_default=True, help="How many crash states to try, or `all`.")
 @click.option("--seed", type=click.IntRange(0), default=0, show_default=True, help="Seed for the writes and the cuts.")

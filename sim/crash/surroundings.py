@@ -70,7 +70,7 @@ def surroundings(run: RecordedRun, log: Log, cut: NumberedCut, trace: Trace | No
     after = _lines([event for event in events if event.position > position])
     return [
         *before[-BEFORE:],
-        "---- POWER CUT; without it, the run went on ----" if after else "---- POWER CUT ----",
+        "---- POWER CUT; the following steps did not happen ----" if after else "---- POWER CUT ----",
         *after[:AFTER],
     ]
 
@@ -98,7 +98,7 @@ def unsynced_files(run: RecordedRun, log: Log, position: int) -> list[str]:
 
 def _file(run: RecordedRun, entry: Entry) -> tuple[str, int | None]:
     name, at = run.file_of(entry)
-    return name or "metadata, or a file that is gone at the end", at
+    return name or "metadata, or a file that the run later deleted", at
 
 
 def _lines(events: list[_Event]) -> list[str]:

@@ -61,7 +61,7 @@ def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator
     if not runs:
         return
     run = max(runs, key=lambda run: (sum(value_sizes(run)), run.end - run.first))
-    which = "the run" if len(runs) == 1 else "the larger run"
+    which = "the run" if len(runs) == 1 else "the larger of the two recorded runs"
     writes = len(run.acknowledgements())
     text = f"{which} acknowledged {writes:,} write{'s' * (writes != 1)}"
     if sizes := value_sizes(run):

@@ -85,7 +85,7 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure], causes: Sequen
     elif void:
         summary = f"VOID: {void[0]}, so the test proves nothing"
     else:
-        summary = f"PASSED: {_coverage(evidence)}, and nothing was wrong"
+        summary = f"PASSED: nothing was wrong; {_coverage(evidence)}"
     passed = not failures and not void
     notes = list(dict.fromkeys(_notes(evidence, failures)))  # the two runs may have the same
     if passed:
@@ -156,7 +156,10 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
     if second_cuts := sum(outcome.second_cuts for outcome in evidence.outcomes()):
         yield f"the power was also cut {count(second_cuts, 'time')} while the program recovered"
     elif evidence.judged() and not failures and not doubts:
-        yield f"not checked: a cut during a recovery, which is tried on every {second_cut.EVERY}th recovery if it writes anything"
+        yield (
+            f"not checked: a cut during a recovery, because only every {second_cut.EVERY}th recovery is cut, and only if it "
+            "writes something"
+        )
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
         yield f"not counted: {count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
     if untried := evidence.planned_cuts - len(evidence.outcomes()):

@@ -101,7 +101,7 @@ When all nodes run, delete the empty journals here, so that no node ever starts 
 
     rm -r nodes/*/data
 
-Repeat the commands above whenever a node's folder has changed:
+Whenever a node's folder has changed, copy it to its host and run install.py again. These commands change the folders:
 
 - Certificates expire after two years. `ridethrough cluster certificates renew --folder .` renews them. Neither that nor
   `certificates revoke` restarts a node.

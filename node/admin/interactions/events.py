@@ -184,8 +184,8 @@ class EventColumn:
             return UnreadableTable(cause, "give --label none, or --event none and then --weights or --ignore for the labels")
         return UnreadableTable(
             cause,
-            f"give each a weight (--weights {weights}) or leave it out (--ignore {ignore}); '{OTHERS}' stands for all others, "
-            f"and --{self.role} none for not using the column",
+            f"give each a weight (--weights {weights}) or leave it out (--ignore {ignore}). In both options, '{OTHERS}' stands "
+            f"for all other values. To ignore the whole column, give --{self.role} none",
         )
 
     def describe(self) -> str:
@@ -195,7 +195,7 @@ class EventColumn:
             counts = [f"{one.used:,} with weight {one.weight}"] if one.used else []
             if one.used < one.rows:
                 counts.append(f"{one.rows - one.used:,} left out")
-            parts.append(f"{one.name}: {' and '.join(counts)}")
+            parts.append(f"{one.name}: {counts[0]} (and {counts[1]})" if len(counts) == 2 else f"{one.name}: {''.join(counts)}")
         return f"rows by {self._column}: {listed(parts)}"
 
     def warnings(self) -> list[str]:

@@ -483,8 +483,8 @@ class Survey:
         is_rated = "rating" in file.places and file.places["rating"] != file.places.get("event")
         if is_rated and "rating" not in self.roles and file.reading.least is None:
             self.warnings.append(
-                f"every row is learned as a like, however low its rating in {file.column('rating')}; "
-                "--min-rating leaves out low ones, for example --min-rating 3.5 of 5"
+                f"every row is learned as a like, even if the column {file.column('rating')} has a low rating; "
+                "to leave out low ratings on a scale up to 5, give --min-rating 3.5"
             )
         if "time" in file.places and "time" not in self.roles:
             name = "+".join(file.table.columns[place] for place in file.parts("time"))
@@ -568,7 +568,7 @@ class Survey:
         file = self.file
         used = [f"{role}: {file.column(role)}" for role in self.roles]
         if "value" not in self.roles and self.weigher is None:
-            used.insert(2, "no value, so each row counts 1")
+            used.append("value: 1 for each row")
         lines = [f"{file.table.name}: {self.rows.count:,} rows; {', '.join(used)}"]
         if self.ignored:
             lines.append(f"columns that are not used: {listed(self.ignored)}")

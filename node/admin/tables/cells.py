@@ -112,7 +112,7 @@ class Ids:
         """Refuse a mark for a missing value, and note what looks like one or looks damaged."""
         text = str(found)
         if type(found) is str and not self._earlier and is_missing(text):
-            raise BadCell(f"is a mark for a missing value; {_AS_THEY_ARE}")
+            raise BadCell(f"has a word that stands for a missing value; {_AS_THEY_ARE}")
         digits = text.removeprefix("-")
         if may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
             self._note(
@@ -156,7 +156,7 @@ class Ids:
         if text != cell and text:
             self._note(f"such as {{}} are read without the spaces around them; {_AS_THEY_ARE}", cell)
         if text in MISSING:
-            raise BadCell(f"is a mark for a missing value; {_AS_THEY_ARE}")
+            raise BadCell(f"has a word that stands for a missing value; {_AS_THEY_ARE}")
         if text[:1].isalpha() and text[3:4] != "-":  # most texts, and none of the following
             return text
         if _SPREADSHEET_ERROR.fullmatch(text):

@@ -77,7 +77,7 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=0,
         urgent=True,
-        means="A node has stopped receiving messages (with BFT: votes) from another member.",
+        means="This node no longer gets messages (with BFT: votes) from some other member.",
         todo="If other nodes still receive messages from the member, check the network between the two. If "
         "not, check the member.",
     ),

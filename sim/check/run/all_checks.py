@@ -89,7 +89,7 @@ _EXPLAINED: Final = {
     "chain_values_match": "hash chain values told to clients match the log",
     "real_time_order": "operations are in the log in an order that agrees with real time",
     "places_unique": "acknowledged writes each have their own position in the log",
-    "chains_agree": "hash chain values are the same in all replies for the same entry: no fork",
+    "chains_agree": "hashes of the log show that all replies for the same entry came from the same log",
     "bounded_within_age": "bounded answers are no older than the requests allowed",
     "ages_true": "answers include every write that is older than the age that they claim",
     "tiers_true": "answers are labelled fresh or stale according to their age",

@@ -207,7 +207,7 @@ def excuse(verdict: RunVerdict, of_time: Mapping[str, Check], stalls: Stalls) ->
         unexplained = [delay for delay in late.delays if not stalls.explain(delay)]
         if len(unexplained) > late.tolerated:
             measured = stalls.describe(*_longest(unexplained), verdict["begin_us"])
-            check["detail"] += f"; the machine does not explain this: {measured}"
+            check["detail"] += f"; a busy computer does not explain this: {measured}"
             continue
         measured = stalls.blame(*_longest([delay for delay in late.delays if stalls.explain(delay)]), verdict["begin_us"])
         reason = f"{BUSY_MACHINE}: {measured}. Found: {check['detail']}"

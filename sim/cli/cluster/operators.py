@@ -27,7 +27,7 @@ stop_option = click.option(
 lie_option = click.option(
     "--lie",
     type=click.IntRange(0),
-    help="With bft: how many of the failed nodes may lie instead of just stopping.  [default: all, but at most (nodes - 1) / 3]",
+    help="With bft: how many of the failed nodes may lie instead of just stopping.  [default: --stop, up to (nodes - 1) / 3]",
 )
 trust_option = click.option(
     "--trust",

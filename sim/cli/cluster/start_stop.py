@@ -39,7 +39,7 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--lie", type=click.IntRange(0),
             help="With a BFT protocol: how many of the failed nodes may lie instead of just stopping."
-"  [default: all, but at most (nodes - 1) / 3]",
+"  [default: --stop, up to (nodes - 1) / 3]",
         ),
     )  # fmt: skip
     for option in reversed(options):

@@ -89,7 +89,7 @@ def tolerance(result: dict[str, Any]) -> list[str]:
         else:
             parts.append(f"spare members: {status['spare']}")
             if critical:
-                parts.append(f"critical domains, without any one of which writes stop: {', '.join(critical)}")
+                parts.append(f"writes would stop with the loss of any one of the domains {', '.join(critical)}")
             elif critical is not None:
                 parts.append("writes would survive the loss of any one domain")
         found.setdefault("; ".join(parts), []).append(name)

@@ -108,8 +108,8 @@ def grid(
     Leave out a liar or fault: --vary liars.1.strategy=none,equivocate
 
     The means include only the runs that passed. A run fails only if it violates safety or a limit that you have stated yourself.
-    The exit code is 1 if a run failed. Otherwise it is 3 if a run was not possible or the grid was interrupted, and 4 if a run
-    is void."""
+    The exit code is 0 if all runs passed, and 1 if a run failed. If none failed, it is 3 if a run was not possible or the grid
+    was interrupted, and 4 if a run is void."""
     command_line.interrupt_on_sigterm()
     try:
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
@@ -217,7 +217,7 @@ def _table(result: GridResult, event: str) -> tables.Grid:
             passed = sum(run.verdict == PASSED for run in runs)
             figures = [_interval(means.get((event, phase, figure)), passed) for figure in PANELS]
             rows.append([phase, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
-    numbers = ["passed", *(title.replace(", ", ",\n") for title in PANELS.values())]
+    numbers = ["passed", *(title.replace(", ", "\n(") + ")" * (", " in title) for title in PANELS.values())]
     columns = ["phase", *("+\n".join(axis.keys) for axis in result.axes), *numbers]
     title = f"Writes {'during the whole' if event == LOAD else 'around'} {event}: "
     title += "means over the seeds, with 95 % intervals" if result.seeds > 1 else "one seed"

@@ -101,7 +101,9 @@ def _figures(verdict: RunVerdict) -> Iterator[str]:
             f"{quality['without_cuts']:.4f} without the cuts."
         )
     if "alarms" in verdict and (false := verdict["alarms"]["false"]):
-        yield f"{len(false)} {'alarm was' if len(false) == 1 else 'alarms were'} raised without a cut or fault."
+        shown = ", ".join(false[:3]) + (", ..." if len(false) > 3 else "")
+        were = "alarm was" if len(false) == 1 else "alarms were"
+        yield f"{len(false)} {were} raised without a cut or fault, which fails no check: {shown}."
     if "system" in verdict and verdict["system"]["promise"]:
         yield f"What {verdict['system']['name']} promises: {verdict['system']['promise']}"
 

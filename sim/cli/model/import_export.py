@@ -55,8 +55,8 @@ _AGAIN: Final = "give --again to record these rows in addition"
 @click.option(
     "--again",
     is_flag=True,
-    help="Import a file although it was imported before with other options, or once more if the model has lost its rows "
-    "because it was frozen or reset.",
+    help="Record the rows of a file that was imported before. Use this after you have changed the options, or if a freeze "
+    "or a reset has kept the model from learning the rows.",
 )
 @reading_options
 @common

@@ -69,7 +69,10 @@ def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any
     result = operate.rank(folder, user, k, consistency, **options)
     who = f"like item {similar_to}" if similar_to is not None else "session" if user is None else f"user {user}"
     age = "age unknown" if result["age_us"] is None else f"age {result['age_us'] / 1000:.1f} ms"
-    say(f"{escape.one_line(who)}: {result['source']} of node {result['node']}, {result['tier']}, {age}, index {result['index']}")
+    sources = {"model": "ranked by the model", "popularity": "popular items instead of a personal ranking,"}
+    source = sources.get(result["source"], "a fixed list")
+    state = f"{result['tier']}, {age}, log index {result['index']}"
+    say(f"{escape.one_line(who)}: {source} on node {result['node']}, whose state is {state}")
     for place, (item, score) in enumerate(zip(result["items"], result["scores"], strict=True), 1):
         say(f"{place:4}. item {escape.one_line(str(item)):<10} score {score}")
     return result

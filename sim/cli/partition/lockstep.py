@@ -72,7 +72,7 @@ def campaign_options(command: Command) -> Command:
             click.option(
                 "--lie",
                 type=click.IntRange(min=0),
-                help="How many of those may be Byzantine.  [default: all, but at most (nodes - 1) / 3]",
+                help="How many of those may be Byzantine.  [default: --stop, up to (nodes - 1) / 3]",
             ),
             click.option("--json", "as_json", is_flag=True, help="Print only one JSON object on standard output."),
         )

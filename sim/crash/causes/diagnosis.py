@@ -72,7 +72,7 @@ def diagnose(difference: Difference, view: View, survivors: Sequence[int], kind:
     if damage is Damage.ZEROS and (later is None or is_syncing):
         zeros = "ends in zeros" if difference.reaches_end else "has a range of zeros"
         text = f"{name} {zeros}, because its new size reached the disk before its data, and the program cannot cope with that."
-        remedy = "No sync can prevent that. The recovery must treat zeros behind the last synced record like a short record."
+        remedy = "No sync can prevent such zeros. The recovery must treat zeros behind the last synced record like a short one."
         return diagnosis("zeros", text, remedy)
     if later is not None:
         overtaker = view.history.calls[later]
@@ -82,7 +82,9 @@ def diagnose(difference: Difference, view: View, survivors: Sequence[int], kind:
     since = f" after {_noun(before)}, and" if before else ""
     text = f"The program does not recover from a cut that comes{since} before {_noun(call)} is wholly on the disk."
     return diagnosis(
-        "half done", text, "No sync can prevent that. Make the change atomic, or let the recovery accept this state."
+        "half done",
+        text,
+        f"No sync can keep {_noun(call)} from being interrupted. Make it atomic, or let the recovery accept that.",
     )
 
 
@@ -114,7 +116,7 @@ def _noun(call: Call) -> str:
     if call.op in (Op.RENAME, Op.EXCHANGE):
         return f"the rename of {call.source} to {call.name}"
     if call.op == Op.WRITE:
-        return f"the write to {call.name} at {call.offset:,}"
+        return f"the write to {call.name} at byte {call.offset:,}"
     words = {Op.CREATE: "creation", Op.REMOVE: "removal", Op.RESIZE: "resizing"}
     return f"the {words[Op(call.op)]} of {call.name}"
 

@@ -112,7 +112,7 @@ def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
         "acknowledged: one",
         "the disk gets 4 KiB: wal at 4,096  [not flushed: LOST]",
         "acknowledged: 2 writes, the last three",
-        "---- POWER CUT; without it, the run went on ----",
+        "---- POWER CUT; the following steps did not happen ----",
         "the disk is flushed",
     ]
 

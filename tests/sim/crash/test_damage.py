@@ -153,7 +153,9 @@ def test_a_write_that_has_overtaken_an_earlier_one(program):
         program.write(name, file, 0, b"new")
     program.left("log", "a", b"old")
     program.left("table", "b", b"new")
-    assert program.explain() == ["The write to table at 0 reached the disk, but the write to log at 0 before it did not."]
+    assert program.explain() == [
+        "The write to table at byte 0 reached the disk, but the write to log at byte 0 before it did not."
+    ]
 
 
 def test_nothing_is_said_of_the_content_of_a_mapped_file(program):
