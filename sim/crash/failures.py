@@ -85,6 +85,7 @@ def _causes(failed: Sequence[Outcome], evidence: Evidence) -> list[CrashCause]:
             example=first.cut,
             archive=first.archive and evidence.folder / first.archive.name,
             archive_doubt=first.archive_doubt,
+            parts=tuple((one.text, one.remedy) for one in first.diagnoses),
         )
         causes.append(cause)
     return sorted(causes, key=lambda cause: not cause.text)

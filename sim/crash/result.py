@@ -79,10 +79,18 @@ class CrashCause:
     """Has the example's damaged folder, the explanation and the check."""
     archive_doubt: str = ""
     """Why there is no archive, or why it may not show the failure."""
+    parts: tuple[tuple[str, str], ...] = ()
+    """`text` and `remedy` as pairs, one for each thing that the cut has damaged."""
 
     def lines(self, title: str, example: CrashFailure) -> Iterator[str]:
-        yield f"{title}: {self.text or 'The evidence does not show why these cuts failed.'}"
-        yield from (f"  {sentence}" for sentence in (self.remedy, self.evidence) if sentence)
+        if len(self.parts) > 1:  # run together, their remedies would seem to contradict each other
+            yield f"{title}: The cut has damaged {len(self.parts)} things at once."
+            for number, (text, remedy) in enumerate(self.parts, 1):
+                yield from (f"  {number}. {text}", f"     {remedy}")
+        else:
+            yield f"{title}: {self.text or 'The evidence does not show why these cuts failed.'}"
+            yield from [f"  {self.remedy}"] if self.remedy else []
+        yield from [f"  {self.evidence}"] if self.evidence else []
         if len(self.cuts) > 1:
             yield f"  {count(len(self.cuts), 'cut')} failed in this way: {listed([str(cut) for cut in self.cuts], _LISTED_CUTS)}."
         yield from example.lines()
