@@ -92,7 +92,8 @@ def slow_voters(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     correct = _correct(theme, topology)
     for begin in begins:
         for node in rng.sample(correct, min(3, len(correct))):
-            theme.add("disk slow", begin, _GROUP_US, node=node, times=rng.choice((200, 400, 800)))
+            # On a still slower disk, one of the rare long syncs would last for most of the time that a quorum has to recover.
+            theme.add("disk slow", begin, _GROUP_US, node=node, times=rng.choice((200, 300, 400)))
             theme.add("flap", begin, _GROUP_US, place=topology.nodes[node], off=2_000, on=rng.randrange(220_000, 700_000))
     return theme
 

@@ -224,7 +224,6 @@ def test_a_strategy_cannot_send_what_the_wire_would_not_carry(monkeypatch):
 
 
 def test_a_member_of_simplex_that_is_stuck_repeats_the_certificate_that_began_its_round():
-    """Without this, a quorum that was split over two rounds stood still until each laggard happened to ask the right peer."""
     core, out = Simplex(seat_of("n1"), Random(0)), Out()
     core.start(0, out)
     votes = [simplex.own_vote(seat_of(node), SKIP, 1, b"") for node in NAMES[1:]]
