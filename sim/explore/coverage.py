@@ -66,8 +66,6 @@ SELDOM: Final[dict[str, float]] = {
     "rot segment header": 0.25,
     "rot snapshot head": 0.1,
     "sync error": 0.25,
-    "twins": 0.2,
-    "amnesia": 0.2,
     **{f"byzantine {strategy}": 0.2 for strategy in catalogue.KINDS["byzantine"].variants},
 }
 """The same for faults that have an effect less often. Values are at most half of the measured share (`fault_seeds` of `explore

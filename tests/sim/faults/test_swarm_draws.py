@@ -94,8 +94,8 @@ def test_nodes_that_a_protocol_needs_are_not_damaged(over_budget: bool) -> None:
 
 def test_every_kind_shape_direction_and_variant_is_drawn() -> None:
     labels = Counter(label(fault) for plan in many() for fault in plan.schedule)
-    wanted = [name for name, kind in KINDS.items() if not kind.variants]
     usual = {name: kind for name, kind in KINDS.items() if not kind.lies}
+    wanted = [name for name, kind in usual.items() if not kind.variants]
     wanted += [f"{name} {variant}" for name, kind in usual.items() for variant in kind.variants]
     wanted += [f"partition {name}:{way}" for name in shapes.common() if name != "grudge" for way in ("out", "in")]
     assert not [name for name in wanted if not labels[name]]
@@ -140,7 +140,8 @@ def test_each_plan_has_a_few_kinds_of_faults_and_nearly_every_pair_of_kinds_occu
     assert all(1 <= len(kinds) <= 11 for kinds in used)
     assert len({frozenset(kinds) for kinds in used}) > 1500
     together = Counter(pair for kinds in used for pair in ((a, b) for a in kinds for b in kinds if a < b))
-    assert len(together) > 0.9 * len(KINDS) * (len(KINDS) - 1) / 2
+    possible = sum(not kind.lies for kind in KINDS.values())  # Raft has no Byzantine nodes
+    assert len(together) > 0.95 * possible * (possible - 1) / 2
 
 
 def test_faults_are_sorted_and_numbered_and_lie_within_the_run() -> None:
