@@ -114,7 +114,9 @@ def test_a_cluster_is_switched_only_without_old_members_and_refuses_them_afterwa
             assert answers == [answers[0]] * len(serving)
         with pytest.raises(BadCommand, match=r"older"):
             once_connected(lambda: feed.hide(1))
-        with pytest.raises(ClusterError, match=f"an older release runs on {last};" if "leaders" in options else "only BFT"):
+        with pytest.raises(
+            ClusterError, match=f"an older release runs on {last};" if "leaders" in options else "only the protocol bft"
+        ):
             switch_leaders(cluster, 60, print)
         cluster.stop(last)
         wait_until(lambda: f"does not hear {last}" in refusal_of(lambda: feed.configure(model=2)), f"{last} to be missed")
