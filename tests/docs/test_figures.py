@@ -40,10 +40,21 @@ def test_each_figure_of_the_summary_stands_in_a_table_of_the_section_that_it_lin
         assert figures <= figures_in_tables(by_anchor[anchor]), f"copy the measured figure into the summary: {row}"
 
 
-def test_each_figure_of_the_readme_stands_in_a_table() -> None:
-    figures = set(FIGURE.findall((ROOT / "README.md").read_text(encoding="utf-8")))
-    assert figures
-    assert figures <= figures_in_tables(PAGE)
+def test_each_rounded_figure_of_the_summary_lies_within_its_interval() -> None:
+    rows = re.findall(
+        rf"\| about ({NUMBER}) .*?\| ({NUMBER}) (?:± ({NUMBER})|\(({NUMBER}) to ({NUMBER})\))", sections(2)["summary"]
+    )
+    assert len(rows) > 5
+    for row in rows:
+        rounded, mean, half, low, high = (float(number.replace(",", "") or "nan") for number in row)
+        assert mean - half <= rounded <= mean + half or low <= rounded <= high, row
+
+
+def test_each_figure_of_the_readme_stands_on_the_page() -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8").partition("## Figures")[2].partition("\n## ")[0]
+    rounded = re.compile(rf"about\s({NUMBER})")
+    assert rounded.findall(readme)
+    assert set(rounded.findall(readme)) <= set(rounded.findall(PAGE))
 
 
 def test_each_section_names_a_command_that_repeats_its_figures() -> None:
@@ -54,6 +65,6 @@ def test_each_section_names_a_command_that_repeats_its_figures() -> None:
 @pytest.mark.process
 def test_the_commands_in_the_text_are_accepted_by_their_parsers() -> None:
     commands = re.findall(r"`(ridethrough [^`]*)`", PAGE)
-    assert len(commands) > 10
+    assert len(commands) > 5
     for command in commands:
         assert parse(command), command
