@@ -36,7 +36,7 @@ from sim.selfcheck.mutants.worker import is_caught, lockstep_words, plan_of, run
 TABLES = {protocol: load(protocol) for protocol in ALL_TABLES}
 MUTANTS = {name: mutant for table in TABLES.values() for name, mutant in table.items()}
 FOCUSES = [(protocol, name) for protocol in PROTOCOLS for name in focuses(protocol)]
-CLIENTS = "sim/virtual/stock/bft.py"
+STOCK = ("sim/virtual/stock/bft.py", "sim/virtual/stock/byzantine.py")
 """This file has two safeguards of the protocol: how many equal replies the simulated clients need, and how nonces are drawn."""
 
 
@@ -59,7 +59,7 @@ def test_there_are_enough_mutants_and_each_changes_only_files_of_its_family(prot
     assert len(core) >= 25
     assert len(harness) >= 3
     assert all(mutant.protocol == protocol for mutant in table)
-    files = [file for mutant in core for file in mutant.files if file != CLIENTS]
+    files = [file for mutant in core for file in mutant.files if file not in STOCK]
     assert all(file.startswith(("consensus/", "node/")) for file in files)
     assert all(file.startswith("sim/") for mutant in harness for file in mutant.files)
 
