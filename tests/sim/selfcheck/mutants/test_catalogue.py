@@ -37,7 +37,7 @@ TABLES = {protocol: load(protocol) for protocol in ALL_TABLES}
 MUTANTS = {name: mutant for table in TABLES.values() for name, mutant in table.items()}
 FOCUSES = [(protocol, name) for protocol in PROTOCOLS for name in focuses(protocol)]
 STOCK = ("sim/virtual/stock/bft.py", "sim/virtual/stock/byzantine.py")
-"""These files have two safeguards of the protocol: how many equal replies the simulated clients need, and how nonces are drawn."""
+"""These files have two safeguards of the protocol: how many equal replies clients need, and how nonces are drawn."""
 
 
 @pytest.mark.medium
