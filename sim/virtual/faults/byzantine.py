@@ -12,6 +12,7 @@ from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.catalogue import AMNESIA
 from sim.faults.fault import FaultError, Params, Topology
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.disk.memory_disk import MemoryDisk
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.twins import run_twice
@@ -64,10 +65,12 @@ def _amnesia(world: BaseWorld, running: ActiveFault) -> Course:
         return
     host.lied, host.judged = True, False
     world.byzantine.setdefault(host.name, AMNESIA)
+    fresh = MemoryDisk()  # apart from the node's own disk, which other faults may have filled or broken
+    fresh.perform(Journal.create_ops(host.identity, reserve=RESERVE_BYTES))
     while not host.lost:
         host.cut_power(running)
         host.wipe()
-        host.disk.perform(Journal.create_ops(host.identity, reserve=RESERVE_BYTES))
+        host.disk.restore(fresh.image())
         running.took_effect("forgot its disk")
         host.boot()
         yield running.fault.params["pace"]

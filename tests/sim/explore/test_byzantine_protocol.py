@@ -216,6 +216,16 @@ def test_a_member_that_forgets_its_disk_is_not_judged_and_uses_up_the_budget():
     assert "byzantine silent: no effect: no more nodes may be Byzantine" in result.details
 
 
+@pytest.mark.medium
+@pytest.mark.simulation
+def test_a_member_can_forget_a_disk_that_is_full():
+    plan = plan_with("amnesia", node="n2", pace=150_000)
+    full = Fault(1, "full disk", 100_000, 900_000, {"node": "n2", "room": 0, "greedy": True})
+    result = run(replace(plan, schedule=(*plan.schedule, full)))
+    assert result.outcome == "ok", result.text
+    assert result.details["amnesia: forgot its disk"] > 3
+
+
 def test_a_strategy_cannot_send_what_the_wire_would_not_carry(monkeypatch):
     monkeypatch.setattr(simplex.Forge, "tick", lambda self, now: [("n1", simplex.CatchUp(-1))])
     result = run(plan_with("byzantine", node="n2", variant="forge"))
