@@ -73,8 +73,10 @@ class Twin(ByzantineStrategy):
                 core.persisted(out.ticket, local, out)
         except Verdict:
             raise
-        except Exception:
-            # A protocol may rightly raise when it meets its own signature on something that it has never signed.
+        except Exception as error:
+            # A protocol may rightly raise when it meets its own signature on something that it has never signed. That is no
+            # failure, but the node has no twin from then on, so the run's notes say it.
+            self._host.world.count(f"twins that stopped with {type(error).__name__}")
             self._core = None
             return
         for dest, message in (*out.now, *out.wait):

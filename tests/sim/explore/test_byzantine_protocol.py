@@ -189,6 +189,13 @@ def test_a_wrong_partition_of_twins_is_refused(partitions, problem):
         observed(twins_plan(*partitions))
 
 
+def test_a_twin_that_raises_stops_and_is_counted(monkeypatch):
+    monkeypatch.setattr("sim.virtual.faults.twins.Twin.incoming", lambda self, sender, message, now: self._give("nothing") or [])
+    result = run(twins_plan("", seconds=0.3))
+    assert result.outcome == "ok", result.text
+    assert result.notes["twins that stopped with AttributeError"] == 1
+
+
 def test_shrinking_drops_partitions_and_nodes_of_twins():
     params = {"partitions": ["n1 n5 | n2", "n3 | n1'"]}
     assert {"partitions": ["n3 | n1'"]} in [simpler for _, simpler in simpler_params(params)]
