@@ -6,7 +6,10 @@
   log ends when nothing refers to it any more.
 - **Copying.** A column may have a *source*, a frozen column, from which it takes each row before that row is first used, and
   the others in portions. How far this has come makes no difference to any reader. A source may have a source itself, but such a
-  chain is cut at `MAX_DEPTH`. That is the one case in which a column is copied at once (`Table.freeze_as_sources`)."""
+  chain is cut at `MAX_DEPTH`. That is the one case in which a column is copied at once (`Table.freeze_as_sources`).
+
+Some of the model's steps still take longer the more items there are: a ranking of all items, the first ranking after a publish,
+the first update after a reset, a publish or reset that cuts such a chain, freeing a version, and the switch to a later model."""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ that was not synced. The marks say for each file how many bytes an fsync has cov
 reads the marks and removes unsynced data.
 
 The marks are lines in a file in a second folder, the marks folder. They need no fsync, because the kernel keeps them when the
-process is killed. An incomplete last line counts as not written.
+process is killed. An incomplete last line counts as not written. The first line is `= JSON`, with the whole state and the
+`version` of the marks. `MarkState.play` lists the forms of the other lines.
 
 Order: a name operation is announced before it is done, and only one at a time. Whether the latest one was done can be seen in the
 data folder. A sync is recorded after fsync has returned, and before the caller is told. So the marks call data durable only if it
