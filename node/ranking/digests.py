@@ -1,8 +1,21 @@
 """The digest of the ranking state, computed in portions from a frozen image of it.
 
 The rows of each table are hashed in blocks, and only blocks that changed are hashed again. The functions here are generators:
-they yield after each portion how many *parts* it was worth (`node.machine.HasGradualDigest`). docs/reference/formats.md defines
-the digests of both models."""
+they yield after each portion how many *parts* it was worth (`node.machine.HasGradualDigest`).
+
+The digest of models 2 and 3 is a tree of SHA-256 hashes:
+
+- A block has 8 users, 64 items, the neighbours of 8 items, or 32 pages of seen items. Its hash covers the rows of each column in
+  turn, and then each title and each text id, followed by a NUL.
+- The hash of a group covers the hashes of 256 blocks, and the hash of a table covers those of its groups.
+- The hash of a version covers a msgpack array of its numbers of rows, its small values, and the hashes of its tables.
+- The hash of a list of model 3 covers the hashes of its blocks of 64 texts.
+- The digest of the state covers a msgpack array of the settings, the numbers of rows, the small values, and the hashes of the
+  versions, lists and tables.
+
+Model 1 hashes blocks of 64 rows without groups, and puts no NUL between a block's last title and its first text id. Two different
+states can therefore have the same digest. This flaw has to stay, because nodes of different releases would otherwise quarantine
+each other."""
 
 from __future__ import annotations
 

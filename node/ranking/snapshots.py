@@ -6,7 +6,18 @@ little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such 
 array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
-version is the number of the model, or 4 for model 3 with the rules 2, so that release 0.4.0 does not go on by its own rules."""
+version is the number of the model, or 4 for model 3 with the rules 2, so that release 0.4.0 does not go on by its own rules.
+
+In format 1, the manifest has the keys `format`, `settings`, `frozen`, `serving`, `versions`, `imports`, `digest` and `arrays`,
+and its settings must equal the machine's. Each later format adds to the one before:
+
+- Format 2 has more columns, the code -1 for a removed id, and the keys `extra` and `pool`. Its settings come from the log.
+- Format 3 adds lists of texts, each stored as the arrays `NAME_sizes` and `NAME_bytes`. `deleted_id` has the ids of deleted
+  items, and `hidden_id` those that were hidden before their first use. `import_source` names each import by `#` and 32
+  hexadecimal digits of the SHA-256 of its name. `0.import_count`, and one such list for each published version, says how many
+  rows of each import are recorded. Where that is empty, the count in `imports` applies.
+- Format 4 adds keys to the live version's `extra`. They are `rules`, the `latest` interactions and the `pace` that follows from
+  them, the `kept_settings` of each version, and the counts `votes` and `faded_votes`."""
 
 from __future__ import annotations
 

@@ -36,7 +36,6 @@ NOT_RUN: Final = {
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
-    r"simple_http_infer_client\.py": "is a file in Triton's repository; test_standard_client.py uses that client",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
     r'crash-test --(setup "\$script|system \S*valkey)': "needs other programs; tests/sim/crash_answers has shorter tests",
     r"^make test": "would run this test again",
