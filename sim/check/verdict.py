@@ -78,7 +78,7 @@ class Cut:
     unsynced_bytes_dropped: int | None
     """None if a real file system has dropped them, which does not count them."""
     torn: int = 0
-    """Number of files that kept only part of their unsynced bytes."""
+    """Number of nodes that kept only part of their unsynced bytes."""
     restored_at_us: int | None = None
     """When the power came back; None if it did not."""
     nodes: list[str] = field(default_factory=list)

@@ -155,7 +155,7 @@ class Faults:
             record["at_us"] = record["at_us"] or record["until_us"]
             self._note(f"{message} has no effect: {error}")
         else:
-            self._note(f"healed {message}: {self._describe_counts(record)}")
+            self._note(f"end of {message}{self._describe_counts(record)}")
         finally:
             self._live.faults.pop(label, None)
             self._taken.difference_update(nodes_of(record))
@@ -199,7 +199,7 @@ class Faults:
         for name, count in record["counts"].items():
             amount = duration(count) if name.endswith("_us") else f"{count:,}"
             counts.append(f"{name.removesuffix('_us').replace('_', ' ')} {amount}")
-        return ", ".join(counts) or "no data was dropped or delayed"
+        return f" ({', '.join(counts)})" if counts else ""
 
     async def _count_effects(self, record: OpenFaultRecord) -> None:
         """Copy the counted effects of a fault on links to its record, and set the field `bit`: whether the fault had an

@@ -44,7 +44,9 @@ class LoadReport:
     """How the file was understood."""
 
     def __str__(self) -> str:
-        text = f"{self.source}: {self.rows} rows, {self.broken} broken"
+        text = f"{self.source}: {self.rows:,} rows"
+        if self.broken:
+            text += f", {self.broken:,} of them invalid"
         if self.first_broken is not None:
             row = self.first_broken
             text += f" (the first is line {row.line}, {row.text!r}: {row.reason})"

@@ -237,14 +237,13 @@ class InteractionFile:
         return sum(reason.count for reason in self.skipped.values())
 
     def reasons(self) -> list[str]:
-        """Return a text for each reason why rows were skipped."""
+        """Return a text for each reason why rows are invalid."""
         lines = []
         for reason in self.skipped.values():
             more = ", ..." if reason.count > len(reason.first) else ""
-            where = (
-                f"{self.table.row_name}{'s' if reason.count > 1 else ''} {', '.join(map(self.table.locate, reason.first))}{more}"
-            )
-            lines.append(f"{reason.count:,} skipped, {where}: {reason.text}")
+            plural = "s" if reason.count > 1 else ""
+            where = f"{self.table.row_name}{plural} {', '.join(map(self.table.locate, reason.first))}{more}"
+            lines.append(f"{reason.count:,} invalid row{plural}, {where}: {reason.text}")
         return lines
 
     def notes(self) -> list[str]:
@@ -582,4 +581,4 @@ class Survey:
                 lines.append(f"{count:,} other rows are left out, because their {role} is below {limit:g}")
         if self.dislikes:
             lines.append(f"{self.dislikes:,} rows have a negative value, and are learned as dislikes")
-        return lines + file.reasons()
+        return lines + [f"skipped {reason}" for reason in file.reasons()]

@@ -230,7 +230,8 @@ def up(
         say(f"Byzantine nodes: {byzantine_nodes}.")
     if result.machine == "ranking":
         url = next(node.http for node in result.nodes if node.node not in result.ended)
-        say(f"Try:\n  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")
+        say("When the model has learned something, for example from `ridethrough model import`, ask it for a ranking:")
+        say(f"  curl -s {url}/v2/models/feed/infer -d '{json.dumps(EXAMPLE_REQUEST)}'")
     hint(f"Supervisor: pid {result.supervisor}. Stop everything with `down`.")
     return result
 

@@ -155,9 +155,11 @@ def unanswered(result: dict[str, Any]) -> list[str]:
     """Return one line for each reason why running nodes did not answer, with the names of those nodes."""
     found: dict[str, list[str]] = {}
     for name, node in result["nodes"].items():
-        if node["error"]:
-            found.setdefault(node["error"].removeprefix(f"{name} "), []).append(name)
-    return [f"{', '.join(names)}: {reason}" for reason, names in found.items()]
+        if error := node["error"]:
+            # A failed connection names its node twice: "n1 is not connected: n1 at HOST:PORT: REASON".
+            error = error.removeprefix(f"{name} is not connected: {name} ")
+            found.setdefault(error.removeprefix(f"{name} "), []).append(name)
+    return [f"{', '.join(names)}{':' if len(names) > 1 else ''} {reason}" for reason, names in found.items()]
 
 
 def other_members(result: dict[str, Any]) -> list[str]:

@@ -177,6 +177,8 @@ def _show(result: GridResult) -> None:
         echo(f"In {_runs(divided)}, the longest outage spans several phases. The table `load` shows its whole length.")
     if unfinished := [run for run in result.runs if run.ends_in_outage]:
         echo(f"In {_runs(unfinished)}, the load ended before writes resumed; to measure the whole outage, raise `seconds`.")
+    if _has_wide_interval(result):
+        echo(f"Some intervals are wider than their means. To narrow them, repeat with more --seeds and --out {result.folder}")
     for line in (*result.warnings, *result.not_tested):
         echo(line)
     if missed := [run for run in result.runs if run.missed]:
@@ -190,6 +192,11 @@ def _show(result: GridResult) -> None:
     left_out = "; only those that passed are in the means" if result.not_passed else ""
     echo(f"runs: {', '.join(f'{count} {verdict}' for verdict, count in counts.items() if count)}{left_out}")
     echo(f"The tables and plots are in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
+
+
+def _has_wide_interval(result: GridResult) -> bool:
+    shown = [mean for cell in result.cells for (_, _, figure), mean in result.means(cell).items() if figure in PANELS]
+    return any(mean.mean and mean.high is not None and mean.high - mean.mean > mean.mean for mean in shown)
 
 
 def _runs(runs: Sequence[GridRun]) -> str:

@@ -172,6 +172,20 @@ def test_what_no_run_has_tested_is_said(scenario: Path, copy: Path) -> None:
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("high", [19.0, 21.0])
+def test_more_seeds_are_suggested_if_an_interval_is_wider_than_its_mean(
+    scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch, high: float
+) -> None:
+    means = GridResult.means
+
+    def with_interval(result: GridResult, cell: Any) -> dict[Any, Any]:
+        return {key: replace(mean, mean=10.0, low=20 - high, high=high) for key, mean in means(result, cell).items()}
+
+    monkeypatch.setattr(GridResult, "means", with_interval)
+    assert (f"more --seeds and --out {copy}" in command(scenario, copy, "--seeds", "2").stdout) == (high > 20)
+
+
+@pytest.mark.medium
 def test_a_failure_that_was_not_reported_yet_survives_an_interruption(
     scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,7 +48,7 @@ def load(folder, text):
 def test_broken_rows_are_counted_and_the_first_is_named(tmp_path):
     broken = ["1,2,nan,5", "1,2", "NULL,2,4,5", "1,2,6,5", "1,2,4,soon", "1,2,inf,5", "1,2,,5"]
     stream = load(tmp_path, "1,10,4.0,50\n\n" + "\n".join(broken) + "\n2,10,4.5,49\n")
-    assert "my.csv: 9 rows, 7 broken (the first is line 3, '1,2,nan,5': column 3 is not a number" in str(stream.report)
+    assert "my.csv: 9 rows, 7 of them invalid (the first is line 3, '1,2,nan,5': column 3 is not a number" in str(stream.report)
     assert stream.users == [2, 1]
 
 

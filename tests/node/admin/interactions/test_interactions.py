@@ -305,13 +305,13 @@ def test_rows_that_cannot_be_imported_are_counted_with_their_reasons_and_lines(r
     found, rows = read("\n".join(["user,item,value", *bad]).encode(errors="surrogateescape"))
     assert (len(rows), found.file.skipped_rows) == (1, 11)
     lines = found.file.reasons()
-    assert lines[0].startswith("1 skipped, line 3: user is not an integer from 0, or a text")
+    assert lines[0].startswith("1 invalid row, line 3: user is not an integer from 0, or a text")
     assert lines[0].endswith("(the first one is missing)")
     assert "line 4: the row does not have 3 fields like the header" in lines[1]
     assert "value is not an integer; --scale 2" in lines[2]
     assert "value is not a number (the first one is 'x')" in lines[3]
-    assert lines[4].startswith("2 skipped, lines 7, 12: value is not from 1 to 1,000,000")
-    assert lines[5].startswith("4 skipped, lines 8, 9, 10, ...: item is not")
+    assert lines[4].startswith("2 invalid rows, lines 7, 12: value is not from 1 to 1,000,000")
+    assert lines[5].startswith("4 invalid rows, lines 8, 9, 10, ...: item is not")
     assert "line 13: item has bytes that are not text" in lines[6]
 
 

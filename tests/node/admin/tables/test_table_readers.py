@@ -73,7 +73,7 @@ def test_a_folder_is_one_table_whatever_the_format_and_column_order_of_its_parts
     found, rows = read(folder)
     assert rows == [(1, "a/b", 5), (2, "a/b", 6), (3, "c", 7), (4, "c", 8)]
     (reason,) = found.file.reasons()
-    assert reason.startswith("1 skipped, line 2 of ")
+    assert reason.startswith("1 invalid row, line 2 of ")
     assert "PARTITION__/part-0.csv: item" in reason
     assert read(folder, named=["item=c/part-1.json", "_SUCCESS", "item=a%2Fb"])[1] == [rows[3], *rows[:2]]
     assert read(folder, named=["item=c/part-1.json"])[1] == [rows[3]]

@@ -9,7 +9,7 @@ import pytest
 
 from node.admin.console import Console
 from sim.cli import tables
-from sim.cli.cluster.status import status_table, tolerance
+from sim.cli.cluster.status import status_table, tolerance, unanswered
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:
@@ -69,4 +69,17 @@ def test_each_view_of_the_failed_members_gets_a_line_so_that_no_node_can_hide_on
         "as seen by n1, n3: failed: n7; spare members: 1; writes would stop with the loss of any one of the domains A, B",
         "as seen by n2: failed: none; slow: n3; spare members: 2; writes would survive the loss of any one domain",
         "as seen by n4: failed: n1, n2, n3; no quorum is left, so nothing can be written",
+    ]
+
+
+def test_the_reason_why_a_node_has_not_answered_names_it_once() -> None:
+    errors = {
+        "n1": "n1 is not connected: n1 at 10.0.0.1:7101: cannot connect: connection refused",
+        "n2": "n2 did not answer",
+        "n3": "n3 did not answer",
+        "n4": None,
+    }
+    assert unanswered({"nodes": {name: {"error": error} for name, error in errors.items()}}) == [
+        "n1 at 10.0.0.1:7101: cannot connect: connection refused",
+        "n2, n3: did not answer",
     ]
