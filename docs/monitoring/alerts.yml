@@ -65,7 +65,7 @@ groups:
           severity: page
         annotations:
           summary: "Because members have failed, the loss of one more power domain can stop all writes."
-          description: "Repair a failed member. Until then, do no maintenance in the domains that the status calls critical."
+          description: "Repair a failed member. Until then, do no maintenance in a domain whose loss would stop writes."
       - alert: NoLeader
         expr: "ridethrough_server_has_leader < 1"
         for: 500ms

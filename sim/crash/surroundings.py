@@ -98,7 +98,7 @@ def unsynced_files(run: RecordedRun, log: Log, position: int) -> list[str]:
 
 def _file(run: RecordedRun, entry: Entry) -> tuple[str, int | None]:
     name, at = run.file_of(entry)
-    return name or "metadata, or a file that the run later deleted", at
+    return name or "the file system's own metadata, or a file that no longer exists", at
 
 
 def _lines(events: list[_Event]) -> list[str]:

@@ -61,9 +61,8 @@ def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator
     if not runs:
         return
     run = max(runs, key=lambda run: (sum(value_sizes(run)), run.end - run.first))
-    which = "the run" if len(runs) == 1 else "the larger of the two recorded runs"
     writes = len(run.acknowledgements())
-    text = f"{which} acknowledged {writes:,} write{'s' * (writes != 1)}"
+    text = f"only a load of this size was tested: a run acknowledged {writes:,} write{'s' * (writes != 1)}"
     if sizes := value_sizes(run):
         text += f" ({_size(sum(sizes))} of values, the largest of {_size(max(sizes))})"
     yield f"{text}, and sent {_size(run.end - run.first)} to the disk"

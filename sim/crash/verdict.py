@@ -157,8 +157,8 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
         yield f"the power was also cut {count(second_cuts, 'time')} while the program recovered"
     elif evidence.judged() and not failures and not doubts:
         yield (
-            f"not checked: a cut during a recovery, because only every {second_cut.EVERY}th recovery is cut, and only if it "
-            "writes something"
+            f"not checked: a cut during a recovery. The test cuts every {second_cut.EVERY}th recovery, but none of those wrote "
+            "anything"
         )
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
         yield f"not counted: {count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"

@@ -106,7 +106,7 @@ class ClusterDrill(Drill[Cluster]):
         for alarm, raised in changes:
             write_row({"t": self.cluster.now(), "event": "alarm", "node": member.id, "alarm": alarm.name, "raised": raised})
         if shown := self._shown_alarms.choose(member.id, changes, len(self._alarms.raised), self.cluster.now()):
-            self._note(f"alarm: {shown.name} ({member.id}). {shown.means}")
+            self._note(f"alarm: {shown.name} on {member.id}. {shown.means}")
 
     def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         write_row(self._sample(member, status))

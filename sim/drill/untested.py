@@ -63,7 +63,8 @@ def _why(check: NotMade, verdict: RunVerdict) -> str:
     if name in _WHY_EMPTY and name in _optional_and_empty(verdict):
         return _WHY_EMPTY[name]
     if any(other["name"] == name and is_empty(other) for other in verdict["checks"]):
-        return "the run gave this check nothing to look at"
+        lacks_load = name == "write_outages" and verdict["cuts"]
+        return "too few writes were sent around the cuts" if lacks_load else "the run gave this check nothing to look at"
     if reason.startswith(BUSY_MACHINE):
         return BUSY_MACHINE  # the measurements are among the reasons why the run is void
     return reason.removeprefix("no violation was found, but ").replace("no failover was tested by", "none happened in")

@@ -103,8 +103,8 @@ When all nodes run, delete the empty journals here, so that no node ever starts 
 
 Whenever a node's folder has changed, copy it to its host and run install.py again. These commands change the folders:
 
-- Certificates expire after two years. `ridethrough cluster certificates renew --folder .` renews them. Neither that nor
-  `certificates revoke` restarts a node.
+- Certificates expire after two years. `ridethrough cluster certificates renew --folder .` renews them. The nodes
+  use new certificates and revocations without a restart.
 - `ridethrough cluster deploy . --update` puts the program of a newer release into the folders. That restarts each node, so wait
   between two hosts until `ridethrough cluster status --folder .` shows that the node has caught up.
 

@@ -192,10 +192,10 @@ class EventColumn:
         """Return a line that says how many rows of each type are used."""
         parts = []
         for one in self.types:
-            counts = [f"{one.used:,} with weight {one.weight}"] if one.used else []
-            if one.used < one.rows:
-                counts.append(f"{one.rows - one.used:,} left out")
-            parts.append(f"{one.name}: {counts[0]} (and {counts[1]})" if len(counts) == 2 else f"{one.name}: {''.join(counts)}")
+            used, unused = f"{one.used:,} with weight {one.weight}", one.rows - one.used
+            if one.used and unused:
+                used += f" (and {unused:,} left out because of another column)"
+            parts.append(f"{one.name}: {used if one.used else f'{unused:,} left out'}")
         return f"rows by {self._column}: {listed(parts)}"
 
     def warnings(self) -> list[str]:
@@ -206,16 +206,21 @@ class EventColumn:
         usual = [one for one in self.types if not one.is_named]
         if left_out := [one for one in usual if one.weight == 0]:
             example = shlex.quote(f"{left_out[0].name}=-1")
-            advice = f"--ignore confirms that, and --weights {example} would learn dislikes"
+            advice = f"to end this warning, name them in --ignore, or learn them as dislikes with --weights {example}"
             if not self._takes_weights:
                 advice = "--label none keeps them"
-            found.append(f"rows whose {self._column} is {_counted(left_out)} are no likes, and are left out; {advice}")
+            found.append(
+                f"rows whose {self._column} is {_counted(left_out)} are left out, because they do not look like likes; {advice}"
+            )
         likes = [one.name for one in usual if one.used]
         if self.role == "label" and "above 1" in likes:
             found.append(f"every {self._column} from 1 up is learned as one like; --weights, --ignore or --value change that")
         elif len(likes) > 1 and not any(self._given.values()):
             example = shlex.quote(f"{likes[0]}=1,{likes[-1]}=5")
-            found.append(f"{listed(likes)} in {self._column} all count 1; --weights {example} would weigh them")
+            found.append(
+                f"the values {listed(likes)} of {self._column} all have the weight 1; "
+                f"if some should count more, give weights such as --weights {example}"
+            )
         return found
 
 

@@ -207,7 +207,7 @@ class InteractionFile:
             if not count % CHUNK:
                 watch(table.share_read)
             if isinstance(cells, str):
-                self._skip(number, table.malformed, "", cells)
+                self._skip(number, table.malformed, repr(cells[:60]), cells)
                 continue
             if weigher is not None:
                 types = weigher(cells[1][-1] if has_joined_items else cells[1], cells[len(functions) :])
@@ -218,16 +218,22 @@ class InteractionFile:
                 for read, cell in zip(functions, cells):  # noqa: B905 - the check would cost a tenth of the time
                     row.append(read(cell))  # its length tells which cell was refused
             except BadCell as error:
-                cell = cells[len(row)]
-                example = f" (the first one is {'missing' if cell is None or cell == '' else repr(cell)[:40]})"
-                self._skip(number, f"{self.column(list(readers)[len(row)])} {error}", example, ",".join(map(str, cells)))
+                cell, column, whole = cells[len(row)], self.column(list(readers)[len(row)]), ",".join(map(str, cells))
+                if cell is None or cell == "":
+                    self._skip(number, f"{column} is empty", "", whole)
+                else:
+                    self._skip(number, f"{column} {error}", repr(cell)[:40], whole)
             else:
                 if weigher is not None:
                     row.append(types)
                 yield row
 
     def _skip(self, number: int, why: str, example: str, row: str) -> None:
-        reason = self.skipped.setdefault(why, Reason(why + (example or f" (the first one is {row[:60]!r})"), row[:80]))
+        """`why`: what is wrong, and after a semicolon what to do. The example stands between the two."""
+        if why not in self.skipped:
+            problem, semicolon, advice = why.partition("; ")
+            self.skipped[why] = Reason(f"{problem} (such as {example}){semicolon}{advice}" if example else why, row[:80])
+        reason = self.skipped[why]
         reason.count += 1
         if len(reason.first) < EXAMPLES:
             reason.first.append(number)
@@ -348,6 +354,16 @@ class _Ties:
                 yield from group
 
 
+def _two_spellings_of_an_address(ids: Iterable[Id]) -> str:
+    """Return two email addresses that differ only in case, or an empty text. In other ids, case often has a meaning."""
+    seen: dict[str, str] = {}
+    for address in sorted(one for one in ids if isinstance(one, str) and "@" in one):
+        other = seen.setdefault(address.lower(), address)
+        if other != address:
+            return f"{other[:40]!r} and {address[:40]!r}"
+    return ""
+
+
 def _weighed(value: int, types: Sequence[EventType]) -> int:
     """Return the value times the weight of the row's type, and count the row as used."""
     for one in types:
@@ -463,6 +479,11 @@ class Survey:
             self.warnings += [warning for column in self.weigher.columns for warning in column.warnings()]
         if file.reading.columns.get("item") is None and len(self.items) == self.rows.count >= MANY_ROWS:
             self.warnings.append(f"no {file.column('item')} occurs twice; if it numbers the rows, name the items with --item")
+        if spellings := _two_spellings_of_an_address(self.users):
+            self.warnings.append(
+                f"{file.column('user')} has addresses that differ only in case, such as {spellings}. They count as different "
+                "users, so write them all in lower case if they are the same person"
+            )
         for role, ids in (("user", self.users), ("item", self.items)):
             if file.reading.columns.get(role) is None and len(ids) <= FEW_IDS and self.rows.count >= MANY_ROWS:
                 advice = f"if another column has the {role}s, name it with --{role}"
@@ -581,4 +602,4 @@ class Survey:
                 lines.append(f"{count:,} other rows are left out, because their {role} is below {limit:g}")
         if self.dislikes:
             lines.append(f"{self.dislikes:,} rows have a negative value, and are learned as dislikes")
-        return lines + [f"skipped {reason}" for reason in file.reasons()]
+        return lines + file.reasons()

@@ -119,7 +119,7 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="Because members have failed, the loss of one more power domain can stop all writes.",
-        todo="Repair a failed member. Until then, do no maintenance in the domains that the status calls critical.",
+        todo="Repair a failed member. Until then, do no maintenance in a domain whose loss would stop writes.",
     ),
     Alarm(
         name="NoLeader",

@@ -84,16 +84,16 @@ _EXPLAINED: Final = {
     "writes_in_log": "acknowledged writes are in the log, unchanged, at the positions that their replies named",
     "results_match": "results told to clients equal those of the replayed log",
     "exactly_once": "commands took effect exactly once",
-    "refused_stay_out": "refused writes had no effect",
+    "refused_stay_out": "refused writes are not in the log",
     "answers_match": "answers to queries equal, byte for byte, those of the log replayed to the same index",
-    "chain_values_match": "hash chain values told to clients match the log",
+    "chain_values_match": "hashes of the log that nodes told their clients match the log on the disks",
     "real_time_order": "operations are in the log in an order that agrees with real time",
     "places_unique": "acknowledged writes each have their own position in the log",
-    "chains_agree": "hashes of the log show that all replies for the same entry came from the same log",
+    "chains_agree": "hashes of the log in replies were compared with each other, and no two nodes had different logs",
     "bounded_within_age": "bounded answers are no older than the requests allowed",
-    "ages_true": "answers include every write that is older than the age that they claim",
+    "ages_true": "answers were as up to date as their nodes said",
     "tiers_true": "answers are labelled fresh or stale according to their age",
-    "sessions_true": "operations are in sessions of their own clients, opened earlier in the log",
+    "sessions_true": "operations belong to a session that their own client had opened, so no client wrote in another's name",
 }
 """Name of a passed check -> what it found. The number of checked things is put before the text."""
 
@@ -171,7 +171,7 @@ def check_quality(name: str, quality: Quality, required: Requirements, failed_up
     there is one. The quality depends on real time only through `failed_updates`, from which the model learned nothing."""
     change = abs(quality.with_cuts - quality.without_cuts)
     passed = change <= required.max_quality_change
-    detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without, among 100 sampled items"
+    detail = f"{quality.with_cuts:.4f} with cuts, {quality.without_cuts:.4f} without, when the model ranks only 100 sampled items"
     if quality.reference is not None:
         passed = passed and quality.with_cuts >= quality.reference - required.max_quality_below_reference
         detail += f", reference {quality.reference:.4f}"
@@ -187,7 +187,9 @@ def unmet_requirements(
     cuts: Sequence[Cut], outages: Sequence[Outage], checks: Sequence[Check], required: Requirements
 ) -> list[str]:
     """Return why a run is void by these requirements."""
-    reasons = [f"the check {c.name} had nothing to check" for c in checks if c.needs_count and c.counted == 0]
+    empty = [check.name for check in checks if check.needs_count and check.counted == 0]
+    # If there were cuts, the check of outages is empty only because of too little load, and that is reported below.
+    reasons = [f"the check {name} had nothing to check" for name in empty if not (name == "write_outages" and outages)]
     if len(cuts) < required.min_cuts:
         reasons.append(f"{len(cuts)} power cuts happened, {required.min_cuts} are required")
     if required.leader_cut and not any(cut.leader_domain for cut in cuts):
@@ -199,8 +201,8 @@ def unmet_requirements(
     for number, outage in enumerate(outages, 1):
         if outage.offered_per_s < required.min_writes_per_s:
             reasons.append(
-                f"only {outage.offered_per_s:.0f} writes a second were sent around cut {number}, "
-                f"{required.min_writes_per_s:.0f} are required"
+                f"the drill sent only {outage.offered_per_s:.0f} writes a second around cut {number}, "
+                f"but the scenario requires {required.min_writes_per_s:.0f}"
             )
     return reasons
 

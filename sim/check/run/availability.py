@@ -220,8 +220,8 @@ def rank_availability(
             failures[reason] += 1
             if len(examples) < 5:
                 examples.append(
-                    f"{operation.consistency} query of {operation.client} invoked at {operation.invoke} us: {reason}"
-                    + (f" ({operation.error})" if operation.error else "")
+                    f"query of the client {operation.client} with the consistency {operation.consistency} "
+                    f"(invoke {operation.invoke} in the history): {reason}" + (f" ({operation.error})" if operation.error else "")
                 )
     kinds = sorted({o.consistency or "?" for o in answered})
     latencies = {kind: [(o.returned or 0) - o.invoke for o in answered if o.consistency == kind] for kind in kinds}
@@ -292,6 +292,8 @@ def check_outages(outages: Sequence[Outage], required: Requirements, stopping: M
     for number, reason in stopping.items():
         detail += f"; cut {number} may stop writes, because {reason}: {outages[number - 1].gap_ms:.0f} ms"
     loaded = sum(outage.offered_per_s >= required.min_writes_per_s for outage in outages)
+    if outages and not loaded:
+        detail = f"too few writes were sent around the cuts; {detail}"
     return Check.of_time("write_outages", delays, "; ".join([*of_cuts, *of_no_cut]) or detail, loaded)
 
 

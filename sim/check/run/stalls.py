@@ -140,8 +140,8 @@ class Stalls:
         took_ms = {cause: round(shares[steps].sum() * _STEP_US / 1000) for cause, shares in self._by_cause.items()}
         longest = max(took_ms, key=took_ms.__getitem__)
         message = (
-            f"stalls cost {self.lost_us(begin_us, end_us) // 1000:,} of the {(end_us - begin_us) // 1000:,} ms "
-            f"from {(begin_us - origin_us) / 1e6:.1f} s on"
+            f"it stalled for {self.lost_us(begin_us, end_us) // 1000:,} ms of the {(end_us - begin_us) // 1000:,} ms "
+            f"that began at {(begin_us - origin_us) / 1e6:.1f} s"
         )
         return f"{message} ({_CAUSES[longest]} {took_ms[longest]:,} ms)" if took_ms[longest] else message
 
@@ -209,7 +209,8 @@ def excuse(verdict: RunVerdict, of_time: Mapping[str, Check], stalls: Stalls) ->
             measured = stalls.describe(*_longest(unexplained), verdict["begin_us"])
             check["detail"] += f"; a busy computer does not explain this: {measured}"
             continue
-        measured = stalls.blame(*_longest([delay for delay in late.delays if stalls.explain(delay)]), verdict["begin_us"])
+        longest = _longest([delay for delay in late.delays if stalls.explain(delay)])
+        measured = f"during the longest delay, {stalls.blame(*longest, verdict['begin_us'])}"
         reason = f"{BUSY_MACHINE}: {measured}. Found: {check['detail']}"
         verdict.setdefault("not_made", []).append({"name": check["name"], "reason": reason})
         excused.append(check)

@@ -22,7 +22,9 @@ from sim.local import disaster
 from sim.scenario.scenario import committee_counts
 
 stop_option = click.option(
-    "--stop", type=click.IntRange(0), help="With bft: how many nodes may fail in total.  [default: (nodes - 1) / 3]"
+    "--stop",
+    type=click.IntRange(0),
+    help="With bft: how many nodes may fail, by stopping or by lying.  [default: (nodes - 1) / 3]",
 )
 lie_option = click.option(
     "--lie",

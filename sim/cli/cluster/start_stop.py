@@ -34,7 +34,7 @@ def with_protocol(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--stop", type=click.IntRange(0),
-            help="With a BFT protocol: how many nodes may fail in total.  [default: (nodes - 1) / 3]",
+            help="With a BFT protocol: how many nodes may fail, by stopping or by lying.  [default: (nodes - 1) / 3]",
         ),
         click.option(
             "--lie", type=click.IntRange(0),

@@ -69,7 +69,7 @@ def link_table(links: list[dict[str, Any]]) -> Grid:
 def alarms(result: dict[str, Any]) -> list[str]:
     """Return one line for each alarm that follows from the nodes' current status."""
     texts = {alarm.name: f"{alarm.means} {alarm.todo}" for alarm in ALARMS}
-    return [f"alarm {alarm} ({', '.join(names)}): {texts[alarm]}" for alarm, names in result["alarms"].items()]
+    return [f"alarm {alarm} on {', '.join(names)}: {texts[alarm]}" for alarm, names in result["alarms"].items()]
 
 
 def tolerance(result: dict[str, Any]) -> list[str]:
@@ -81,13 +81,13 @@ def tolerance(result: dict[str, Any]) -> list[str]:
         failed, critical = status.get("failed"), status.get("critical_domains")
         if failed is None or status.get("spare") is None:  # a Raft follower, or a node of an earlier release
             continue
-        parts = [f"failed: {', '.join(failed or ['none'])}"]
+        parts = [f"{', '.join(failed)} failed" if failed else "no member has failed"]
         if status.get("slow"):
-            parts.append(f"slow: {', '.join(status['slow'])}")
+            parts.append(f"{', '.join(status['slow'])} {'are' if len(status['slow']) > 1 else 'is'} slow")
         if status["spare"] < 0:
             parts.append("no quorum is left, so nothing can be written")
         else:
-            parts.append(f"spare members: {status['spare']}")
+            parts.append(f"spare members (that may still fail): {status['spare']}")
             if critical:
                 parts.append(f"writes would stop with the loss of any one of the domains {', '.join(critical)}")
             elif critical is not None:

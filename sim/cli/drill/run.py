@@ -62,7 +62,7 @@ def list_(as_json: bool) -> None:
 @click.option(
     "--seed",
     type=click.IntRange(0, MAX_SEED),
-    help="Seed for the load, the fate of unsynced bytes, and the links that a partition cuts.  [default: random]",
+    help="Seed for all random choices, such as the requests and the unsynced bytes that a cut loses.  [default: random]",
 )
 @click.option(
     "--world",

@@ -55,8 +55,8 @@ _AGAIN: Final = "give --again to record these rows in addition"
 @click.option(
     "--again",
     is_flag=True,
-    help="Record the rows of a file that was imported before. Use this after you have changed the options, or if a freeze "
-    "or a reset has kept the model from learning the rows.",
+    help="Record the rows of a file although it was imported before. The model then learns from them a second time, unless it "
+    "was frozen during the first import or has been reset since.",
 )
 @reading_options
 @common
@@ -261,8 +261,9 @@ class _Import:
                 name += f" and {len(shared) - 1:,} more"
             how = f"with {other.options}" if other.options else "without options"
             raise UnreadableTable(
-                f"{name}: imported before, among {recorded:,} rows of {other.file} {how}. "
-                f"Nothing was imported now. That command finishes its import; name only new files, or {_AGAIN}"
+                f"{name}: imported before, when {recorded:,} rows were recorded from {other.file} {how}. Nothing was imported "
+                "now. If the earlier import was interrupted, repeat it with the same options. Otherwise name only new files, or "
+                f"{_AGAIN}"
             )
         if changed is not None:
             survey.warnings.append(f"the table begins like {changed}, which was imported before; rows that both have count twice")
@@ -283,7 +284,7 @@ class _Import:
                 recorded = await Importer(client, rows.source).begin()
                 raise UnreadableTable(
                     f"{files[file]}: {recorded:,} of {rows.count:,} rows were imported before, {how}. "
-                    f"Nothing was imported now. The command of that time finishes its import; or {_AGAIN}"
+                    f"Nothing was imported now. To finish the earlier import, repeat its command. Otherwise {_AGAIN}"
                 )
 
     async def _finish_earlier(self, client: Client, rows: Rows, began: float) -> dict[str, Any]:

@@ -100,5 +100,6 @@ def observe(
     rows: list[tuple[Id, Id, int]] = [operate.parse_interaction(text) for text in interactions]
     rows += [(user, item, value or 1) for item in items if user is not None]
     result = operate.observe(folder, rows)
-    say(f"{result['observed']} observed, {result['learned']} learned from; durable at index {result['index']}")
+    recorded = f"{result['observed']} interaction{'s' * (result['observed'] != 1)}"
+    say(f"Recorded {recorded} at log index {result['index']}; the model has learned from {result['learned']}.")
     return result

@@ -68,7 +68,7 @@ def diagnose(difference: Difference, view: View, survivors: Sequence[int], kind:
         return diagnosis(f"unsynced {what}", f"{event}, but {what}.", remedy)
     if file and file.emptied is not None and damage in (Damage.DATA, Damage.ZEROS) and call.op == Op.WRITE:
         text = f"{name} was truncated and then written again in place, and the cut came in between."
-        return diagnosis("in place", text, f"Write a new file, sync it, and rename it onto {name}.")
+        return diagnosis("in place", text, f"Write a new file, sync it, rename it onto {name}, and then sync the folder.")
     if damage is Damage.ZEROS and (later is None or is_syncing):
         zeros = "ends in zeros" if difference.reaches_end else "has a range of zeros"
         text = f"{name} {zeros}, because its new size reached the disk before its data, and the program cannot cope with that."

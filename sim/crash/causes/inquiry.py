@@ -202,7 +202,7 @@ class _Experiments:
         examples = [one for one in suspects if one.key in guilty]
         found = [diagnose(example, view, comparison.survivors, self._finding.kind) for example in examples]
         diagnoses = {diagnosis.mistake: diagnosis for diagnosis in found}
-        evidence = f"Cut {unclear.cut} passes if the test repairs this damage and nothing else."
+        evidence = f"To confirm this cause, the test repaired only this damage, and cut {unclear.cut} then passed."
         return replace(unclear, diagnoses=tuple(diagnoses.values()), keys=frozenset(guilty), evidence=evidence)
 
     def _smallest_repair(self, view: View, differences: Sequence[Difference], keys: Sequence[Key]) -> list[Key] | None:

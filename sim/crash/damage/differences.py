@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from sim.crash.damage.view import File, Piece, View
 from sim.crash.tracing.trace import Op
+from sim.crash.wording import count
 from sim.local.system_calls import file_identity
 
 QUICK_LOOK: Final = 128
@@ -148,10 +149,10 @@ class Comparison:
         if zeros:
             start, end = min(zeros)[0], max(zeros)[1]
             reaches_end = end == size
-            where = (
-                f"it ends in {_zeros_at_end(descriptor, start, end):,} bytes of" if reaches_end else f"at byte {start:,} it has"
-            )
-            text = f"{where} zeros where data was written"
+            if reaches_end:
+                text = f"it ends in {count(_zeros_at_end(descriptor, start, end), 'zero byte')} where data was written"
+            else:
+                text = f"at byte {start:,} it has zeros where data was written"
         elif size != file.size:
             text = f"it is empty instead of having {file.size:,} bytes" if not size else f"it has {size:,} of {file.size:,} bytes"
             text = f"it still has {size:,} bytes instead of {file.size:,}" if size > file.size else text

@@ -129,13 +129,14 @@ def test_a_run_fails_if_rankings_are_worse_than_without_cuts_or_than_published(m
         (EASY, [replace(CUT, leader_domain=False)], "no cut hit the leader's domain"),
         (EASY, [replace(CUT, between_write_and_fsync=False)], "between a write and its fsync"),
         (EASY, [replace(CUT, unsynced_bytes_dropped=0)], "dropped an unsynced byte"),
-        (replace(EASY, min_writes_per_s=1e9), [CUT], "writes a second were sent"),
+        (replace(EASY, min_writes_per_s=1e9), [CUT], "writes a second around cut 1, but the scenario requires"),
     ],
 )
 def test_a_run_in_which_something_required_did_not_happen_is_void(made, folder, required, cuts, reason: str) -> None:
     verdict = judge(made, folder, required, cuts)
     assert failed(verdict) == []
     assert any(reason in text for text in verdict["void_reasons"])
+    assert not any("write_outages" in text for text in verdict["void_reasons"]), "too little load is reported only once"
     assert verdict["passed"] is False
     assert exit_code(verdict) == VOID
     assert sentence(verdict).startswith("Void")

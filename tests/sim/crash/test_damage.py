@@ -143,7 +143,7 @@ def test_an_acknowledgement_during_a_sync_is_blamed_only_for_a_lost_write(progra
     program.sync("log", "a", ended=None)
     program.acknowledge()
     program.left("log", "a", b"old" + b"x" * 509 + bytes(91))
-    assert str(Comparison(program.view(), program.data, None).differences[0]).startswith("log: it ends in 91 bytes of zeros")
+    assert str(Comparison(program.view(), program.data, None).differences[0]).startswith("log: it ends in 91 zero bytes")
     assert words in program.explain(kind)[0]
 
 

@@ -388,7 +388,7 @@ async def test_a_fault_is_noted_before_the_alarms_that_it_causes(
             return super().called(op, **arguments)
 
     await Faults(world=Alarming({}), view=ClientView(Led()), live=live, seed=1).run(1, plan(kind, **keys))  # type: ignore[arg-type]
-    assert [note.text.split()[0] for note in live.notes] == [kind, "alarm", "healed"]
+    assert [note.text.split()[0] for note in live.notes] == [kind, "alarm", "end"]
 
 
 def test_each_kind_of_fault_has_a_handler_of_its_own() -> None:

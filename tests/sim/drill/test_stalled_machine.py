@@ -216,7 +216,7 @@ def test_a_long_stall_does_not_hide_a_shorter_outage_of_the_cluster_alone(tmp_pa
     history = operations((4 * S, 8 * S), (12 * S, 14 * S))
     verdict = verdict_of(tmp_path, history, faults=[fault("pause", 3 * S, 15 * S)])
     assert set(failed(verdict)) == ALWAYS | {"progress_during_faults"}
-    assert "stalls cost 0 of the 2,020 ms from 12.0 s on" in verdict["checks"][0]["detail"]
+    assert "it stalled for 0 ms of the 2,020 ms that began at 12.0 s" in verdict["checks"][0]["detail"]
 
 
 @pytest.mark.parametrize(("stall", "explains"), [((19700 * MS, END_US), True), ((4 * S, 8 * S), False)])

@@ -300,18 +300,24 @@ def test_a_quotation_mark_does_not_swallow_rows_silently(read):
     assert "lines 2 to 4 are one row" in read('user,item\n1,"Heroes\n2,Abba\n3,12"\n')[0].warnings[0]
 
 
+def test_email_addresses_that_differ_only_in_case_get_a_warning_and_other_ids_do_not(read):
+    found, rows = read("user,item\nann@example.org,1\nAnn@example.org,2\nben@example.org,1\n")
+    assert len({row[0] for row in rows}) == 3
+    assert "such as 'Ann@example.org' and 'ann@example.org'" in found.warnings[0]
+    assert read("user,item\naB3,1\nAb3,2\nben@example.org,1\nben@example.org,2\n")[0].warnings == []
+
+
 def test_rows_that_cannot_be_imported_are_counted_with_their_reasons_and_lines(read):
     bad = ["1,2,3", ",2,3", "1,2", "1,2,0.5", "1,2,x", "1,2,0", *["1,,1"] * 4, "1,2,1e308", "Füße,\udcff,1"]
     found, rows = read("\n".join(["user,item,value", *bad]).encode(errors="surrogateescape"))
     assert (len(rows), found.file.skipped_rows) == (1, 11)
     lines = found.file.reasons()
-    assert lines[0].startswith("1 invalid row, line 3: user is not an integer from 0, or a text")
-    assert lines[0].endswith("(the first one is missing)")
+    assert lines[0] == "1 invalid row, line 3: user is empty"
     assert "line 4: the row does not have 3 fields like the header" in lines[1]
-    assert "value is not an integer; --scale 2" in lines[2]
-    assert "value is not a number (the first one is 'x')" in lines[3]
+    assert "value is not an integer (such as '0.5'); --scale 2" in lines[2]
+    assert "value is not a number (such as 'x')" in lines[3]
     assert lines[4].startswith("2 invalid rows, lines 7, 12: value is not from 1 to 1,000,000")
-    assert lines[5].startswith("4 invalid rows, lines 8, 9, 10, ...: item is not")
+    assert lines[5].startswith("4 invalid rows, lines 8, 9, 10, ...: item is empty")
     assert "line 13: item has bytes that are not text" in lines[6]
 
 

@@ -66,9 +66,11 @@ def test_each_view_of_the_failed_members_gets_a_line_so_that_no_node_can_hide_on
         "n7": None,
     }
     assert tolerance({"nodes": {name: {"status": view} for name, view in views.items()}}) == [
-        "as seen by n1, n3: failed: n7; spare members: 1; writes would stop with the loss of any one of the domains A, B",
-        "as seen by n2: failed: none; slow: n3; spare members: 2; writes would survive the loss of any one domain",
-        "as seen by n4: failed: n1, n2, n3; no quorum is left, so nothing can be written",
+        "as seen by n1, n3: n7 failed; spare members (that may still fail): 1; "
+        "writes would stop with the loss of any one of the domains A, B",
+        "as seen by n2: no member has failed; n3 is slow; spare members (that may still fail): 2; "
+        "writes would survive the loss of any one domain",
+        "as seen by n4: n1, n2, n3 failed; no quorum is left, so nothing can be written",
     ]
 
 
