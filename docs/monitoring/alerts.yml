@@ -56,7 +56,7 @@ groups:
           severity: page
         annotations:
           summary: "If one more member fails, nothing can be written."
-          description: "Repair a failed member before you do any maintenance."
+          description: "Before you do any maintenance, repair a failed member or add a new one."
       - alert: NoSpareDomain
         expr: "ridethrough_server_newly_critical_domains > 0"
         for: 0ms

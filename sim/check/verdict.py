@@ -338,7 +338,7 @@ def _sentence_of_result(verdict: RunVerdict) -> str:
     if failed:
         return f"Failed: {len(failed)} of {len(verdict['checks'])} checks ({', '.join(failed)})."
     if verdict["void"]:
-        return f"Void: nothing failed, but the run proves nothing, because {'; '.join(verdict['void_reasons'])}."
+        return f"Void: no check failed, but the run proves nothing, because {'; '.join(verdict['void_reasons'])}."
     if verdict.get("faults"):
         return _sentence_of_faults(verdict)
     if not cuts and not verdict.get("liars"):

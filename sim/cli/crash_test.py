@@ -85,7 +85,7 @@ class _Cuts(click.ParamType[int | str]):
 )
 @click.option("--size", type=int, metavar="MIB", help=f"Size of the test's disk.  [default: {crash.SIZE_MIB}]")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-crash-...]")
-@click.option("--recording", type=click.Path(path_type=Path), help="Replay the recording of a failed test, in this folder.")
+@click.option("--recording", type=click.Path(path_type=Path), help="Replay the recording that a failed test has left in PATH.")
 @click.option("--cut", type=int, metavar="NUMBER", help="Replay only this cut of the --recording.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object on standard output.")
 def main(as_json: bool, **options: Any) -> None:

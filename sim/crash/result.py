@@ -84,7 +84,7 @@ class CrashCause:
 
     def lines(self, title: str, example: CrashFailure) -> Iterator[str]:
         if len(self.parts) > 1:  # run together, their remedies would seem to contradict each other
-            yield f"{title}: The cut has damaged {len(self.parts)} things at once."
+            yield f"{title}: This cut failed for {len(self.parts)} reasons, which may also appear as causes of their own."
             for number, (text, remedy) in enumerate(self.parts, 1):
                 yield from (f"  {number}. {text}", f"     {remedy}")
         else:

@@ -108,7 +108,7 @@ def _lines(events: list[_Event]) -> list[str]:
         first, *more = group
         if kind == "write":
             size = first.size + sum(event.size for event in more)
-            where = "" if first.at is None else f" at {first.at:,}"
+            where = "" if first.at is None else f" at byte {first.at:,}"
             lines.append(f"the disk gets {size / 1024:g} KiB: {first.what}{where}{f'  [not flushed: {fate}]' if fate else ''}")
         elif kind == "acknowledged":
             last = more[-1].what if more else first.what

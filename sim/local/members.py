@@ -144,7 +144,7 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
         renewing.revoke(folder, f"node/{name}")
         deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
         _end_changes_of(folder, name)
-    progress(f"{name} is removed, and its certificate is revoked. Copy revoked.txt to the other hosts, as README.txt says")
+    progress(f"{name} is removed, and its certificate is revoked. Install the other nodes again, so that they refuse it")
     progress(hand_out_again(folder))
     return result | {"removed": name}
 

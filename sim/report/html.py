@@ -129,7 +129,7 @@ def _cards(verdict: RunVerdict) -> list[dict[str, Any]]:
         _card(
             "History linearizable",
             "yes" if verdict["linearizable"] else "no",
-            "order, results and answers, by log index",
+            "checked against the order of the log",
             verdict["linearizable"],
         ),
         _card(
@@ -245,7 +245,11 @@ def _shares(availability: Mapping[str, Any]) -> list[dict[str, str]]:
     total = max(availability["requests"], 1)
     groups = (("tier", "by_tier"), ("domain", "by_domain"), ("node", "by_node"))
     return [
-        {"name": f"{kind} {name}", "count": f"{count:,}", "share": f"{count / total:.1%}"}
+        {
+            "name": "nobody" if (kind, name) == ("tier", "none") else f"{kind} {name}",
+            "count": f"{count:,}",
+            "share": f"{count / total:.1%}",
+        }
         for kind, key in groups
         for name, count in availability[key].items()
     ]

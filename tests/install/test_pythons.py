@@ -37,7 +37,9 @@ for top in ("consensus", "node", "ridethrough", "sim"):
                 importlib.import_module(module.name)
                 print(module.name)
         except ModuleNotFoundError as error:
-            if error.name not in ("pytest", "hypothesis", "mypyc"):  # the tools of developers, for which those modules are made
+            is_for_developers = error.name in ("pytest", "hypothesis", "mypyc")
+            tests_another_program = module.name.startswith("sim.examples.crash.") and error.name in ("tantivy", "transaction")
+            if not (is_for_developers or tests_another_program):
                 raise
 """
 

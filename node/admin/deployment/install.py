@@ -320,7 +320,7 @@ def start(node: Identity) -> None:
     run("systemctl", "enable", "--quiet", SERVICE)
     os.sync()  # the node must also start after a power failure in the next moment
     if was_running:
-        say(f"{node} runs on, with the files of this folder")
+        say(f"{node} needed no restart, and now has the files of this folder")
         return
     say("starting the node")
     run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")

@@ -15,6 +15,7 @@ from node.admin.tables.source import UnreadableTable, listed
 Weights = Mapping[str, int]
 """Type, as the user has written it -> weight of its rows. 0 leaves them out."""
 
+_SHOWN_TYPES: Final = 30
 OTHERS: Final = "*"
 """Stands for all types that the user has not named."""
 EMPTY: Final = "(empty)"
@@ -195,8 +196,8 @@ class EventColumn:
             used, unused = f"{one.used:,} with weight {one.weight}", one.rows - one.used
             if one.used and unused:
                 used += f" (and {unused:,} left out because of another column)"
-            parts.append(f"{one.name}: {used if one.used else f'{unused:,} left out'}")
-        return f"rows by {self._column}: {listed(parts)}"
+            parts.append(f"{one.name[:40]}: {used if one.used else f'{unused:,} left out'}")
+        return f"rows by {self._column}: {', '.join(parts[:_SHOWN_TYPES]) or '(none)'}{', ...' * (len(parts) > _SHOWN_TYPES)}"
 
     def warnings(self) -> list[str]:
         """Return what was decided without the user."""

@@ -256,7 +256,7 @@ class InteractionFile:
         """Return what was assumed or corrected in the rows that were read."""
         doubtful = columns.named(self.table, columns.DOUBTFUL)
         guesses = [
-            f"the {role}s are taken from {self.column(role)}, which may mean something else; --{role} confirms or changes that"
+            f"the {role}s are taken from {self.column(role)}, which is only a guess; --{role} confirms or changes that"
             for role in ("user", "item")
             if self.places[role] in doubtful and self.reading.columns.get(role) is None
         ]
@@ -574,8 +574,8 @@ class Survey:
         whole, times = round(scaled), f"times {scale} " if scale != 1 else ""
         if abs(scaled - whole) > 1e-6:
             raise BadCell(
-                f"{times}is not an integer; --scale 2 is for steps of 0.5, --scale 10 for one decimal place, "
-                "--decimal comma for points between thousands"
+                f"{times}is not an integer; --scale 2 is for steps of 0.5, and --scale 10 for one decimal place. "
+                "If 1.000 means a thousand, give --decimal comma"
             )
         if not 1 <= abs(whole) <= MAX_VALUE:
             raise BadCell(f"{times}is not from 1 to {MAX_VALUE:,}{' or its negative' if self.file.reading.negative else ''}")

@@ -116,7 +116,8 @@ class Ids:
         digits = text.removeprefix("-")
         if may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
             self._note(
-                "such as {} may stand for a missing value, but are taken as ids; if they are none, remove their rows", found
+                "such as {} may stand for a missing value, but are taken as ids; if they are not real ids, remove their rows",
+                found,
             )
         elif digits.isdigit():
             if type(found) is str:

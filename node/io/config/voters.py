@@ -21,8 +21,8 @@ def raft_warnings(members: Iterable[Member], domains: Mapping[str, str], commit_
     warnings = []
     if equal and (total := len(voters)) % 2 == 0:
         warnings.append(
-            f"members: {total} is an even number; {total - 1} members tolerate as many failures"
-            f" ({(total - 1) // 2}) with a smaller quorum"
+            f"members: {total} is an even number; they tolerate no more failures ({(total - 1) // 2}) than {total - 1} would."
+            f" To tolerate one more, you need {total + 1}"
         )
     warnings += domain_warnings(Counter(votes), majority(votes), "members" if equal else "votes")
     if commit_domains >= (count := len(set(votes))) > 1:
@@ -46,7 +46,7 @@ def domain_warnings(counts: Mapping[str, int], quorum: int, unit: str = "members
             )
         elif total - count < quorum:
             warnings.append(
-                f"members: without domain {domain} ({count} of {total} {unit}) no quorum of {quorum} is left: while it has no"
-                " power, nothing can be written"
+                f"members: without domain {domain} ({count} of {total} {unit}) no quorum of {quorum} is left, so"
+                " writes will stop if it loses power"
             )
     return warnings

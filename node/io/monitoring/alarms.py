@@ -109,7 +109,7 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="If one more member fails, nothing can be written.",
-        todo="Repair a failed member before you do any maintenance.",
+        todo="Before you do any maintenance, repair a failed member or add a new one.",
     ),
     Alarm(
         name="NoSpareDomain",

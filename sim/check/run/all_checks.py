@@ -84,7 +84,7 @@ _EXPLAINED: Final = {
     "writes_in_log": "acknowledged writes are in the log, unchanged, at the positions that their replies named",
     "results_match": "results told to clients equal those of the replayed log",
     "exactly_once": "commands took effect exactly once",
-    "refused_stay_out": "refused writes are not in the log",
+    "refused_stay_out": "writes were refused, and none of them is in the log",
     "answers_match": "answers to queries equal, byte for byte, those of the log replayed to the same index",
     "chain_values_match": "hashes of the log that nodes told their clients match the log on the disks",
     "real_time_order": "operations are in the log in an order that agrees with real time",

@@ -220,8 +220,8 @@ def rank_availability(
             failures[reason] += 1
             if len(examples) < 5:
                 examples.append(
-                    f"query of the client {operation.client} with the consistency {operation.consistency} "
-                    f"(invoke {operation.invoke} in the history): {reason}" + (f" ({operation.error})" if operation.error else "")
+                    f"the query with invoke={operation.invoke} in history.jsonl: {reason}"
+                    + (f" ({operation.error})" if operation.error else "")
                 )
     kinds = sorted({o.consistency or "?" for o in answered})
     latencies = {kind: [(o.returned or 0) - o.invoke for o in answered if o.consistency == kind] for kind in kinds}

@@ -219,7 +219,7 @@ def excuse(verdict: RunVerdict, of_time: Mapping[str, Check], stalls: Stalls) ->
         verdict["checks"] = [check for check in verdict["checks"] if check not in excused]
         names = ", ".join(check["name"] for check in excused)
         verdict["void"] = True
-        verdict["void_reasons"].insert(0, f"{BUSY_MACHINE} to check {names}: {evidence}")
+        verdict["void_reasons"].insert(0, f"{BUSY_MACHINE} for a fair result of {names}: {evidence}")
 
 
 def _longest(delays: Sequence[Delay]) -> tuple[int, int]:

@@ -34,8 +34,10 @@ def members(folder: Path) -> results.Members:
         say(f"{text}{'  leads' if text.partition(' ')[0] == result.leader else ''}")
     if result.spare is None or result.spare < 0:
         hint("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
+    elif result.spare == 0:
+        say("Writes will stop if one more member fails. `status` shows which are up.")
     else:
-        say(f"{result.spare} more may fail before writes stop.")
+        say(f"Writes can survive the failure of {result.spare} more of the members. `status` shows which are up.")
     return result
 
 

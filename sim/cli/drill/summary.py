@@ -14,6 +14,8 @@ from sim.drill.untested import not_checked
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
+_ON_A_BUSY_MACHINE: Final = "Try again when the machine has less to do."
+_SIMULATE: Final = "With --world virtual, the drill is simulated, and other programs cannot disturb it."
 _MARKS: Final = {
     "FAILED": "bold red",
     "VOID": "bold yellow",
@@ -44,6 +46,8 @@ def summary(verdict: RunVerdict, width: int, all_checks: bool = False) -> Iterat
         yield line
     # The reasons for a void run stand above already.
     yield wrapped(sentence(verdict).replace(f", because {'; '.join(verdict['void_reasons'])}.", "."), width)
+    if any(reason.startswith(BUSY_MACHINE) for reason in verdict["void_reasons"]):
+        yield wrapped(_ON_A_BUSY_MACHINE if "system" in verdict else f"{_ON_A_BUSY_MACHINE} {_SIMULATE}", width)
     for text in _figures(verdict):
         yield wrapped(text, width)
     if not all_checks:
@@ -88,7 +92,7 @@ def _described(check: CheckJson, counted: bool) -> str:
 
 
 def _figures(verdict: RunVerdict) -> Iterator[str]:
-    if outages_ms := verdict["write_outage_ms"]:
+    if outages_ms := [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]:
         yield f"After a power cut, writes stopped for at most {max(outages_ms):,.0f} ms."
         later_ms = max((gap["gap_us"] / 1000 for gap in later_gaps(verdict)), default=0.0)
         if later_ms > max(outages_ms):

@@ -61,7 +61,7 @@ _AGAIN: Final = "give --again to record these rows in addition"
 @reading_options
 @common
 def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, again: bool, **options: Any) -> dict[str, Any]:
-    """Train the model with a table in which each row says that a user took an item. The table can be CSV or similar text,
+    """Train the model with a table in which each row says that a user likes an item. The table can be CSV or similar text,
     JSON Lines, Parquet or xlsx, and may be compressed or in an archive.
 
     The format is recognised by the content, and the columns by usual names such as userId and item. Use --dry-run first to

@@ -43,7 +43,7 @@ ID: Final = IdType()
 )
 @click.option("--similar-to", type=ID, metavar="ITEM", help="Rank the items that are most like this one instead.")
 @click.option("--exclude", type=ID, multiple=True, metavar="ITEM", help="An item to leave out. May be repeated.")
-@click.option("--exclude-seen", is_flag=True, help="Leave out the items that the user has recently taken.")
+@click.option("--exclude-seen", is_flag=True, help="Leave out the items that the user has already seen.")
 @click.option(
     "--version",
     default=SERVING,

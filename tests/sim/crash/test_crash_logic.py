@@ -107,10 +107,10 @@ def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
     )
     assert surroundings(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
         "rename new to wal",
-        "the disk gets 4 KiB: wal at 0",
+        "the disk gets 4 KiB: wal at byte 0",
         "the disk is flushed",
         "acknowledged: one",
-        "the disk gets 4 KiB: wal at 4,096  [not flushed: LOST]",
+        "the disk gets 4 KiB: wal at byte 4,096  [not flushed: LOST]",
         "acknowledged: 2 writes, the last three",
         "---- POWER CUT; the following steps did not happen ----",
         "the disk is flushed",

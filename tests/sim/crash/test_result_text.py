@@ -8,7 +8,7 @@ def test_each_of_several_damages_of_one_cut_stands_with_its_own_remedy():
     cause = CrashCause(text="both", remedy="both", evidence="", cuts=(2,), example=2, parts=parts)
     example = CrashFailure(cut=2, kind="lost", text="lost", details=(), aim="here", loss="everything", command="again")
     assert list(cause.lines("Cause", example))[:5] == [
-        "Cause: The cut has damaged 2 things at once.",
+        "Cause: This cut failed for 2 reasons, which may also appear as causes of their own.",
         "  1. a was not synced.",
         "     Sync a.",
         "  2. b was written in place.",

@@ -194,3 +194,8 @@ def test_joined_ids_keep_shops_apart(read):
 )  # fmt: skip
 def test_rows_are_sorted_by_the_columns_that_say_when_they_happened(read, content):
     assert items(read(content, for_prediction=True)[1]) == [0, 1, 2]
+
+
+def test_the_counts_of_a_type_are_shown_whole(read):
+    found, _ = read("user,item,event\n1,a,add_to_cart\n,b,add_to_cart\n2,b,view\n")
+    assert "add_to_cart: 1 with weight 1 (and 1 left out because of another column), view: 1" in found.describe()[1]

@@ -194,7 +194,7 @@ def members(domains: str) -> list[dict[str, str]]:
         ("AABBC", []),
         ("AAABC", ["domain A has a quorum (3 of 5 members; a quorum is 3): while it has no power, nothing"]),
         ("A", ["domain A has a quorum (1 of 1 members"]),
-        ("AABC", ["4 is an even number; 3 members tolerate as many failures (1)", "without domain A (2 of 4 members)"]),
+        ("AABC", ["4 is an even number; they tolerate no more failures (1)", "without domain A (2 of 4 members)"]),
         ("ABCD", ["4 is an even number"]),
     ],
 )

@@ -65,12 +65,18 @@ def test_an_empty_check_that_a_reader_would_expect_is_never_hidden(
     assert "all 0 of them" not in shown
 
 
+@pytest.mark.parametrize(("reason", "advised"), [("the machine was too busy: it stalled", True), ("no cut happened", False)])
+def test_a_run_that_a_busy_machine_made_void_says_what_to_do(passed: Any, reason: str, advised: bool) -> None:
+    shown = " ".join(lines(passed | {"passed": False, "void": True, "void_reasons": [reason]}))
+    assert ("Try again" in shown, "virtual" in shown) == (advised, advised)
+
+
 @pytest.mark.parametrize("all_checks", [False, True])
 def test_a_failure_comes_first_and_then_why_the_run_is_void(passed: Any, all_checks: bool) -> None:
     verdict = deepcopy(passed) | {"passed": False, "void": True, "void_reasons": ["no cut happened"]}
     void = lines(verdict, all_checks)
     assert void[0] == "VOID      no cut happened"
-    assert "Void: nothing failed, but the run proves nothing." in void
+    assert "Void: no check failed, but the run proves nothing." in void
     verdict["checks"][-1] |= {"name": "last", "passed": False, "detail": "it broke"}
     failed = lines(verdict, all_checks)
     assert failed[0].startswith("FAILED    last")
