@@ -26,9 +26,11 @@ from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
+from consensus.bft.pacing import Pacing
 from consensus.bft.rules import Safety
 from consensus.bft.signing import timeout_statement, vote_statement
 from consensus.bft.slowness import Slowness
+from consensus.bft.sources import Sources
 from consensus.bft.timing import Timing
 from consensus.bft.votes import Timeouts, Votes
 from consensus.bft.withheld import Withheld
@@ -156,6 +158,7 @@ class HonestMember(BftCore):
         self.rejected.clear()
         self._ignored.clear()
         self.attendance = Attendance(self.node, COMMITTEE, self._keyring, TIMING)
+        self._pacing = Pacing(self.ledger, self.pacemaker)
         self._slowness = Slowness(self.node, COMMITTEE, TIMING, self.pacemaker, self._pacing)
         self._withheld = Withheld(self.ledger, self.sync, self.leader)
         self._keyring._known.clear()
@@ -203,6 +206,7 @@ class HonestMember(BftCore):
         for digest in list(sync.pending):
             sync.drop(digest)
         sync._blocks.clear()
+        sync._sources = Sources(TIMING.resend)
         self._responder._helped.clear()
         self._responder._served.clear()
         sync.deadline = NEVER

@@ -12,6 +12,8 @@ changed run consists of moves, and it violates the same property."""
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -65,6 +67,10 @@ class BadMove(Exception):
         self.inputs = inputs
 
 
+class OutOfTime(Exception):
+    """The deadline has passed before all moves of a node were found."""
+
+
 class Moves:
     """Finds the moves of nodes, and remembers them."""
 
@@ -72,12 +78,14 @@ class Moves:
         """`changes`: the sets of members that operators may ask for."""
         self._table, self._histories = table, histories
         self._changes = [CHANGE + ", ".join(members) for members in changes]
+        self.deadline = math.inf
+        """By the monotonic clock. A core that counts repeated messages has endless silent steps, and only this ends them."""
         self._moves: dict[Situation, list[Move]] = {}
         self._explored: dict[Situation, tuple[dict[tuple[int, Left], Inputs], list[Move]]] = {}
 
     def of(self, member: int, situation: Situation) -> list[Move]:
         """Return all moves of a node, except those that another one covers. `member`: its position among the members. Raises
-        BadMove.
+        BadMove and OutOfTime.
 
         Suppose two moves differ only in the state to which they lead the node. If silent steps lead from the first of these
         states to the second, the second move is left out: whatever can follow it can also follow the first move."""
@@ -86,7 +94,7 @@ class Moves:
             alike: dict[tuple[int, Left, int], list[Move]] = {}
             for move in self._explore(member, situation)[1]:
                 alike.setdefault((move.sent, move.left, move.history), []).append(move)
-            known = self._moves[situation] = []
+            known = []
             for (sent, left, history), moves in alike.items():
                 covered: set[int] = set()
                 for move in moves if len(moves) > 1 else ():
@@ -97,6 +105,7 @@ class Moves:
                             raise BadMove(str(bad), (*move.inputs, *bad.inputs)) from None
                         covered |= {other.state for other in moves if other is not move and (other.state, left) in reached}
                 known += [move for move in moves if move.state not in covered]
+            self._moves[situation] = known
         return known
 
     def _explore(self, member: int, situation: Situation) -> tuple[dict[tuple[int, Left], Inputs], list[Move]]:
@@ -111,6 +120,8 @@ class Moves:
         moves: dict[tuple[int, int, Left, int], Move] = {}
         todo = [(node, left)]
         for state, rest in todo:  # the loop appends to this list
+            if time.monotonic() > self.deadline:
+                raise OutOfTime
             for what in self._inputs(state, rest, inbox):
                 step = table.step(state, what)
                 inputs = (*silent[state, rest], what)

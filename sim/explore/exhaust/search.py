@@ -27,7 +27,7 @@ from typing import Final
 
 from consensus.core import NodeId
 from sim.explore.exhaust.history import BEGINNING, Histories, Violation
-from sim.explore.exhaust.moves import BadMove, Inputs, Left, Move, Moves
+from sim.explore.exhaust.moves import BadMove, Inputs, Left, Move, Moves, OutOfTime
 from sim.explore.exhaust.node_table import SYNC, TIMEOUT, NodeTable, bits
 from sim.explore.exhaust.scopes import Scope
 
@@ -87,6 +87,7 @@ class Search:
         """Visit all states, or as many as possible within this time, but stop at the first violation. States that take fewer
         moves to reach come first. Raises ScopeError."""
         began = time.monotonic()
+        self._moves.deadline = began + seconds
         try:
             first = self.first()
         except Violation as violation:
@@ -107,6 +108,8 @@ class Search:
                 for member in range(len(self._members)):
                     try:
                         moves = self._moves.of(member, self._situation(state, member))
+                    except OutOfTime:
+                        return found(False)
                     except BadMove as bad:
                         path = [*_path(parents, causes, place), (member, bad.inputs)]
                         return found(False, str(bad), tuple(self._explain(path)))

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 from dataclasses import replace
+from itertools import permutations
 from multiprocessing import active_children
 from pathlib import Path
 from typing import Any
@@ -139,6 +140,34 @@ def test_each_of_the_two_blocks_of_a_byzantine_leader_is_committed_in_some_runs(
     assert (found.complete, found.violation) == (True, "")
     first = {committed[0][1] for _, committed, _ in search.histories.known if committed}
     assert {entry_payload(entry) for entry in first} == {*PAYLOADS}
+
+
+def test_a_bft_member_does_not_count_repeated_messages() -> None:
+    """Otherwise the search would never end. `HonestMember.reset` must forget every statistic that the core keeps."""
+    search = Search(SCOPES["equivocation"])
+    nodes, messages, _, _ = search.first()
+
+    def after(state: int, message: int) -> int:
+        state = search.table.step(state, message).state
+        return search.table.step(state, SYNC).state if search.table.facts[state].writes else state
+
+    for first, second in permutations(bits(messages & search.table.sent_to[0]), 2):
+        once = after(after(nodes[0], first), second)
+        assert after(after(once, first), second) == once
+
+
+def test_the_time_limit_also_ends_the_search_of_a_core_that_counts_repeated_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+    receive = RaftCore.receive
+
+    def counting(self: RaftCore, sender: NodeId, message: Any, now: int, out: Out) -> None:
+        self.received = getattr(self, "received", 0) + 1
+        assert self.received < 5_000, "the search has ignored its time limit"
+        if self.received < 2:
+            receive(self, sender, message, now, out)
+
+    monkeypatch.setattr(RaftCore, "receive", counting)
+    found = Search(ONE_ELECTION).run(0.1)
+    assert (found.complete, found.violation) == (False, "")
 
 
 def test_a_search_that_is_out_of_time_is_not_complete() -> None:
