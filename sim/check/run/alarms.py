@@ -37,6 +37,8 @@ class Warnings:
     """Disturbances without an alarm."""
     false: list[RaisedAlarm] = field(default_factory=list)
     """Alarms that belong to no disturbance."""
+    begin_us: int = 0
+    """When the load began. On real processes, the times are those of the machine's clock, which mean nothing to a reader."""
 
     @property
     def lead_us(self) -> int | None:
@@ -60,7 +62,7 @@ def warnings(
     the load. Requests whose deadline lies after `end_us` are ignored.
     """
     raised = [RaisedAlarm(row["t"], row["node"], row["alarm"]) for row in rows if row.get("event") == "alarm" and row["raised"]]
-    found = Warnings(len(raised))
+    found = Warnings(len(raised), begin_us=begin_us)
     gave_up = [
         operation.invoke + timeout_us
         for operation in operations
@@ -89,5 +91,7 @@ def as_json(found: Warnings) -> AlarmsJson:
         "lead_ms": None if found.lead_us is None else round(found.lead_us / 1000),
         "users_affected": found.affected is not None,
         "missed": found.missed,
-        "false": [f"{alarm.name} ({alarm.node}) at {alarm.at / 1e6:.1f} s" for alarm in found.false],
+        "false": [
+            f"{alarm.name} ({alarm.node}) after {(alarm.at - found.begin_us) / 1e6:.1f} s of load" for alarm in found.false
+        ],
     }

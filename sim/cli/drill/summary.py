@@ -105,7 +105,7 @@ def _figures(verdict: RunVerdict) -> Iterator[str]:
             f"{quality['without_cuts']:.4f} without the cuts."
         )
     if "alarms" in verdict and (false := verdict["alarms"]["false"]):
-        shown = ", ".join(false[:3]) + (", ..." if len(false) > 3 else "")
+        shown = ", ".join(false[:3]) + (f", and {len(false) - 3} more" if len(false) > 3 else "")
         were = "alarm was" if len(false) == 1 else "alarms were"
         yield f"{len(false)} {were} raised without a cut or fault, which fails no check: {shown}."
     if "system" in verdict and verdict["system"]["promise"]:

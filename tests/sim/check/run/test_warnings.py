@@ -39,3 +39,8 @@ def test_a_power_cut_without_an_alarm_is_missed_and_an_alarm_without_a_cause_is_
     assert found.missed == ["cut of B"]
     assert [one.at for one in found.false] == [5 * SECOND]
     assert found.lead_us is None
+
+
+def test_the_time_of_a_false_alarm_counts_from_the_beginning_of_the_load() -> None:
+    found = warnings([alarm(40_005)], [], [], 300_000, 40_000 * SECOND, 40_060 * SECOND)
+    assert as_json(found)["false"] == ["OnBattery (n1) after 5.0 s of load"]
