@@ -108,9 +108,11 @@ def _run_virtually(chosen: list[Incident], seed: int, folder: Path, jobs: int, c
 
 
 def _table(incident: Incident, outcomes: list[Outcome]) -> Table:
-    table = Table(title=f"A model of: {incident.title}\n{incident.lesson}", title_justify="left", box=None, padding=(0, 1, 0, 0))
+    title = f"A model of: {incident.title}\n{incident.lesson}"
+    table = Table(title=title, title_justify="left", box=None, padding=(0, 1, 0, 0), pad_edge=False)
     for place, heading in enumerate(HEADINGS):
-        table.add_column(heading, justify="left" if place == 0 else "right", no_wrap=place == 0)
+        # With a line for each word of a heading, the table fits into 80 columns.
+        table.add_column(heading.replace(" ", "\n"), justify="left" if place == 0 else "right", no_wrap=True)
     for outcome in outcomes:
         table.add_row(*row(outcome))
     return table
