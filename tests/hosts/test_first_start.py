@@ -27,7 +27,7 @@ def test_three_hosts_start_as_the_guide_says_and_come_back_after_a_blackout(host
 
         # The folder still has its empty journal, which must not replace the node's.
         process = hosts.service(1, "MainPID")
-        assert "runs on" in hosts.operate(installations[0])
+        assert "needed no restart" in hosts.operate(installations[0])
         assert "add --replace" in hosts.refusal(installations[1].replace(hosts[2].address, hosts[1].address))
         assert hosts.service(1, "MainPID") == process
         hosts.operate(command(PAGE, f"rm -r {CLUSTER}"))

@@ -39,7 +39,7 @@ def wait_for_alarm(cluster: LocalCluster, alarm: str, node: str) -> str:
     """Returns the line that `cluster status` prints for it."""
 
     def lines(status) -> list[str]:
-        return [line for line in alarms(status.as_json()) if line.startswith(f"alarm {alarm} ({node})")]
+        return [line for line in alarms(status.as_json()) if line.startswith(f"alarm {alarm} on {node}:")]
 
     return lines(cluster.wait_for(lines, what=alarm))[0]
 
