@@ -188,8 +188,9 @@ def unmet_requirements(
 ) -> list[str]:
     """Return why a run is void by these requirements."""
     empty = [check.name for check in checks if check.needs_count and check.counted == 0]
-    # If there were cuts, the check of outages is empty only because of too little load, and that is reported below.
-    reasons = [f"the check {name} had nothing to check" for name in empty if not (name == "write_outages" and outages)]
+    # Too little load empties the check of outages. If that is reported below, it need not be said twice.
+    lacks_load = any(outage.offered_per_s < required.min_writes_per_s for outage in outages)
+    reasons = [f"the check {name} had nothing to check" for name in empty if not (name == "write_outages" and lacks_load)]
     if len(cuts) < required.min_cuts:
         reasons.append(f"{len(cuts)} power cuts happened, {required.min_cuts} are required")
     if required.leader_cut and not any(cut.leader_domain for cut in cuts):
