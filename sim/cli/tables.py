@@ -41,7 +41,8 @@ def show(grid: Grid, console: Console | None = None) -> None:
     if console.is_terminal:
         console.print(fitted(grid, console))
     else:
-        Console(file=console.file, width=max(console.width, WIDTH)).print(_table(grid, grid.framed))
+        wide = Console(file=console.file, width=max(console.width, WIDTH))
+        wide.print(_table(grid, framed=True) if grid.framed else _unframed(grid, wide))
 
 
 def fitted(grid: Grid, console: Console) -> Group:
@@ -50,26 +51,32 @@ def fitted(grid: Grid, console: Console) -> Group:
     If the terminal is too narrow, first the frame is removed, then one `spare` column after the other. A last line names the
     missing columns. Cells never wrap, because that is hard to read.
     """
-    # First try without the frame. Then leave out one more column in each round.
-    left_out = 0
-    table = framed = _table(grid, grid.framed)
-    while _width(console, table) > console.width and (table is framed or left_out < len(grid.spare)):
-        left_out += table is not framed
-        table = _table(grid, framed=False, without=grid.spare[:left_out])
+    if grid.framed and _fits(console, framed := _table(grid, framed=True)):
+        return Group(framed)
+    for left_out in range(len(grid.spare) + 1):
+        table = _unframed(grid, console, without=grid.spare[:left_out])
+        if _fits(console, table):
+            break
     if not left_out:
         return Group(table)
     names = ", ".join(grid.spare[:left_out])
     return Group(table, Text(f"(columns left out: {names}; a wider window or --json shows them)", style="dim"))
 
 
-def _width(console: Console, table: Table) -> int:
-    return console.measure(table, options=console.options.update(width=10_000)).maximum
+def _fits(console: Console, table: Table) -> bool:
+    return console.measure(table, options=console.options.update(width=10_000)).maximum <= console.width
 
 
-def _table(grid: Grid, framed: bool, without: Sequence[str] = ()) -> Table:
+def _unframed(grid: Grid, console: Console, without: Sequence[str] = ()) -> Table:
+    """Cells such as `3.3 ± 0.5` have spaces of their own, so the columns stand two spaces apart if there is room for that."""
+    roomy = _table(grid, framed=False, without=without, gap=2)
+    return roomy if _fits(console, roomy) else _table(grid, framed=False, without=without, gap=1)
+
+
+def _table(grid: Grid, framed: bool, without: Sequence[str] = (), gap: int = 1) -> Table:
     table = Table(
         title=grid.title or None, title_justify="left", box=box.HEAVY_HEAD if framed else None,
-        padding=(0, 1) if framed else (0, 1, 0, 0), pad_edge=framed,
+        padding=(0, 1) if framed else (0, gap, 0, 0), pad_edge=framed,
     )  # fmt: skip
     shown = [place for place, name in enumerate(grid.columns) if name not in without]
     for place in shown:

@@ -89,7 +89,7 @@ def _show_report(report: AuditReport) -> None:
     for name, log in report.nodes.items():
         say(
             f"{name}: entries {log.first_index} to {log.last_index}, agrees with the others up to {log.agreed_index}, "
-            f"{log.segments} segments"
+            f"{log.segments} segment{'' if log.segments == 1 else 's'}"
         )
         for damage in log.damage:
             hint(f"  {damage.kind}: {damage.segment}: {damage.detail}")

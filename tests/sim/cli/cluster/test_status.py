@@ -85,3 +85,9 @@ def test_the_reason_why_a_node_has_not_answered_names_it_once() -> None:
         "n1 at 10.0.0.1:7101: cannot connect: connection refused",
         "n2, n3: did not answer",
     ]
+
+
+@pytest.mark.parametrize(("width", "row"), [(20, "3.3 ± 0.5  549 ± 155"), (19, "3.3 ± 0.5 549 ± 155")])
+def test_columns_without_a_frame_are_two_spaces_apart_if_there_is_room(width: int, row: str) -> None:
+    grid = tables.Grid("", ["median", "p99"], [["3.3 ± 0.5", "549 ± 155"]], spare=["p99"], framed=False)
+    assert shown(grid, width)[-1] == row
