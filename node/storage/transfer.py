@@ -98,6 +98,8 @@ class Transfer:
         """How often the missing piece was requested again. Each time doubles the wait."""
         self._asked_at = 0
         """When the missing piece was requested for the first time."""
+        self._offered: SnapshotMeta | None = None
+        """The snapshot of the last offer. It may be newer than the one that is being fetched."""
         self._offered_at = -NEVER
         """When the last offer came."""
         self._stalled_at = 0
@@ -126,10 +128,10 @@ class Transfer:
         # With Raft, the offer is repeated all the time. A gap shows that the source or the link had failed, and with them perhaps
         # the last request.
         renewed = source != self.source or now - self._offered_at > STALLED
-        self.source, self._offered_at = source, now
+        self.source, self._offered, self._offered_at = source, meta, now
         if renewed:
             self.piece_timeout, self._repeated, self._asked_at = PIECE_TIMEOUT_US, 0, now
-        if self.assembly is not None and self.assembly.meta.index < meta.index and self._is_gone(self.assembly.meta):
+        if self._must_give_way_to(meta):
             sometimes("a snapshot that its signers have deleted is given up at once")
             self.assembly = None
         # In a BFT cluster, newer snapshots are certified all the time. If each of them replaced the one that is being fetched,
@@ -149,6 +151,10 @@ class Transfer:
         self._asked_at = now
         self._stalled_at = now + STALLED
         return self._ask(now)
+
+    def _must_give_way_to(self, offered: SnapshotMeta) -> bool:
+        """Whether the snapshot that is being fetched is gone, and the offered one is newer."""
+        return self.assembly is not None and self.assembly.meta.index < offered.index and self._is_gone(self.assembly.meta)
 
     def _is_gone(self, wanted: SnapshotMeta) -> bool:
         """Whether all peers that were asked deny having the snapshot, so that no piece is on its way. They must be a third of the
@@ -196,6 +202,9 @@ class Transfer:
         if chunk.pieces == 0 and self._distrust:
             sometimes("a peer denies a snapshot that a quorum has")
             self._denying.add(sender)
+            # Do not wait until the offer is repeated. If checkpoints come quickly, that snapshot would be deleted by then, too.
+            if self.source is not None and self._offered is not None and self._must_give_way_to(self._offered):
+                return self.fetch(self.source, self._offered, now)
             return []
         if chunk.pieces == 0:
             sometimes("a snapshot is gone while it is fetched")

@@ -323,6 +323,15 @@ def test_a_snapshot_is_given_up_at_once_only_if_honest_peers_have_deleted_it(ask
     assert here.assembly.meta.index == next_index
 
 
+def test_a_newer_snapshot_that_had_to_wait_is_requested_as_soon_as_the_last_denial_arrives() -> None:
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    for peer in "ab":
+        here.fetch(peer, of_four(9), 0)
+    assert here.fetch("b", of_four(12), 1) == []
+    assert here.receive("a", Chunk(9, 0, 0, b""), 2) == []
+    assert here.receive("b", Chunk(9, 0, 0, b""), 3) == [("b", ChunkRequest(12, 0))]
+
+
 def test_exactly_a_third_of_the_members_includes_an_honest_one() -> None:
     six = (*FOUR, "d", "e")
     here = Transfer(MemoryDisk(), ME, distrust=True)
@@ -340,6 +349,7 @@ def test_denials_do_not_count_against_the_next_snapshot_or_after_a_piece() -> No
     assert here.fetch("a", of_four(9), 0) == [("a", ChunkRequest(9, 0))]
     assert here.fetch("b", of_four(12), 0) == [("b", ChunkRequest(12, 0))]
     assert here.fetch("a", of_four(15), 0) == [("a", ChunkRequest(12, 0))]
+    here.fetch("a", of_four(12), 0)  # so that no newer offer is waiting when the denials arrive
     for peer in "ab":
         here.receive(peer, Chunk(12, 0, 0, b""), 0)
     here.receive("a", Chunk(12, 0, 2, manifest(12, FOUR).encode()), 0)

@@ -47,6 +47,8 @@ from sim.virtual.world import observed
 # bft-a-former-liar-rejoins-late: the others ignored its nonce for ten seconds, as they should. The check allowed only six.
 # bft-a-member-fetches-deleted-snapshots: checkpoints came so often that the others had deleted each snapshot before n1 asked for
 # it. All of them said so, but n1 waited three seconds each time before it turned to a newer one.
+# bft-a-new-checkpoint-just-before-the-last-denial: n1 heard of each new checkpoint a millisecond before it learned that the old
+# snapshot was gone. It turned to the new one only 200 ms later, when that was gone as well, and so it never caught up.
 # a-slow-model-and-a-read-behind-other-queries: a false alarm. The clients had stopped, but the leader was still working off
 # their queries, at 30 ms each, when the last read came.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
