@@ -154,12 +154,15 @@ class Transfer:
 
     def _must_give_way_to(self, offered: SnapshotMeta) -> bool:
         """Whether the snapshot that is being fetched is gone, and the offered one is newer."""
-        return self.assembly is not None and self.assembly.meta.index < offered.index and self._is_gone(self.assembly.meta)
+        return self.assembly is not None and self.assembly.meta.index < offered.index and self._is_gone(self.assembly)
 
-    def _is_gone(self, wanted: SnapshotMeta) -> bool:
-        """Whether all peers that were asked deny having the snapshot, so that no piece is on its way. They must be a third of the
-        members or more: Byzantine peers alone could otherwise make this node begin again and again."""
-        return self._denying >= self._asked.keys() and 3 * len(self._denying) >= len(wanted.members)
+    def _is_gone(self, assembly: snapshot.Assembly) -> bool:
+        """Whether all peers that were asked deny having the snapshot, so that no piece is on its way. Once a piece has arrived,
+        they must be a third of the members or more: Byzantine peers alone could otherwise make this node lose its pieces again
+        and again. Before that, it has nothing to lose, and a newer snapshot is more likely to be there."""
+        if not self._denying or not self._denying >= self._asked.keys():
+            return False
+        return assembly.wanted == 0 or 3 * len(self._denying) >= len(assembly.meta.members)
 
     def _has_few_holders(self, wanted: SnapshotMeta) -> bool:
         """Whether an honest peer denies having the snapshot, and those that do not deny it may all be Byzantine."""

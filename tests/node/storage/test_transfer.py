@@ -316,11 +316,19 @@ def test_a_snapshot_is_given_up_at_once_only_if_honest_peers_have_deleted_it(ask
     here = Transfer(MemoryDisk(), ME, distrust=True)
     for peer in asked:
         here.fetch(peer, of_four(9), 0)
+    here.receive("a", Chunk(9, 0, 2, manifest(9, FOUR).encode()), 0)
     for peer in denying:
-        here.receive(peer, Chunk(9, 0, 0, b""), 1)
+        here.receive(peer, Chunk(9, 1, 0, b""), 1)
     here.fetch("c", of_four(12), 2)
     assert here.assembly is not None
     assert here.assembly.meta.index == next_index
+
+
+def test_one_denial_is_enough_to_give_up_a_snapshot_of_which_nothing_has_arrived() -> None:
+    here = Transfer(MemoryDisk(), ME, distrust=True)
+    here.fetch("a", of_four(9), 0)
+    here.receive("a", Chunk(9, 0, 0, b""), 1)
+    assert here.fetch("a", of_four(12), 2) == [("a", ChunkRequest(12, 0))]
 
 
 def test_a_newer_snapshot_that_had_to_wait_is_requested_as_soon_as_the_last_denial_arrives() -> None:
@@ -337,7 +345,9 @@ def test_exactly_a_third_of_the_members_includes_an_honest_one() -> None:
     here = Transfer(MemoryDisk(), ME, distrust=True)
     for peer in "ab":
         here.fetch(peer, manifest(9, six).meta, 0)
-        here.receive(peer, Chunk(9, 0, 0, b""), 0)
+    here.receive("a", Chunk(9, 0, 2, manifest(9, six).encode()), 0)
+    for peer in "ab":
+        here.receive(peer, Chunk(9, 1, 0, b""), 0)
     assert here.fetch("c", manifest(12, six).meta, 0) == [("c", ChunkRequest(12, 0))]
 
 

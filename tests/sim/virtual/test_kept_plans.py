@@ -49,6 +49,7 @@ from sim.virtual.world import observed
 # it. All of them said so, but n1 waited three seconds each time before it turned to a newer one.
 # bft-a-new-checkpoint-just-before-the-last-denial: n1 heard of each new checkpoint a millisecond before it learned that the old
 # snapshot was gone. It turned to the new one only 200 ms later, when that was gone as well, and so it never caught up.
+# bft-a-new-checkpoint-just-after-a-denial: the same, but n1 heard of the checkpoint after one denial, and waited for another.
 # a-slow-model-and-a-read-behind-other-queries: a false alarm. The clients had stopped, but the leader was still working off
 # their queries, at 30 ms each, when the last read came.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
