@@ -87,7 +87,7 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
         run_node(program, "--compile")
     config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
     unit = (source / UNIT).read_bytes()
-    is_current = PROGRAM.resolve() == program and content(UNITS / UNIT) == unit and content(home / CONFIG) == config
+    is_current = PROGRAM.resolve() == program.resolve() and content(UNITS / UNIT) == unit and content(home / CONFIG) == config
     if declare_lost or not (is_current and has_data):
         stop()
 
@@ -226,8 +226,10 @@ def switch_to(program: Path, unit: bytes) -> None:
 
 def remove_unused(program: Path) -> None:
     """Remove the earlier programs and their packages."""
+    # Compare only resolved paths, because /opt or another folder on the way may be a link.
+    in_use = (program.resolve(), (program / "venv").resolve())
     for folder in (*VERSIONS.glob("program-*"), *VERSIONS.glob("packages-*")):
-        if folder not in (program, (program / "venv").resolve()):
+        if folder.resolve() not in in_use:
             # Renamed first, because a half removed folder would count as finished.
             shutil.rmtree(folder.rename(unused_name(VERSIONS / "program-removed")))
 

@@ -83,6 +83,34 @@ def test_a_new_program_gets_a_new_folder_without_the_files_of_the_old_one(host, 
     assert host.has_journal()
 
 
+@pytest.fixture
+def linked_host(tmp_path, monkeypatch):
+    """A host whose folders are reached through a link, as /opt is on CoreOS."""
+    (tmp_path / "larger-disk").mkdir()
+    (tmp_path / "host").symlink_to("larger-disk")
+    return Host(tmp_path / "host", monkeypatch)
+
+
+def test_behind_a_link_only_the_unused_packages_are_removed(linked_host, tmp_path):
+    used, unused = install.VERSIONS / "packages-1", install.VERSIONS / "packages-0"
+    used.mkdir(parents=True)
+    unused.mkdir()
+
+    linked_host.install(deployed(tmp_path / "c"))
+
+    assert (install.PROGRAM / "venv").samefile(used)
+    assert not unused.exists()
+
+
+def test_behind_a_link_a_repeated_installation_does_not_stop_the_node(linked_host, tmp_path):
+    node = deployed(tmp_path / "c")
+    linked_host.install(node)
+
+    was_stopped = linked_host.install(node)
+
+    assert not was_stopped
+
+
 def test_a_program_that_was_copied_in_part_is_refused_before_the_node_stops(host, tmp_path):
     node = deployed(tmp_path / "c")
     (node / "program" / "node" / "version.py").write_text("")
