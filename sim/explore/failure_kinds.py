@@ -3,7 +3,6 @@ so that many stalls cannot hide one violation."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
@@ -20,15 +19,9 @@ T = TypeVar("T")
 
 def signature(result: RunResult) -> Signature:
     """Returns what two equal failures have in common: outcome and oracle; for a crash also the exception and its source file."""
-    if result.outcome != CRASH:
-        return result.outcome, result.oracle
-    usual_name = re.search(r"\b(\w*(?:Error|Exception|Interrupt|Iteration|Exit))\b", result.text)
-    exception = usual_name or re.match(r"(?:n\d+: )?(\w+): ", result.text)
-    place = re.search(r"\((\w+\.py):\d+\)\s*$", result.text)
-    what = exception.group(1) if exception else result.text[:40]
-    where = place.group(1) if place else ""
-    named = f"{what} {where}"
-    return CRASH, f"{result.oracle}: {named.strip()}"
+    if result.exception:
+        return result.outcome, f"{result.oracle}: {result.exception}"
+    return result.outcome, result.oracle
 
 
 def by_kind(failures: Iterable[T], kind_of: Callable[[T], Signature]) -> dict[Signature, list[T]]:

@@ -212,7 +212,7 @@ def harness_failed(plan: Plan, error: Exception, world: World | None) -> RunResu
     """Returns the result of a run that ended with an exception of the harness. Exceptions of nodes are handled by the world."""
     where = "".join(traceback.format_tb(error.__traceback__)[-2:])
     text = f"{type(error).__name__}: {error}\n{where}".rstrip()
-    return RunResult(plan, CRASH, HARNESS, text, at=world.timeline.now if world else 0)
+    return RunResult(plan, CRASH, HARNESS, text, at=world.timeline.now if world else 0, exception=type(error).__name__)
 
 
 def options_of_mutants() -> list[str]:

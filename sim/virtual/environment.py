@@ -33,7 +33,11 @@ class Verdict(Exception):
 
 
 class CoreFailed(Verdict):
-    """A node's core, replica or state machine raised an unexpected exception."""
+    """A node's core, replica or state machine raised an unexpected exception. `exception`: as in `RunResult`."""
+
+    def __init__(self, text: str, exception: str = "") -> None:
+        super().__init__(text)
+        self.exception = exception
 
 
 class Environment:
@@ -102,6 +106,8 @@ class Environment:
         """Signature -> the data that a client signed. Empty if the protocol does not sign requests."""
         self.core_error = ""
         """With `on_crash="go_on"`: the first exception that ended a process."""
+        self.core_exception = ""
+        """Its class and source file (`RunResult.exception`)."""
         self.phase, self.phase_began = "faults", 0
         """Part of the run, and when it began: `faults`, `members` (all nodes become members), `quorum` (only a majority is
         healthy), `lost` (too many nodes are lost) or `healed`."""

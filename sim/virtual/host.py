@@ -226,13 +226,16 @@ class Host(Receiver):
             self.kill()
             return
         frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
-        where = f"{frames[-1].filename.rsplit('/', 1)[-1]}:{frames[-1].lineno}" if frames else "?"
-        text = f"{self.name}: {type(error).__name__}: {error}"
-        if not isinstance(error, ProtocolError):  # its place is that of the check, not that of the mistake
-            text += f" ({where})"
+        exception = type(error).__name__
+        text = f"{self.name}: {exception}: {error}"
+        if frames and not isinstance(error, ProtocolError):  # its place is that of the check, not that of the mistake
+            file = frames[-1].filename.rsplit("/", 1)[-1]
+            text += f" ({file}:{frames[-1].lineno})"
+            exception += f" {file}"
         if self.world.on_crash == "stop":
-            raise CoreFailed(text) from error
-        self.world.core_error = self.world.core_error or text
+            raise CoreFailed(text, exception) from error
+        if not self.world.core_error:
+            self.world.core_error, self.world.core_exception = text, exception
         for hook in self.world.observers.crashed:
             hook(self, text)
         self.crashed = text
@@ -830,7 +833,8 @@ class Lies:
         try:
             return as_received(message)
         except Unsendable as error:
-            raise CoreFailed(f"{self._host.name}: the strategy {self.strategy.name!r} cannot send a message: {error}") from None
+            text = f"{self._host.name}: the strategy {self.strategy.name!r} cannot send a message: {error}"
+            raise CoreFailed(text, type(error).__name__) from None
 
 
 class DiskLanes:

@@ -74,6 +74,8 @@ class RunResult:
     recovery_us: int = 0
     """When the scheduled faults are over, enough nodes for a majority are repaired. This is the time from that repair until every
     client had made progress, in microseconds. 0 if no progress was required."""
+    exception: str = ""
+    """For a crash: the class of the exception, and the source file if that helps to tell bugs apart: `KeyError leader.py`."""
 
 
 def trace_hash(ledger: array[int], history: Iterable[Operation]) -> str:

@@ -91,7 +91,7 @@ class World(BaseWorld):
                 check_stalled_run(self)
                 raise
             if self.core_error:
-                raise CoreFailed(self.core_error)
+                raise CoreFailed(self.core_error, self.core_exception)
         except Violation as violation:
             result.outcome, result.oracle = VIOLATION, violation.oracle
             result.text, result.nodes = violation.text, violation.nodes
@@ -99,6 +99,7 @@ class World(BaseWorld):
             result.outcome, result.oracle, result.text = LIVENESS, "liveness", str(stuck)
         except CoreFailed as failure:
             result.outcome, result.oracle, result.text = CRASH, "crash", str(failure)
+            result.exception = failure.exception
         result.at = self.timeline.now
         if self.trace is not None and result.outcome != OK:
             self.trace.tell(result.at, "violation", oracle=result.oracle, text=result.text, nodes=result.nodes)

@@ -38,12 +38,13 @@ RARE = {
     80: (VIOLATION, "committed log", "two entries at index 4"),
     90: (VIOLATION, "one leader", "two leaders in term 2"),
 }
+EXCEPTIONS = {70: "KeyError mine.py", 75: "ProtocolError"}
 NAMES = ["committed log", "one leader", "crash: KeyError mine.py", "crash: ProtocolError", "liveness"]
 
 
 def failure(seed: int) -> RunResult:
     outcome, oracle, text = RARE.get(seed, (LIVENESS, "liveness", f"stall {seed}"))
-    return RunResult(Plan(seed), outcome, oracle, text)
+    return RunResult(Plan(seed), outcome, oracle, text, exception=EXCEPTIONS.get(seed, ""))
 
 
 @pytest.fixture
@@ -104,8 +105,10 @@ def test_kinds_take_turns_and_each_gets_one_example() -> None:
     assert [examples(kinds, limit) for limit in (1, 3)] == [["v1", "l1"], ["v1", "v2", "l1"]]
 
 
-def test_crashes_with_an_exception_of_any_name_are_one_kind() -> None:
-    crashes = [RunResult(Plan(0), CRASH, "crash", f"n{n}: Boom: index {n} (mine.py:{n})") for n in (1, 2)]
+def test_the_kind_of_a_crash_does_not_depend_on_its_text() -> None:
+    texts = ("n1: Boom: index 1 (mine.py:1)", "n2: Boom: after a KeyError (mine.py:2)", "reworded")
+    crashes = [RunResult(Plan(0), CRASH, "crash", text, exception="Boom mine.py") for text in texts]
+
     assert set(map(signature, crashes)) == {(CRASH, "crash: Boom mine.py")}
 
 

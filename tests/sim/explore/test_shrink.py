@@ -12,14 +12,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from sim.explore import shrink
-from sim.explore.failure_kinds import signature
 from sim.explore.request import Request, play
 from sim.explore.shrink import NotFailing, Shrinker, nearest_passing
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, OK, VIOLATION, RunResult
+from sim.virtual.result import OK, VIOLATION, RunResult
 
 pytestmark = pytest.mark.simulation
 
@@ -130,16 +129,6 @@ def test_a_spent_budget_leaves_what_was_found_until_then(monkeypatch: pytest.Mon
     assert found.exhausted
     assert {3, 5} <= {fault.number for fault in found.result.plan.schedule}
     assert found.result.outcome == VIOLATION
-
-
-def test_two_crashes_are_the_same_if_exception_and_file_are() -> None:
-    def crash(text: str) -> RunResult:
-        return RunResult(Plan(1), CRASH, "crash", text)
-
-    one = crash("n1: KeyError: 5 (leading.py:93)")
-    assert signature(one) == signature(crash("n2: KeyError: 7 (leading.py:99)"))
-    assert signature(one) != signature(crash("n1: IndexError: 5 (leading.py:93)"))
-    assert signature(one) != signature(crash("n1: KeyError: 5 (reads.py:93)"))
 
 
 def test_a_real_run_is_shrunk_to_one_fault_and_compared_with_the_nearest_passing_plan() -> None:

@@ -254,6 +254,21 @@ def test_an_exception_in_the_tested_code_is_reported_as_a_crash_with_its_place()
     assert "(test_world.py:" in result.text
 
 
+@pytest.mark.parametrize("on_crash", ["stop", "go_on"])
+def test_a_crash_names_the_class_and_the_file_of_its_exception(on_crash: str) -> None:
+    world = observed(SHORT, on_crash=on_crash)
+
+    def fail(node: str) -> None:
+        try:
+            raise OverflowError("after a KeyError")
+        except OverflowError as error:
+            world.hosts[node].core_failed(error)
+
+    world.timeline.after(100_000, fail, "n1")
+
+    assert world.run().exception == "OverflowError test_world.py"
+
+
 class NoSecondLeader(Oracle):
     """Reports a violation when the leader changes."""
 
