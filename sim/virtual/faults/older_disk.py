@@ -9,7 +9,8 @@ so the fault makes sure of them, and no oracle has to excuse anything that follo
 
 Other faults may end the leader, or delay the reminder, at any time. So until then the node hears only what can remind it, and its
 log cannot change. If the reminder does not come, it gets its newest disk back. The effects are counted as `restored`, and then as
-`reminded` or `undone`.
+`reminded` or `undone`. A node that has not voted in this term votes when it is reminded, and the newest disk lacks that vote. So
+the fault is never undone once a reminder is on the disk.
 
 With `blackout`, only the first condition holds, and entries can really be lost. The nodes that the leader does not need lose
 power first, so that a bare majority commits entries. Then all lose power, and the follower returns without those entries. The
@@ -27,14 +28,15 @@ from typing import Any, Final
 
 from consensus.raft import RaftCore
 from consensus.raft.messages import AppendEntries, Confirmed, InstallSnapshot
-from consensus.raft.records import Position
+from consensus.raft.records import Position, last_promise
+from node.storage.journal import Journal, JournalError
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.memory_disk import Image
+from sim.virtual.disk.memory_disk import Image, MemoryDisk
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.faults.rejoining import must_rejoin, replace_disk
-from sim.virtual.host import Host
+from sim.virtual.host import RESERVE_BYTES, Host
 from sim.virtual.oracles.raft_evidence import entry_at_risk
 from sim.virtual.oracles.raft_quorums import can_commit, is_quorum, voters_of
 
@@ -196,6 +198,9 @@ def _under_a_leader(world: BaseWorld, running: ActiveFault) -> Course:
     def can_only_remind(sender: str, message: Any) -> bool:
         if sender != now.leader or type(message) not in (AppendEntries, InstallSnapshot, Confirmed) or message.term != now.term:
             return False
+        if type(message) is Confirmed and now.vote is None:
+            # After a reminder of only some entries, neither disk would do: one would lack the other entries, and one the vote.
+            return not then.position < (message.index_term, message.index) < now.position
         return type(message) is not AppendEntries or not message.entries or message.prev_index > then.position[1]
 
     host.kill()
@@ -203,23 +208,50 @@ def _under_a_leader(world: BaseWorld, running: ActiveFault) -> Course:
     host.restore(older, (now.leader, now.term, now.position[1]))
     host.hears_only = can_only_remind
     running.took_effect("restored")
-    reminded = False
     try:
-        yield params["rest"]
+        yield params["rest"]  # another fault may start the node meanwhile
         host.boot()
-        while not reminded and not host.lost and _leading_core(world, now.leader, now.term) is not None:
+        while not _is_reminded(host, now.position) and not host.lost and _leading_core(world, now.leader, now.term) is not None:
             yield _POLL_US
-            core = _idle_core(host)
-            reminded = core is not None and core.state.position >= now.position
     finally:
+        # The fault can end at any `yield`, so what it saw at its last look may no longer be true.
         host.hears_only = None
-        if reminded:
+        if _is_reminded(host, now.position):
             running.took_effect("reminded")
         elif not host.lost:
-            host.kill()
-            host.restore(newest, None)
-            host.boot()
-            running.took_effect("undone")
+            _undo_unless_reminded(running, host, newest, now.position)
+
+
+def _is_reminded(host: Host, acknowledged: Position) -> bool:
+    """Whether the node runs, knows that it has acknowledged this entry, and has finished writing that down."""
+    core = _idle_core(host)
+    return core is not None and core.state.position >= acknowledged
+
+
+def _undo_unless_reminded(running: ActiveFault, host: Host, newest: Image, acknowledged: Position) -> None:
+    """Restart the node on its newest disk, unless its journal has the reminder. It may have that although it is down or busy."""
+    host.cut_power()  # so that a reminder that is being written is either durable or gone
+    promised = _position_in_journal(host)
+    if promised is None:
+        pass  # another fault has destroyed the journal, so the node will refuse to start
+    elif promised >= acknowledged:
+        running.took_effect("reminded")
+    else:
+        host.restore(newest, None)
+        running.took_effect("undone")
+    host.boot()
+
+
+def _position_in_journal(host: Host) -> Position | None:
+    """Returns the last entry that the node has acknowledged according to its journal, or None if that cannot be read."""
+    copy = MemoryDisk()  # opening a journal changes it, and other faults may make the node's own disk fail
+    copy.restore(host.disk.image())
+    try:
+        _, found = Journal.open(copy, host.identity, archive=False, reserve=RESERVE_BYTES, heal=True)
+        _term, _vote, position = last_promise(found.after_damage or found.records)
+    except (JournalError, ValueError):
+        return None
+    return position
 
 
 def _draw(rng: Random, topology: Topology) -> Params:

@@ -52,6 +52,8 @@ from sim.virtual.world import observed
 # bft-a-new-checkpoint-just-after-a-denial: the same, but n1 heard of the checkpoint after one denial, and waited for another.
 # a-slow-model-and-a-read-behind-other-queries: a false alarm. The clients had stopped, but the leader was still working off
 # their queries, at 30 ms each, when the last read came.
+# an-older-disk-that-another-fault-starts-early: a false alarm. The node was reminded, and voted, while the fault `older disk`
+# believed it to be down. The fault then gave it its newest disk back, which lacked the vote.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 

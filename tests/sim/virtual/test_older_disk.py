@@ -6,6 +6,7 @@ import pytest
 
 from consensus.raft import core as raft_core
 from consensus.raft import records, rollback
+from consensus.raft.messages import Confirmed, PreVoteReply, RequestVote
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual.faults.older_disk import OLDER_DISK
@@ -23,10 +24,13 @@ SEED = 1
 class Run:
     """Three busy nodes, just after a follower's disk was replaced. It starts `rest` microseconds later."""
 
-    def __init__(self, rest: int, **plan: object) -> None:
+    def __init__(self, rest: int, has_voted: bool = True, **plan: object) -> None:
         self.world = world = observed(Plan(1, nodes=3, clients=2, load=Load(pause=(30_000, 60_000), queries=0.0), **plan))
         world.begin()
+        if not has_voted:
+            world.hosts["n1"].hears_only = lambda sender, message: type(message) not in (PreVoteReply, RequestVote)
         self.wait(600_000)
+        world.hosts["n1"].hears_only = None
         self.leader = world.hosts[world.leader()]
         self.follower = next(host for host in world.hosts.values() if host is not self.leader)
         self.fault = world.inject(Fault(0, OLDER_DISK, 0, 0, {"node": self.follower.name, "age": 200_000, "rest": rest}))
@@ -34,6 +38,12 @@ class Run:
 
     def wait(self, time: int) -> None:
         self.world.timeline.run(self.world.timeline.now + time)
+
+    def wait_for_reminder(self) -> None:
+        """Run until the follower has begun to write the reminder to its disk."""
+        while not self.world.notes["rolled_back"]:
+            assert self.world.timeline.now < 3_000_000
+            self.wait(50)  # shorter than any sync
 
 
 def test_a_follower_on_an_older_disk_raises_the_alarm_and_catches_up() -> None:
@@ -64,6 +74,50 @@ def test_the_fault_is_undone_if_the_leader_is_lost_before_it_can_remind_the_node
     assert (run.fault.effects["undone"], run.world.notes["rolled_back"]) == (1, 0)
     assert run.follower.replica.core.observe().last_index >= acknowledged
     run.world.settle()
+
+
+@pytest.mark.parametrize("is_down", [False, True])
+@pytest.mark.parametrize("rest", [1_000, 900_000], ids=["between two looks", "started by another fault"])
+def test_the_fault_is_not_undone_once_the_reminder_is_durable(rest: int, is_down: bool) -> None:
+    run = Run(rest, has_voted=False)
+    run.follower.boot()
+    run.wait_for_reminder()
+    while run.follower.replica.busy:
+        run.wait(50)
+    if is_down:
+        run.follower.cut_power()
+    assert not run.fault.effects["reminded"]
+
+    run.world.end_fault(run.fault)
+
+    assert (run.fault.effects["reminded"], run.fault.effects["undone"]) == (1, 0)
+    assert run.follower.replica.core.observe().voted_for == run.leader.name
+
+
+def test_a_fault_that_ends_while_the_reminder_is_written_leaves_nothing_to_a_later_power_cut() -> None:
+    run = Run(1_000, has_voted=False)
+    acknowledged = run.leader.replica.core.observe().match_index[run.follower.name]
+    run.wait_for_reminder()
+    assert run.follower.disk.unsynced_bytes
+
+    run.world.end_fault(run.fault)
+    run.follower.cut_power()
+    run.follower.boot()
+
+    assert run.follower.replica.core.state.position[1] == acknowledged
+
+
+def test_a_reminder_of_only_some_entries_leads_to_no_vote_that_the_fault_would_take_back() -> None:
+    run = Run(1_000, has_voted=False)
+    leader = run.leader.replica.core.observe()
+    run.leader.pause(run.world.timeline.now + 50_000)  # or it would send the full reminder
+    run.wait(10_000)
+
+    run.follower.hear_peer(run.leader.name, Confirmed(leader.term, leader.match_index[run.follower.name] - 1, leader.term, True))
+    run.wait(10_000)
+    run.world.end_fault(run.fault)
+
+    assert (run.fault.effects["undone"], run.world.notes["rolled_back"]) == (1, 0)
 
 
 def test_the_oracle_notices_a_node_that_raises_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
