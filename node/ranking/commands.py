@@ -190,6 +190,12 @@ def encode_result(status: int, *fields: Any) -> bytes:
     return data
 
 
+MAX_IMPORTS: Final = 1024
+"""Maximum number of sources from which models 1 and 2 can import rows. This is part of the log's meaning."""
+TOO_MANY_IMPORTS: Final = encode_result(
+    Status.FULL, f"the state counts the rows of {MAX_IMPORTS} imports already; nothing was changed"
+)
+"""The result of an IMPORT from one source more. These bytes must stay, like those of `UNKNOWN_KIND`."""
 UNKNOWN_KIND: Final = encode_result(Status.MALFORMED, "a ranking command is [kind, ...] with kind from 1 (OBSERVE) to 8 (IMPORT)")
 """The result of model 1 for everything but its own kinds of commands. Results are part of the replicated state, so these bytes
 must stay. `decode_result` turns them into advice."""

@@ -19,8 +19,10 @@ from node.ranking.commands import (
     FIRST_RULES_KEY,
     FORMAT,
     LIVE,
+    MAX_IMPORTS,
     RULES_KEY,
     SERVING,
+    TOO_MANY_IMPORTS,
     UNKNOWN_KIND,
     CommandError,
     Kind,
@@ -44,10 +46,8 @@ from node.ranking.surge import Surge
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
-MAX_IMPORTS: Final = 1024
-"""Maximum number of sources from which models 1 and 2 can import rows. Like the next two, this is part of the log's meaning."""
 MAX_DELETED_IDS: Final = 100_000
-"""Model 3 remembers the ids of so many of the latest deletions."""
+"""Model 3 remembers the ids of so many of the latest deletions. Like the next limit, this is part of the log's meaning."""
 MAX_HIDDEN_IDS: Final = 100_000
 """In model 3, so many ids can be hidden before their first use. With the rules 2, hidden items that are deleted may exceed this,
 because a deletion must never fail."""
@@ -183,7 +183,7 @@ class RankingMachine:
         if source in state.imports:
             return None
         if len(state.imports) >= MAX_IMPORTS:
-            return encode_result(Status.FULL, f"the state counts the rows of {MAX_IMPORTS} imports already; nothing was changed")
+            return TOO_MANY_IMPORTS
         return self._too_large(len(source.encode()))
 
     def _collect(self, users: list[Id], items: list[Id], values: list[int] | None) -> bytes | None:

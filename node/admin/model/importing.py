@@ -192,7 +192,7 @@ class Importer:
             return
         result = commands.decode_result(outcome.result)
         if not result.ok:
-            advice = _TOO_MANY_SOURCES if "imports already" in result.text else ""
+            advice = _TOO_MANY_SOURCES if outcome.result == commands.TOO_MANY_IMPORTS else ""
             raise ImportStopped(f"the model refused the rows from number {sent.first + 1} on: {result.text}{advice}")
         self.index = max(self.index, outcome.index)
         rows_in_state = result.fields[1]

@@ -10,9 +10,8 @@ import pytest
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking import machine as machine_module
-from node.ranking.commands import Status
+from node.ranking.commands import MAX_IMPORTS, Status
 from node.ranking.ids import Id
-from node.ranking.machine import MAX_IMPORTS
 from node.ranking.rows import decode_rows
 
 

@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from node.ranking import RankingMachine, RankingSettings, commands, queries
-from node.ranking.machine import MAX_IMPORTS
+from node.ranking.commands import MAX_IMPORTS
 
 SMALL = RankingSettings(factors=4, negatives=2, history=4, window=4, max_users=50, max_items=50)
 
