@@ -54,6 +54,9 @@ class Code(IntEnum):
     """This node is a witness: it votes and stores the log, but does not apply it. Ask another one."""
 
 
+# These words are part of the wire format. The messages have no code for these cases, so programs of every release look for them.
+CERTIFICATE_REFUSED: Final = "the certificate"
+"""The reason of a `Goodbye` begins with this if the sender refuses the receiver's certificate."""
 NOT_ALL_UPGRADED: Final = "every member must run a release that knows this command"
 """The reason of a refusal with BAD_COMMAND begins with this if the command is valid, but too new (`node.requests.formats`)."""
 

@@ -683,21 +683,20 @@ class BftWrites(Commands):
         """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
         timeout = self._settings.answer_ms / 1000
         for bundle in self.bundles:
+            unanswered = bundle.retry_at is None
             if bundle.retry_at is not None:
                 if bundle.retry_at > now:
                     continue
-                why = "after a refusal"
-            elif now - bundle.sent_at > timeout * (1 << min(max(0, bundle.attempts - 1), 5)):
-                why = "no answer"
-            else:
+            elif now - bundle.sent_at <= timeout * (1 << min(max(0, bundle.attempts - 1), 5)):
                 continue
+            why = "no answer" if unanswered else "after a refusal"
             if not self.budget.take(1, now):
                 bundle.retry_at = now + self._rng.uniform(0, self._settings.resend_max_ms / 1000)
                 continue
             if bundle.full:
                 bundle = self._sign_again(bundle)
             self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: self._need], why, now)
-            if why == "no answer" and self.leader == preferred.node:
+            if unanswered and self.leader == preferred.node:
                 # The network may be at fault, or the node does not pass requests on to the other members.
                 self._switch(now, f"commands sent to {preferred.node} have no outcome")
 

@@ -18,7 +18,8 @@ from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError, 
 from node.io.net.listen import listen
 from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import HOST, run_timer
-from node.protocol import Goodbye, Hello, Leader, Ping, Pong
+from node.io.security.tls import CertificateRefused
+from node.protocol import CERTIFICATE_REFUSED, Goodbye, Hello, Leader, Ping, Pong
 
 Dial = Callable[[Member], Awaitable[Frames]]
 """Opens a connection to a member. Raises HandshakeError or OSError."""
@@ -92,7 +93,7 @@ class Sender:
 class Channel:
     """One connection to a node. After a reconnection there is a new `Channel`."""
 
-    __slots__ = ("announced", "end_reason", "link", "node", "outbox")
+    __slots__ = ("announced", "end_reason", "lacks_trust", "link", "node", "outbox")
 
     def __init__(self, link: Link, outbox: Outbox) -> None:
         self.link = link
@@ -100,6 +101,8 @@ class Channel:
         self.outbox = outbox
         self.end_reason = ""
         """Why the connection has ended or is about to end; empty if this is not known."""
+        self.lacks_trust = False
+        """Whether the node has said in a `Goodbye` that it refuses the client's certificate."""
         self.announced: Leader | None = None
         """What the node has last said about the leader and the members, if the client follows the members."""
 
@@ -143,6 +146,7 @@ class Link:
         self.last_error = "not connected yet"
         self.highest_term = -1
         """The highest term that this node has announced, over any connection."""
+        self._lacks_trust = False
         self._dial = dial
         self._cluster = cluster
         self._settings = settings
@@ -165,7 +169,7 @@ class Link:
     @property
     def lacks_trust(self) -> bool:
         """Whether the node is not connected because one side refuses the other's certificate. `last_error` says why."""
-        return self.channel is None and "certificate" in self.last_error  # `Goodbye` has only a text, also from older nodes
+        return self.channel is None and self._lacks_trust
 
     def note_latency(self, seconds: float) -> None:
         """Add a measured round-trip time to the average."""
@@ -182,7 +186,7 @@ class Link:
             except trio.TooSlowError:
                 self._note("dial_failed", f"no connection within {self._settings.dial_ms} ms")
             except (HandshakeError, OSError) as error:
-                self._note("dial_failed", str(error))
+                self._note("dial_failed", str(error), lacks_trust=isinstance(error, CertificateRefused))
                 if isinstance(error, OtherNode):
                     self._other(Member(error.name, self.member.domain, self.member.address))
             else:
@@ -191,8 +195,9 @@ class Link:
             await trio.sleep(backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, attempt))
             attempt += 1
 
-    def _note(self, kind: str, detail: str) -> None:
+    def _note(self, kind: str, detail: str, *, lacks_trust: bool = False) -> None:
         self.last_error = detail
+        self._lacks_trust = lacks_trust
         self._events(Event(trio.current_time(), kind, self.member.id, detail))
 
     async def _serve(self, frames: Frames) -> bool:
@@ -221,7 +226,8 @@ class Link:
             if greeted:
                 self.channel = None
                 self._down(channel, reason)
-            self._note("disconnected", reason)
+            refused_by_tls = isinstance(frames, FrameStream) and frames.lacks_trust
+            self._note("disconnected", reason, lacks_trust=channel.lacks_trust or refused_by_tls)
             await frames.aclose()
         return valid and greeted
 
@@ -256,6 +262,7 @@ class Link:
             channel.put(Pong(message.stamp))
         elif kind is Goodbye:
             channel.end_reason = f"closed by the node: {message.reason}"
+            channel.lacks_trust = message.reason.startswith(CERTIFICATE_REFUSED)
         elif kind is Hello and self.channel is None:
             if not wire.speaks(message.version):
                 raise ProtocolViolation(f"the node uses version {message.version} of the wire format, not {wire.VERSION}")

@@ -31,6 +31,7 @@ from node.io.security.tls import (
     close_after_reading,
     explain,
     handshake,
+    is_certificate_refusal,
     peer_identity,
     server_context,
 )
@@ -100,7 +101,7 @@ class FrameStream:
 
     __slots__ = (
         "_acknowledged", "_buffer", "_charged", "_failure", "_more", "_needed", "accepted", "account", "bytes_received",
-        "direct", "ended", "frames_received", "identity", "max_frame", "pace", "read_at", "stream",
+        "direct", "ended", "frames_received", "identity", "lacks_trust", "max_frame", "pace", "read_at", "stream",
     )  # fmt: skip
 
     def __init__(self, stream: trio.abc.Stream, max_frame: int = wire.MAX_FRAME_BYTES, identity: Identity | None = None) -> None:
@@ -111,6 +112,8 @@ class FrameStream:
         """The other side's identity, from its certificate; None without TLS (tests, memory streams)."""
         self.max_frame = max_frame
         self.ended: str | None = None
+        self.lacks_trust = False
+        """Whether TLS has ended the stream because of a certificate. In TLS 1.3, a client learns that after its handshake."""
         self.frames_received = 0
         self.bytes_received = 0
         """Total size of all frames decoded so far."""
@@ -154,6 +157,7 @@ class FrameStream:
                     self.read_at = trio.current_time()
             except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
                 self.ended = explain(error)
+                self.lacks_trust = is_certificate_refusal(error)
                 return []
             if not data and not self._more:
                 where = f" in the middle of a frame ({len(self._buffer)} bytes of it had arrived)" if self._buffer else ""
@@ -309,7 +313,7 @@ async def connect(
     except OSError as error:
         raise HandshakeError(f"{where}: cannot connect: {_os_text(error)}") from None
     except HandshakeError as error:
-        raise HandshakeError(f"{where}: {error}") from None
+        raise type(error)(f"{where}: {error}") from None
     try:
         identity = peer_identity(secured)
         if identity.cluster != cluster:
@@ -320,7 +324,7 @@ async def connect(
             tls.admit(secured, member=True)
     except HandshakeError as error:
         await trio.aclose_forcefully(secured)
-        raise HandshakeError(f"{where}: {error}") from None
+        raise type(error)(f"{where}: {error}") from None
     if identity.name != expect_node:
         await trio.aclose_forcefully(secured)
         raise OtherNode(f"{where}: node {identity.name!r} answers at this address; check [[members]]", identity.name)

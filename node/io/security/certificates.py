@@ -31,6 +31,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.io.durable_file import NEW, exclusive, move, prepare, remove, replace, sync_folder, sync_path
 from node.io.security.names import CLUSTER_FORM, NAME_FORM, is_cluster_id, is_name
+from node.protocol import CERTIFICATE_REFUSED
 
 Role = Literal["node", "client"]
 
@@ -141,7 +142,7 @@ def identity_from_uris(uris: Sequence[str]) -> Identity:
     if len(matches) != 1 or matches[0][2] is None:
         shown = ", ".join(uris) or "none"
         raise CertificateError(
-            f"the certificate names no node or client of a cluster (its URIs: {shown}); it needs exactly one"
+            f"{CERTIFICATE_REFUSED} names no node or client of a cluster (its URIs: {shown}); it needs exactly one"
             " ridethrough://CLUSTER/node/NAME or ridethrough://CLUSTER/client/NAME"
         )
     role: Role = "node" if matches[0][2] == "node" else "client"
@@ -166,8 +167,8 @@ def check_issuer(identity: Identity, issuer: Sequence[str]) -> Identity:
         member = name.removeprefix(_OPERATOR_SUBJECT)
         if not identity.belongs_to(member):
             raise CertificateError(
-                f"the certificate of {identity.owner} was issued by the operator of {member}, who may issue only node/{member}"
-                f" and client/{client_of(member, 'NAME')}"
+                f"{CERTIFICATE_REFUSED} of {identity.owner} was issued by the operator of {member}, who may issue only"
+                f" node/{member} and client/{client_of(member, 'NAME')}"
             )
         return Identity(identity.role, identity.cluster, identity.name, operator=member)
     return identity

@@ -36,8 +36,9 @@ from node.io.security import certificates
 from node.io.security.certificates import CertificateError, Identity
 from node.io.security.names import TlsFiles
 from node.io.security.revocation import REVOKED, read_revoked
-from node.io.security.tls import HandshakeError, TlsStream, client_context, peer_identity, server_context
+from node.io.security.tls import CertificateRefused, HandshakeError, TlsStream, client_context, peer_identity, server_context
 from node.io.security.tls_files import check_files
+from node.protocol import CERTIFICATE_REFUSED
 
 WARN_DAYS: Final = 30
 """When this many days or fewer are left, one line per day and certificate is logged."""
@@ -205,7 +206,7 @@ class Credentials:
         if not reason and not member and shown.who not in self._members:
             reason = self._expiry(shown)
         if reason:
-            raise HandshakeError(reason)
+            raise CertificateRefused(reason)
         self._streams[stream] = shown
 
     def _revocation(self, shown: _PeerCertificate) -> str:
@@ -221,7 +222,7 @@ class Credentials:
         if now <= shown.ends:
             return ""
         return (
-            f"the certificate of {shown.who or 'this client'} expired at {date(shown.ends)}, and it is {date(now)} here;"
+            f"{CERTIFICATE_REFUSED} of {shown.who or 'this client'} expired at {date(shown.ends)}, and it is {date(now)} here;"
             f" renew it: `ridethrough cluster certificates renew {shown.who or 'NAME'}`"
         )
 
@@ -321,9 +322,9 @@ class Credentials:
 
 
 def revoked_text(who: str) -> str:
-    """Returns what the owner of a revoked certificate is told. Keep the words: nodes recognise them
-    (`node.io.server.watches`)."""
-    return f"the certificate of {who} is revoked; `ridethrough cluster certificates renew {who}` issues a new one"
+    """Returns what the owner of a revoked certificate is told. The words are part of the wire format: nodes of every release
+    compare a `Goodbye` with them (`node.io.server.watches`)."""
+    return f"{CERTIFICATE_REFUSED} of {who} is revoked; `ridethrough cluster certificates renew {who}` issues a new one"
 
 
 def believed_time(clock: float, own: tuple[float, float]) -> float:

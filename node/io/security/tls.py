@@ -43,6 +43,10 @@ class HandshakeError(Exception):
     """The connection failed: the other side cannot be reached, has the wrong identity, or refuses this side's certificate."""
 
 
+class CertificateRefused(HandshakeError):
+    """One side refuses the other's certificate."""
+
+
 def server_context(ca: Path, certificate: Path, key: Path, *, check_time: bool = True) -> ssl.SSLContext:
     """Returns the TLS context for accepting connections. The other side must show a certificate signed by `ca`. Without
     `check_time`, expired and not yet valid certificates are accepted here, and the caller must decide about them
@@ -268,7 +272,8 @@ async def handshake(
         raise HandshakeError(f"no TLS handshake within {timeout_s:g} s") from None
     except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
         await close_after_reading(stream)
-        raise HandshakeError(explain(error)) from None
+        kind = CertificateRefused if is_certificate_refusal(error) else HandshakeError
+        raise kind(explain(error)) from None
     except BaseException:
         await trio.aclose_forcefully(stream)
         raise
@@ -299,14 +304,28 @@ def peer_identity(stream: TlsStream) -> Identity:
     try:
         return check_issuer(identity_from_uris(uris), issuer)
     except CertificateError as error:
-        raise HandshakeError(str(error)) from None
+        raise CertificateRefused(str(error)) from None
+
+
+def _cause(error: BaseException) -> OSError | None:
+    """Returns the error of the socket or of TLS that has broken a stream."""
+    cause: BaseException | None = error
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__cause__
+    return cause
+
+
+def is_certificate_refusal(error: BaseException) -> bool:
+    """Whether a stream broke because one side refuses the other's certificate."""
+    cause = _cause(error)
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return True
+    return isinstance(cause, ssl.SSLError) and cause.reason in _CERTIFICATE_REASONS
 
 
 def explain(error: BaseException) -> str:
     """Returns an error message for the exception of a broken stream. Where possible, it says what the operator should do."""
-    cause: BaseException | None = error
-    while cause is not None and not isinstance(cause, ssl.SSLError | OSError):
-        cause = cause.__cause__
+    cause = _cause(error)
     if isinstance(cause, ssl.SSLCertVerificationError):
         return _explain_verification(cause)
     if isinstance(cause, ssl.SSLError):
@@ -332,7 +351,7 @@ def _explain_verification(error: ssl.SSLCertVerificationError) -> str:
     return f"the other side's certificate is not accepted: {error.verify_message}"
 
 
-_REASONS: Final = {
+_CERTIFICATE_REASONS: Final = {
     "TLSV1_ALERT_UNKNOWN_CA": "the other side does not know the authority of our certificate (wrong CA)",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "the other side refuses our certificate: it has expired; issue a new one",
     "SSLV3_ALERT_BAD_CERTIFICATE": "the other side refuses our certificate as bad; perhaps it is not valid yet",
@@ -341,6 +360,9 @@ _REASONS: Final = {
     " another key (wrong CA)",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "the other side demands a certificate and got none",
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side showed no certificate; nodes and clients must",
+}
+_REASONS: Final = {
+    **_CERTIFICATE_REASONS,
     "HTTP_REQUEST": "the other side speaks plain HTTP; this port takes TLS only",
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
     "UNSUPPORTED_PROTOCOL": "the other side does not speak TLS 1.3",

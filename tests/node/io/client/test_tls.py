@@ -305,6 +305,23 @@ async def test_writes_and_queries_say_that_the_certificate_is_refused(
             await client.query(b"q", patience_ms=20)
 
 
+@pytest.mark.parametrize("refuser", ["node", "client"])
+async def test_a_refused_certificate_is_recognised_whatever_the_message_says(
+    served: Served, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refuser: str
+) -> None:
+    for function in ("_explain_alert", "_explain_verification"):
+        monkeypatch.setattr(f"node.io.security.tls.{function}", lambda error: "reworded")
+    certificates.create_authority(tmp_path / "other", CLUSTER)
+    issued = certificates.issue_client(tmp_path / "other", tmp_path / "x", CLUSTER, "x")
+    trusted = served.tls.ca if refuser == "node" else tmp_path / "other" / served.tls.ca.name
+    files = TlsFiles(trusted, issued.certificate, issued.key)
+
+    async with open_client(served.members, files, cluster=CLUSTER, settings=PATIENT) as client:
+        await wait_for_refusal(client, "reworded")
+
+        assert any(link.lacks_trust for link in client.links)
+
+
 # ---------------------------------------------------------------------------------------------------------- forks
 
 
