@@ -62,7 +62,7 @@ from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
 from node.settings import Settings
 from node.state.signed_requests import RequestCheck
-from node.state.state import Applied, DigestDue, ReplicatedState
+from node.state.state import Applied, DigestDue, PreparedSnapshot, ReplicatedState
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
 from node.storage.journal import Recorder, RecoveredJournal
@@ -763,7 +763,9 @@ class Replica:
                 delivered = self._repair.restore(meta.index, written.chunks, meta.chain)
             except ValueError as error:
                 # The peer may be Byzantine. With this file on its disk, the node could not start any more.
-                self._effects.events.append(("bad_snapshot", {"index": meta.index, "reason": str(error)}))
+                unreadable = isinstance(written.chunks, PreparedSnapshot) and written.chunks.unreadable
+                fields = {"index": meta.index, "reason": str(error), "unreadable": unreadable}
+                self._effects.events.append(("bad_snapshot", fields))
                 self._compaction.remove(meta.index, self._effects)
                 return
             if delivered:

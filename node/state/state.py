@@ -90,9 +90,11 @@ class StateCopy:
 class PreparedSnapshot:
     """A snapshot that has been decoded and checked, so that it can replace the state quickly (`ReplicatedState.prepare`)."""
 
-    def __init__(self, problem: str = "") -> None:
+    def __init__(self, problem: str = "", *, unreadable: bool = False) -> None:
         self.problem = problem
         """Why it cannot be restored. Empty if it can."""
+        self.unreadable = unreadable
+        """Whether the problem lies with this node's disk, and not with the snapshot that the peer sent."""
         self.position = (0, 0, GENESIS)
         """Index, term and chain value."""
         self.limits = DEFAULT

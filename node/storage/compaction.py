@@ -25,8 +25,6 @@ from node.storage import snapshot
 from node.storage.segment import Identity
 from node.storage.transfer import Transfer
 
-UNREADABLE: Final = "the fetched snapshot cannot be read from this disk"
-
 UNSIGNED: Final = 4
 MAX_UNSIGNED: Final = 64
 """How many snapshots of a BFT node are kept although no quorum has signed them yet: `MAX_UNSIGNED`, or only `UNSIGNED` if less
@@ -62,9 +60,9 @@ class FetchedSnapshot:
             self.prepared = self._state.prepare(snapshot.chunks_on_disk(self._disk, meta.index), (meta.index, meta.chain))
         except ValueError as error:
             self.prepared = PreparedSnapshot(str(error))
-        except (snapshot.SnapshotError, DiskError) as unreadable:
+        except (snapshot.SnapshotError, DiskError) as failure:
             # After a DiskError, the next operation stops the node.
-            self.prepared = PreparedSnapshot(f"{UNREADABLE}: {unreadable}")
+            self.prepared = PreparedSnapshot(f"the fetched snapshot cannot be read from this disk: {failure}", unreadable=True)
         return []
 
 

@@ -16,7 +16,6 @@ import msgpack
 from consensus.bft.messages import CheckpointVote
 from consensus.core import EntryKind
 from node.protocol import DigestReport
-from node.storage.compaction import UNREADABLE
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
 from sim.virtual.oracles.bft_catching_up import CatchingUp
@@ -58,7 +57,7 @@ class Checkpoints(Oracle):
             self.violated(
                 f"{host.name} takes a snapshot at index {fields['index']}, where the log does not ask for one", host.name
             )
-        elif name == "bad_snapshot" and not host.lied and not fields["reason"].startswith(UNREADABLE):
+        elif name == "bad_snapshot" and not host.lied and not fields["unreadable"]:
             # A quorum has signed the hash of its manifest, which contains the hashes of all its parts.
             self.violated(f"{host.name} has fetched a snapshot that cannot be restored: {fields['reason']}", host.name)
 

@@ -14,7 +14,6 @@ from node.protocol import Chunk, DigestReport
 from node.ranking import RankingMachine, commands
 from node.state.state import ReplicatedState
 from node.storage import snapshot
-from node.storage.compaction import UNREADABLE
 from node.storage.segment import Identity
 from sim.virtual.disk.memory_disk import MemoryDisk
 
@@ -65,7 +64,8 @@ def test_a_fetched_snapshot_that_is_malformed_or_damaged_is_removed_and_the_stat
         bench.disk.perform([Truncate(snapshot.snapshot_name(1), 5000)])
     ((name, fields),) = bench.finish(bench.jobs[0]).events
     assert name == "bad_snapshot"
-    assert (UNREADABLE if damaged else "ends inside") in fields["reason"]
+    assert fields["unreadable"] is damaged
+    assert ("this disk" if damaged else "ends inside") in fields["reason"]
     bench.finish_all()
     assert (bench.state.digest(), snapshot.snapshot_indexes(bench.disk.names())) == (before, [])
     assert ("installed", 1) not in bench.core.heard
