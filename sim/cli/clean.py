@@ -26,8 +26,7 @@ def clean(as_json: bool) -> None:
     try:
         removed += namespaces.clean()
     except LinksError as error:
-        reason = str(error).removesuffix(namespaces.ALTERNATIVE).removesuffix(", or use --links relay")
-        problems.append(f"cannot remove {', '.join(namespaces.leftovers())}: {reason}")
+        problems.append(f"cannot remove {', '.join(namespaces.leftovers())}: {error.problem}")
     if as_json and problems:
         print_json_error("; ".join(problems), 2, removed=removed)
     elif as_json:

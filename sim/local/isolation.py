@@ -135,8 +135,10 @@ def _no_network() -> str:
             folder.mkdir()
         calls.cover(str(folder), (), 0o755)
         namespaces.probe()
-    except (OSError, LinksError) as error:
-        return str(error).removesuffix(namespaces.ALTERNATIVE)
+    except LinksError as error:
+        return error.problem
+    except OSError as error:
+        return str(error)
     return ""
 
 

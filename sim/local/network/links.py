@@ -75,6 +75,11 @@ def total(tolls: Mapping[Pair, Toll]) -> Toll:
 class LinksError(Exception):
     """A fault cannot be started, or this machine does not support this kind of links. The message says why."""
 
+    def __init__(self, problem: str, alternative: str = "") -> None:
+        super().__init__(f"{problem}; or {alternative}" if alternative else problem)
+        self.problem = problem
+        """The message without `alternative`, for commands that have no choice of links."""
+
 
 class Links(Protocol):
     """The links of one cluster. Methods that start or end a fault return the time (`now_us`) from which the change is in

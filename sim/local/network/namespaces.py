@@ -34,7 +34,7 @@ FOLDER: Final = Path("/run/netns")
 HUB: Final = "hub"
 COMMANDS: Final = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux"}
 """Program -> Debian package that contains it."""
-ALTERNATIVE: Final = "; or use --links relay"
+_ALTERNATIVE: Final = "use --links relay"
 MIN_BURST_BYTES: Final = 4096
 """A rate limit lets short bursts pass: the data of a tenth of a second, but at least this many bytes (two or three packets).
 Linux may pass on several packets as one large one. If it exceeds the burst, it is dropped, and TCP then sends single packets,
@@ -110,9 +110,9 @@ def remove(run_id: str) -> None:
 def require_tools() -> None:
     """Raise LinksError if this process is not root or a program is missing."""
     if os.geteuid() != 0:
-        raise LinksError("links through network namespaces need root; run it as root, or use --links relay")
+        raise LinksError("links through network namespaces need root; run it as root", _ALTERNATIVE)
     if missing := missing_tools():
-        raise LinksError(missing + ALTERNATIVE)
+        raise LinksError(missing, _ALTERNATIVE)
 
 
 def missing_tools() -> str:
@@ -157,7 +157,8 @@ def _run(command: Sequence[str], text: str = "") -> str:
         reason = words[0] if words else f"exit code {done.returncode}"
         raise LinksError(
             f"`{' '.join(command)}` failed: {reason}; links through network namespaces need a kernel with CONFIG_NET_NS, "
-            f"CONFIG_VETH and CONFIG_NF_TABLES and the right to use them{ALTERNATIVE}"
+            "CONFIG_VETH and CONFIG_NF_TABLES and the right to use them",
+            _ALTERNATIVE,
         )
     return done.stdout
 

@@ -189,8 +189,10 @@ def test_a_missing_command_is_named_with_its_package(monkeypatch: pytest.MonkeyP
 
 def test_without_root_the_error_says_that_root_is_needed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    with pytest.raises(LinksError, match="need root"):
+    with pytest.raises(LinksError, match=r"need root.*--links relay") as caught:
         namespaces.require_tools()
+
+    assert "--links" not in caught.value.problem  # `ridethrough clean` prints this, and has no such option
 
 
 @pytest.mark.process
