@@ -298,6 +298,8 @@ class GeneralFigures:
     """Results of the general checker for one history."""
 
     history: str
+    mutated: bool
+    """Whether one answer was changed, so that the checker may reject the history."""
     clients: int
     operations: int
     cells: int
@@ -327,11 +329,12 @@ def measure_general(seed: int, budget_s: float) -> list[GeneralFigures]:
     rows = []
     for name, shape in SHAPES:
         ops = simulate(shape, seed)
-        for suffix, history in (("", ops), (", mutated", mutate(ops, seed))):
+        for mutated, history in ((False, ops), (True, mutate(ops, seed))):
             verdict = check_history(history, budget_s)
             rows.append(
                 GeneralFigures(
-                    history=name + suffix,
+                    history=f"{name}, mutated" if mutated else name,
+                    mutated=mutated,
                     clients=shape.clients,
                     operations=verdict.operations,
                     cells=len(verdict.cells),
@@ -388,6 +391,6 @@ def failures(result: CheckResult) -> Sequence[str]:
     problems += [
         f"{row['history']} was found {row['verdict']}"
         for row in result["general"]
-        if row["verdict"] == Outcome.NOT.value and not row["history"].endswith("mutated")
+        if row["verdict"] == Outcome.NOT.value and not row["mutated"]
     ]
     return problems

@@ -85,19 +85,23 @@ class Target:
         """Returns the measured ratio; None if the runs do not contain it."""
         return ratio_of(runs, self.field, *self._groups)
 
+    def _is_met(self, ratio: Interval) -> bool:
+        return ratio.middle >= self.bound if self.at_least else ratio.middle < self.bound
+
     def verdict(self, runs: Sequence[Run]) -> tuple[str, str, str]:
         """Returns the measured ratio, the bound, and `met`, `missed by` how much, or `not measured`."""
         wanted = f"{'at least' if self.at_least else 'below'} {self.bound:,g}{self.unit}"
         found = self.measure(runs)
         if found is None:
             return "-", wanted, "not measured"
-        met = found.middle >= self.bound if self.at_least else found.middle < self.bound
+        met = self._is_met(found)
         return ratio_text(found) + self.unit, wanted, "met" if met else f"missed by {abs(found.middle / self.bound - 1):.0%}"
 
     def limit(self, runs: Sequence[Run], cores: int) -> str:
         """Returns the arithmetic of a missed target: the CPU time that an operation needs, and that the target allows. Otherwise
         returns an empty string."""
-        if not self.verdict(runs)[2].startswith("missed"):
+        found = self.measure(runs)
+        if found is None or self._is_met(found):
             return ""
         own, other = (list(_repetitions(runs, group).values()) for group in self._groups)
         used, wanted = _cpu_us(own), self.bound * fmean(getattr(run, self.field) for run in other)

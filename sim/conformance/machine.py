@@ -277,14 +277,14 @@ def test_a_malformed_snapshot_raises_a_value_error_and_the_old_state_stays(name:
     cut = data.draw(st.integers(0, max(0, len(chunks[place]) - 1)))
     chunks[place] = data.draw(st.sampled_from([chunks[place][:cut], b"\xc1" + chunks[place], b"", b"\x93\x01\x02\x03"]))
     before = view(machine, kind)
-    refusal = ""
+    refusal = None
     try:
         machine.restore(chunks)
     except ValueError as error:
-        refusal = str(error) or "no text"
-    if refusal:
+        refusal = str(error)
+    if refusal is not None:
         assert view(machine, kind) == before
-        assert refusal != "no text"
+        assert refusal, "the ValueError must say what is wrong"
     else:  # a shortened snapshot that is valid by itself must behave like any other state
         assert machine.snapshot() is not None
         other = kind.make()

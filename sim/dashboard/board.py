@@ -16,6 +16,9 @@ STEP_US: Final = 250_000
 KINDS: Final = ("writes", "reads")
 """Kinds of requests: updates of the model, and rank requests. If the cluster runs a key-value store instead: writes and reads."""
 
+NO_ANSWER: Final = "no answer"
+"""In a frame, the `state` of a node that runs and does not answer."""
+
 _UNKNOWN: Final = {"term": 0, "commit": 0, "applied": 0, "tier": "stale"}
 """Values of a node that has not sent a complete status yet."""
 
@@ -148,7 +151,7 @@ class Board:
             return {"state": "no power"}
         if row.get("role") is None:
             phase = self.phases.get(node, "serving")
-            return {"state": "no answer", "why": row.get("reason", "")} if phase == "serving" else {"state": phase}
+            return {"state": NO_ANSWER, "why": row.get("reason", "")} if phase == "serving" else {"state": phase}
         if "term" not in row:
             return {"state": row["role"]}
         age = row.get("age_us")

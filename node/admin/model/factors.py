@@ -15,7 +15,7 @@ import msgpack
 from node import escape
 from node.admin.interactions.reader import Step, title_of
 from node.admin.progress import Watch
-from node.admin.tables.cells import BadCell, Ids
+from node.admin.tables.cells import EXACT_IDS_ADVICE, BadCell, Ids
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.admin.tables.table_files import CSV, PARQUET
@@ -152,7 +152,7 @@ class FactorFile:
 
 def _without_option(text: str) -> str:
     """Replace advice that is only for `import`."""
-    return text.replace("--exact-ids takes ids as they are", "ids are taken as they are beside the model.json of an export")
+    return text.replace(EXACT_IDS_ADVICE, "ids are taken as they are beside the model.json of an export")
 
 
 def _number(column: str, cell: Any) -> float:

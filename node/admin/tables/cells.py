@@ -35,7 +35,7 @@ from node.ranking.ids import EXPECTED, Id, stored
 __all__ = ["MISSING", "BadCell", "Ids", "Numbers", "RoundedFloat", "Times"]
 
 _BLANKS: Final = " \t\r\n\xa0\u2009\u200b\u202f\ufeff"
-_AS_THEY_ARE: Final = "--exact-ids takes ids as they are"
+EXACT_IDS_ADVICE: Final = "--exact-ids takes ids as they are"
 _SPREADSHEET_ERROR: Final = re.compile(r"#(N/A|NV|REF!|VALUE!|NAME\?|DIV/0!|NUM!|NULL!|##+)")
 _ROUNDED: Final = re.compile(r"\d([.,]\d+)?[eE]\+\d\d")
 _EXPONENT: Final = re.compile(r"-?\d([.,]\d+[eE]\+?|[eE]\+)\d{1,3}")
@@ -112,7 +112,7 @@ class Ids:
         """Refuse a mark for a missing value, and note what looks like one or looks damaged."""
         text = str(found)
         if type(found) is str and not self._earlier and is_missing(text):
-            raise BadCell(f"has a word that stands for a missing value; {_AS_THEY_ARE}")
+            raise BadCell(f"has a word that stands for a missing value; {EXACT_IDS_ADVICE}")
         digits = text.removeprefix("-")
         if may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
             self._note(
@@ -135,7 +135,7 @@ class Ids:
         if type(cell) is RoundedFloat and not self._exact:
             raise BadCell(
                 "is in a column of float32 or float16, which rounds such ids, so that several become one; "
-                f"export it again as integers or text; {_AS_THEY_ARE}"
+                f"export it again as integers or text; {EXACT_IDS_ADVICE}"
             )
         if isinstance(cell, float | Decimal):
             if cell != cell:
@@ -155,15 +155,15 @@ class Ids:
     def _cleaned(self, cell: str) -> str:
         text = cell.strip(_BLANKS)
         if text != cell and text:
-            self._note(f"such as {{}} are read without the spaces around them; {_AS_THEY_ARE}", cell)
+            self._note(f"such as {{}} are read without the spaces around them; {EXACT_IDS_ADVICE}", cell)
         if text in MISSING:
-            raise BadCell(f"has a word that stands for a missing value; {_AS_THEY_ARE}")
+            raise BadCell(f"has a word that stands for a missing value; {EXACT_IDS_ADVICE}")
         if text[:1].isalpha() and text[3:4] != "-":  # most texts, and none of the following
             return text
         if _SPREADSHEET_ERROR.fullmatch(text):
             raise BadCell("is an error of a spreadsheet")
         if (_ROUNDED if self._earlier else _EXPONENT).fullmatch(text):
-            raise BadCell(f"was rounded by a spreadsheet, so export it again with the column as text; {_AS_THEY_ARE}")
+            raise BadCell(f"was rounded by a spreadsheet, so export it again with the column as text; {EXACT_IDS_ADVICE}")
         if protected := _PROTECTED.fullmatch(text):  # keeps a spreadsheet from changing the id
             return protected[1]
         if _DAY_OF_MONTH.fullmatch(text):
@@ -175,9 +175,9 @@ class Ids:
                 self._note("such as {} stay texts, because the first ids are no numbers; write integers without decimals", text)
             return text
         if whole and grouped:
-            raise BadCell(f"has a decimal mark or a thousands separator, so write it without; {_AS_THEY_ARE}")
+            raise BadCell(f"has a decimal mark or a thousands separator, so write it without; {EXACT_IDS_ADVICE}")
         if whole or grouped:
-            self._note(f"such as {{}} are read as integers; {_AS_THEY_ARE}", text)
+            self._note(f"such as {{}} are read as integers; {EXACT_IDS_ADVICE}", text)
             return sign + (whole[1] if whole else re.sub(r"\D", "", text))
         return text
 

@@ -32,10 +32,10 @@ _COMPRESSIONS: Final[dict[tuple[bytes, ...], tuple[str, Callable[[IO[bytes]], An
     (b"\x28\xb5\x2f\xfd",): ("zstd", zstd.open),
 }
 _DAMAGE: Final = (EOFError, OSError, zlib.error, lzma.LZMAError, zstd.ZstdError, zipfile.BadZipFile, tarfile.TarError)
+UNSUPPORTED_ARCHIVES: Final = {b"7z\xbc\xaf": "a 7z archive; unpack it first", b"Rar!\x1a": "a RAR archive; unpack it first"}
 _UNSUPPORTED: Final = {
+    **UNSUPPORTED_ARCHIVES,
     b"\xd0\xcf\x11\xe0": "an Excel workbook in the old format .xls, or one with a password; save it as .xlsx or CSV",
-    b"7z\xbc\xaf": "a 7z archive; unpack it first",
-    b"Rar!\x1a": "a RAR archive; unpack it first",
     b"SQLite format 3": "an SQLite database; export the table as CSV",
     b"ARROW1": "an Arrow (Feather) file; save it as Parquet",
     b"%PDF-": "a PDF document, not a table",

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path, PurePosixPath
 from typing import ClassVar, Final
 
-from node.admin.tables.source import STANDARD_INPUT, Source, UnreadableTable, listed
+from node.admin.tables.source import STANDARD_INPUT, UNSUPPORTED_ARCHIVES, Source, UnreadableTable, listed
 from sim.check.formats.events import FormatError
 
 MAX_FILE_BYTES: Final = 512 << 20
@@ -18,9 +18,7 @@ _NAMES: Final = ("history.edn", "history.jsonl", "history.txt", "jepsen.log")
 
 
 class _History(Source):
-    unsupported: ClassVar[dict[bytes, str]] = {
-        magic: what for magic, what in Source.unsupported.items() if what.endswith("unpack it first")
-    }
+    unsupported: ClassVar[dict[bytes, str]] = UNSUPPORTED_ARCHIVES
 
     def choose_member(self, names: Sequence[str], wanted: str | None) -> str:
         files = {name: path for name in names if not (path := PurePosixPath(name)).name.startswith(".")}

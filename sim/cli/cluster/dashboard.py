@@ -22,7 +22,7 @@ from node.io.terminal import echo
 from sim.cli import command_line, tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.cli.tables import Grid
-from sim.dashboard.board import KINDS, STEP_US, rates
+from sim.dashboard.board import KINDS, NO_ANSWER, STEP_US, rates
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import CONNECTING, LiveCluster
 from sim.dashboard.recording import play_back
@@ -133,7 +133,7 @@ async def _watch(folder: Path, feed: Feed) -> None:
 
 
 def _is_complete(feed: Feed) -> bool:
-    return any(all(node["state"] != "no answer" for node in frame["nodes"].values()) for frame in feed.latest(1))
+    return any(all(node["state"] != NO_ANSWER for node in frame["nodes"].values()) for frame in feed.latest(1))
 
 
 async def _redraw(folder: Path, feed: Feed, console: Console) -> None:

@@ -151,8 +151,12 @@ class StoredEntry:
     contents: str
     size: int
 
+    def describe(self) -> str:
+        """Returns a description without the index."""
+        return f"term {self.term}, {self.contents}, {self.size:,} bytes"
+
     def __str__(self) -> str:
-        return f"{self.index}: term {self.term}, {self.contents}, {self.size:,} bytes"
+        return f"{self.index}: {self.describe()}"
 
 
 class EntryLog:
@@ -195,7 +199,7 @@ class EntryLog:
             stored = self._logs[name].get(index)
             last = host.replica.core.observe().last_index if host.replica is not None else 0
             if stored:
-                known = str(stored).partition(": ")[2]
+                known = stored.describe()
             elif last >= index:
                 known = "it has an entry"
             else:

@@ -294,13 +294,16 @@ class Case:
     lies: tuple[Lie, ...]
     cuts: dict[int, Cut]
 
-    def describe(self, members: tuple[NodeId, ...]) -> list[str]:
+    def describe(self, members: tuple[NodeId, ...], only_round: int | None = None) -> list[str]:
         """Returns a description, one line per fault."""
         descriptions = [
             f"round {lie.round}: {self.byzantine} sends changed messages to {' '.join(lie.receivers)}"
             for lie in sorted(self.lies, key=lambda lie: lie.round)
+            if only_round in (None, lie.round)
         ]
         for round, (sides, hears) in sorted(self.cuts.items()):
+            if only_round not in (None, round):
+                continue
             groups = (" ".join(n for n, at in zip(members, sides, strict=True) if at == side) for side in (0, 1))
             deaf = " ".join(node for node, hears_votes in zip(members, hears, strict=True) if not hears_votes)
             descriptions.append(
@@ -387,12 +390,9 @@ class Player:
         whole: Cut = ((0,) * self.shape.nodes, ())
 
         def script(run: Lockstep) -> None:
-            descriptions = case.describe(self.committee.members)
             for round in range(1, self.shape.rounds + 1):
                 if log_line is not None:
-                    log_line(
-                        "; ".join([line for line in descriptions if line.startswith(f"round {round}:")] or [f"round {round}"])
-                    )
+                    log_line("; ".join(case.describe(self.committee.members, round)) or f"round {round}")
                 sides, _ = case.cuts.get(round, whole)
                 run.step(partitioned(sides, round, hears), [(round % self.shape.nodes, b"round %d" % round)])
 
