@@ -15,6 +15,8 @@ _WEIGHTS: Final = {"everything": 4, "sectors": 2, "blocks": 2, "writes": 1, "not
 """How often each loss is drawn. To lose everything is the surest way to find a missing sync."""
 _WRITE_BACK_WEIGHTS: Final = {"everything": 0.01, "sectors": 1, "blocks": 2, "writes": 4, "nothing": 2}
 """The same after a write-back, which can do harm only if some of it survives."""
+_RENAME: Final = "rename"
+"""In these formats, the text of a rename in `RecordedRun.name_changes` begins with this."""
 _IDLE: Final = "some seconds after the run had ended"
 _FIRST_IDLE_CUT: Final = 3
 """This cut comes after the first commit that follows the run, so that even a test with few cuts has one there."""
@@ -25,13 +27,14 @@ def draw_cuts(run: RecordedRun, log: Log, seed: int, numbers: Sequence[int], los
     entries = log.entries
     later = range(log.count(run.first), len(entries))
     changes = [(position, text) for position, text in run.name_changes if position >= run.first]
-    renames = [position for position, text in changes if text.startswith("rename")]
+    renames = [position for position, text in changes if text.startswith(_RENAME)]
+    other_changes = [position for position, text in changes if not text.startswith(_RENAME)]
     aims = [
         ("right after an acknowledgement", 10, run.acknowledgements()),
         ("just before a flush", 4, [entries[place].end - 1 for place in later if entries[place].is_flush]),
         ("just after a flush", 1, [entries[place].end for place in later if entries[place].is_flush]),
         ("soon after a rename", 3, _soon_after(renames, log)),
-        ("soon after a file was created or removed", 1, _soon_after([at for at, text in changes if text[:6] != "rename"], log)),
+        ("soon after a file was created or removed", 1, _soon_after(other_changes, log)),
         ("after a write", 2, [entries[place].end for place in later if not entries[place].is_flush]),
     ]
     aims = [aim for aim in aims if aim[2]]

@@ -11,15 +11,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.crash.subject import Kind
-from sim.crash.wording import count, listed, moment_in_words
+from sim.crash.wording import NOT_CHECKED, count, listed, moment_in_words
 from sim.local.recorded_disk.file_systems import DEFAULT
 
 RESULT: Final = "result.json"
 INTERRUPTED: Final = 130
 """The exit code after Ctrl-C."""
 _LISTED_CUTS: Final = 10
-_NOT_CHECKED: Final = "not checked: "
-"""The beginning of a note about a limit of the test."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -175,8 +173,8 @@ class CrashResult:
 
 def _note_lines(notes: Sequence[str]) -> list[str]:
     """What was not checked comes last, so that it stands next to the verdict."""
-    limits = [f"Not checked: {note.removeprefix(_NOT_CHECKED)}" for note in notes if note.startswith(_NOT_CHECKED)]
-    lines = [*(f"Note: {note}" for note in notes if not note.startswith(_NOT_CHECKED)), *limits]
+    limits = [f"Not checked: {note.removeprefix(NOT_CHECKED)}" for note in notes if note.startswith(NOT_CHECKED)]
+    lines = [*(f"Note: {note}" for note in notes if not note.startswith(NOT_CHECKED)), *limits]
     # A note of several lines ends with the output of a program.
     return [line if "\n" in line or line.endswith(".") else f"{line}." for line in lines]
 

@@ -35,7 +35,7 @@ from sim.crash.subject import (
 )
 from sim.crash.tracing.trace import now_us
 from sim.crash.tracing.tracer import Printed
-from sim.crash.wording import listed
+from sim.crash.wording import NOT_CHECKED, listed
 from sim.local import sandbox
 
 EXIT_CODES: Final = {10: Kind.LOST, 11: Kind.NO_START, 12: Kind.WRONG}
@@ -96,7 +96,7 @@ class ShellSubject:
             raise CrashTestError(with_output(text, list(finding.details)))
 
     def not_covered(self, names: Sequence[str]) -> str:
-        return f"not checked: changes to {listed(names)} before the first line of --run, because only --setup allows cuts there"
+        return f"{NOT_CHECKED}changes to {listed(names)} before the first line of --run, because only --setup allows cuts there"
 
     def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
         (folder / "acknowledged").write_bytes(_lines_before(run, position))
@@ -206,9 +206,9 @@ class ShellSubject:
         again = self._ask(run, run.end, self.timeout)
         run.check_repeats = again is None
         # --run may count on an empty folder, and nothing says how its new lines would relate to the old ones.
-        run.notes.append("not checked: writes after a recovery, unless your --check makes some and reads them back")
+        run.notes.append(f"{NOT_CHECKED}writes after a recovery, unless your --check makes some and reads them back")
         if again is not None:
-            run.notes.append(f"not checked: a restart after a recovery or a cut during one, because on a second try {again.text}")
+            run.notes.append(f"{NOT_CHECKED}a restart after a recovery or a cut during one, because on a second try {again.text}")
         self._find_what_the_check_sees(run)
 
     def _find_what_the_check_sees(self, run: RecordedRun) -> None:
@@ -222,7 +222,7 @@ class ShellSubject:
             sees_damage = self._ask(run, run.end, seconds) is not None
         run.check_is_blind = not sees_damage
         if sees_damage:
-            run.notes.append("not checked: lost writes, because --check also accepts an empty folder")
+            run.notes.append(f"{NOT_CHECKED}lost writes, because --check also accepts an empty folder")
 
     def with_timeout(self, seconds: float) -> ShellSubject:
         hasty = copy.copy(self)

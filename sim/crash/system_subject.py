@@ -37,7 +37,7 @@ from sim.crash.subject import (
 )
 from sim.crash.system_client import NODE, SETTLE_S, SHORT_SETTLE_S, NoAnswer, SystemClient, describe_error, in_child
 from sim.crash.tracing.trace import now_us
-from sim.crash.wording import listed
+from sim.crash.wording import NOT_CHECKED, listed
 from sim.local import sandbox
 from sim.systems.system import System
 
@@ -98,7 +98,7 @@ class SystemSubject:
         pass
 
     def not_covered(self, names: Sequence[str]) -> str:
-        return f"not checked: cuts during the program's first start and create(), which changed {listed(names)}"
+        return f"{NOT_CHECKED}cuts during the program's first start and create(), which changed {listed(names)}"
 
     def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
         kind, module = type(self._system), self._module
@@ -251,7 +251,7 @@ class SystemSubject:
                 with self._start() as program:
                     found = in_child(read, program, 2 * self.timeout + 5 * run.read_s)
             except (NoAnswer, CrashTestError) as error:
-                run.notes.append(f"not checked: whether all its data is in node.data, because in an empty one {error}")
+                run.notes.append(f"{NOT_CHECKED}whether all its data is in node.data, because in an empty one {error}")
                 return
         if kept := sum(found.get(write.key) == write.value for write in run.writes):
             raise CrashTestError(

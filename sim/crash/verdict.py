@@ -14,7 +14,7 @@ from sim.crash.cutting import Outcome
 from sim.crash.recorded_run import RecordedRun
 from sim.crash.result import CrashCause, CrashFailure, CrashResult
 from sim.crash.subject import Finding, Kind
-from sim.crash.wording import count
+from sim.crash.wording import NOT_CHECKED, count
 from sim.local.recorded_disk.file_systems import FileSystem
 
 MAX_HANGS: Final = 2
@@ -157,7 +157,7 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
         yield f"the power was also cut {count(second_cuts, 'time')} while the program recovered"
     elif evidence.judged() and not failures and not doubts:
         yield (
-            f"not checked: a cut during a recovery. The test cuts every {second_cut.EVERY}th recovery, but none of those wrote "
+            f"{NOT_CHECKED}a cut during a recovery. The test cuts every {second_cut.EVERY}th recovery, but none of those wrote "
             "anything"
         )
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
@@ -170,7 +170,7 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
         elif failures:
             yield f"{untried:,} cuts were not tried, because {evidence.obstacle}"
     elif not failures and not any(run.write_back for run in evidence.runs):
-        yield "not checked: early write-back by the kernel, because no run provoked it"
+        yield f"{NOT_CHECKED}early write-back by the kernel, because no run provoked it"
     buffered = next((run.recorded for run in evidence.runs if run.recorded.bursts), None)
     if buffered and not failures:
         how = "all at once" if buffered.bursts == 1 else f"in only {buffered.bursts:,} bursts"

@@ -7,6 +7,9 @@ from typing import Final
 
 from sim.crash.recorded_run import NumberedCut
 
+NOT_CHECKED: Final = "not checked: "
+"""A note that names a limit of the test begins with this. Recordings store their notes as texts, so these words must stay."""
+
 _LOST: Final = {
     "nothing": "kept all writes that had reached the disk",
     "everything": "lost everything that was not flushed",

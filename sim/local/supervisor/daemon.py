@@ -63,7 +63,9 @@ MAX_SOCKET_PATH_BYTES: Final = 100
 MAX_REQUEST_BYTES: Final = 64 * 1024
 """Bytes. A connection that sends a longer request is closed."""
 LOG_FILE: Final = "supervisor.log"
-_STARTED: Final = re.compile(r"^supervisor (\d{1,9}) has started\n", re.MULTILINE)
+# Commands of other releases read these two kinds of lines in the log, so their words must stay.
+_START_LINE: Final = "supervisor {pid} has started"
+_STARTED: Final = re.compile("^" + _START_LINE.format(pid=r"(\d{1,9})") + "\n", re.MULTILINE)
 _REASON: Final = "supervisor ends: "
 _TAIL_BYTES: Final = 1 << 18
 
@@ -73,7 +75,7 @@ _TAIL_BYTES: Final = 1 << 18
 
 def note_start() -> None:
     """Record that this process is the folder's supervisor. Earlier lines are from other ones."""
-    _note(f"supervisor {os.getpid()} has started")
+    _note(_START_LINE.format(pid=os.getpid()))
 
 
 def note_end(reason: str) -> None:
