@@ -10,6 +10,7 @@ makes lists of `node.disk` operations."""
 
 from __future__ import annotations
 
+import functools
 import re
 import struct
 from collections.abc import Collection, Iterable, Sequence
@@ -189,20 +190,29 @@ def write_ops(manifest: Manifest, chunks: Sequence[bytes]) -> Sequence[Op]:
     ops: list[Op] = [Remove(partial), Create(partial, size, SPARE), Append(partial, head + piece)]
     end: list[Op] = [Truncate(partial, size), Sync(partial), Rename(partial, name), SyncDirectory()]
 
-    def append(number: int) -> Op:
-        chunk = chunks[number]
-        # This chunk was made anew. If it differed, the file would replace a part of the journal, and fail at the next start.
-        if lazy and sha256(chunk).digest() != manifest.hashes[number]:
-            raise ValueError(f"chunk {number} of snapshot {manifest.index} has changed since it was hashed")
-        return Append(partial, _LENGTH.pack(len(chunk)) + chunk)
-
-    def step(number: int) -> Op:
-        group, place = divmod(number, SYNC_CHUNKS + 1)
-        return Sync(partial) if place == SYNC_CHUNKS else append(group * SYNC_CHUNKS + place)
-
     if not lazy:
-        return [*ops, *map(append, range(len(chunks))), *end]
-    return joined(joined(ops, Lazy(len(chunks) + len(chunks) // SYNC_CHUNKS, step)), end)
+        return [*ops, *[_append_chunk(partial, chunk) for chunk in chunks], *end]
+    # No nested functions here: mypyc would make a reference cycle of them, which keeps the chunks, and so a copy of the state.
+    make_op = functools.partial(_lazy_op, partial, manifest, chunks)
+    body: Sequence[Op] = Lazy(len(chunks) + len(chunks) // SYNC_CHUNKS, make_op)
+    return joined(joined(ops, body), end)
+
+
+def _append_chunk(name: str, chunk: bytes) -> Op:
+    return Append(name, _LENGTH.pack(len(chunk)) + chunk)
+
+
+def _lazy_op(name: str, manifest: Manifest, chunks: Sequence[bytes], step: int) -> Op:
+    """Return one of the operations that write lazy chunks: `SYNC_CHUNKS` appends, then a sync, and so on."""
+    group, place = divmod(step, SYNC_CHUNKS + 1)
+    if place == SYNC_CHUNKS:
+        return Sync(name)
+    number = group * SYNC_CHUNKS + place
+    chunk = chunks[number]
+    # This chunk was made anew. If it differed, the file would replace a part of the journal, and fail at the next start.
+    if sha256(chunk).digest() != manifest.hashes[number]:
+        raise ValueError(f"chunk {number} of snapshot {manifest.index} has changed since it was hashed")
+    return _append_chunk(name, chunk)
 
 
 def clean_ops(names: Iterable[str], keep: Collection[int]) -> list[Op]:

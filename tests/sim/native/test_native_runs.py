@@ -131,6 +131,41 @@ if __name__ == "__main__":
 """
 """Runs the same seeds in a spawned and in a forked worker, and prints their trace hashes."""
 
+SNAPSHOT = """
+import gc, weakref
+from sim.native import use
+assert use() == "native", use()
+from node.ranking import RankingMachine
+from node.state.state import ReplicatedState
+from node.storage import snapshot
+from node.storage.segment import Identity
+
+class Watched(RankingMachine):
+    def freeze_lazily(self):
+        make_chunks = super().freeze_lazily()
+
+        def watched():
+            chunks = make_chunks()
+            alive.add(chunks)
+            return chunks
+
+        alive.add(watched)
+        return watched
+
+gc.disable()
+alive = weakref.WeakSet()
+state = ReplicatedState(Watched())
+frozen = state.freeze()
+chunks = frozen()
+manifest = snapshot.make_manifest(Identity("c", "n1"), 1, 1, bytes(32), ["n1"], chunks)
+list(snapshot.write_ops(manifest, chunks))
+print(len(alive))
+del frozen, chunks
+print(len(alive))
+"""
+"""Makes the operations that write a snapshot of the model. Two objects hold its frozen copy: a function, and the chunks that it
+returns. Prints how many of them are alive before and after the snapshot is dropped."""
+
 IO_TESTS = (
     "client/test_bft_writes", "client/test_leaders", "client/test_link", "client/test_raft_writes", "client/test_tls",
     "net/test_frames", "net/test_intake", "net/test_reactor", "server/test_floods", "server/test_incoming",
@@ -189,6 +224,11 @@ def test_compiled_modules_have_their_old_paths_and_names() -> None:
         "from consensus.raft.electing import Electing; print(Electing is new.Election, new.__file__.endswith('.py'))"
     )
     assert python("-c", program).split() == ["True", "False"]
+
+
+def test_a_written_snapshot_is_freed_without_the_garbage_collector() -> None:
+    """A node that only learns makes few objects, so the collector comes too rarely to free a copy of the model in a cycle."""
+    assert python("-c", SNAPSHOT).split() == ["2", "0"]
 
 
 def test_a_compiled_loop_that_never_ends_is_interrupted() -> None:
