@@ -10,7 +10,7 @@ import os
 import re
 import signal
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -59,25 +59,28 @@ BeforeCall = Callable[[int, str, Sequence[int]], AfterCall | None]
 """Gets the thread, the name of the system call and its arguments."""
 
 
-def obstacle() -> str:
-    """Returns why no program can be traced on this machine, or an empty text."""
+def obstacle(*, own_child: bool = False) -> str:
+    """Returns why no program can be traced on this machine, or an empty text. `own_child`: the program is the tracer's child and
+    runs as the same user, so that no capability is needed."""
     if os.uname().machine not in _ARCHITECTURES:
         return f"system calls cannot be traced on {os.uname().machine}"
     status = dict(re.findall(r"(\w+):\s*(\w+)", Path("/proc/self/status").read_text("ascii", "replace")))
     if "Seccomp" not in status:
         return "this kernel has no seccomp"
-    if not int(status["CapEff"], 16) >> _CAP_SYS_PTRACE & 1:
+    if not own_child and not int(status["CapEff"], 16) >> _CAP_SYS_PTRACE & 1:
         return "this container lacks the capability CAP_SYS_PTRACE"
     return ""
 
 
-def call_filter() -> bytes:
-    """Returns the seccomp filter that a traced program must install."""
+def call_filter(ignored: Collection[str] = ()) -> bytes:
+    """Returns the seccomp filter that a traced program must install. `ignored`: the names of calls that are not to stop it."""
     architecture = _ARCHITECTURES[os.uname().machine]
     # An instruction has a code, how many instructions to skip if a test is true and if it is false, and a value.
     allow, trace = (_DECIDE, 0, 0, _ALLOW), (_DECIDE, 0, 0, _TRACE)
     program = [(_LOAD, 0, 0, _ARCHITECTURE_AT), (_IF_EQUAL, 1, 0, architecture.code), trace, (_LOAD, 0, 0, _NUMBER_AT)]
     for name, number in architecture.numbers.items():
+        if name in ignored:
+            continue
         decision = [trace]
         if name in _ONLY_IF:
             argument, bits = _ONLY_IF[name]
