@@ -119,6 +119,15 @@ class Job:
         return ops
 
 
+class UnusableData(Exception):
+    """The disk works, but a file cannot be used. `advice` is meant for somebody who wants to start the node."""
+
+    def __init__(self, problem: str, advice: str = "") -> None:
+        super().__init__(f"{problem}. {advice}" if advice else problem)
+        self.problem = problem
+        """The message without the advice."""
+
+
 class DiskError(Exception):
     """The disk failed (EIO, a failed fsync). Data may be lost after a failed fsync, so every later call raises the error again,
     and the node stops. Only after the subclass `NoSpace` can the disk still be used."""

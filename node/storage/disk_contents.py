@@ -46,7 +46,7 @@ def read_disk(
     rejoins = abilities.snapshots_at_checkpoints and hasattr(core, "forget")
     if not rejoins:
         if forgetting.is_declared(disk.names()):
-            raise JournalCorrupt(f"the data folder is declared lost, but only a BFT member can rejoin.{ADVICE}")
+            raise JournalCorrupt("the data folder is declared lost, but only a BFT member can rejoin", ADVICE)
         return _read(disk, identity, archive, reserve, heals=abilities.healing is not None)
     cause = "the operator or an earlier start has declared this disk lost"
     if not forgetting.is_declared(disk.names()):
@@ -94,12 +94,12 @@ def _read_or_explain(disk: Disk, identity: Identity, archive: bool, reserve: int
     try:
         journal, recovered = Journal.open(disk, identity, archive, reserve)
     except JournalCorrupt as error:
-        return str(error).removesuffix(f".{ADVICE}")
+        return error.problem
     except JournalMissing:
         # This may be a volume that is not mounted, or a second process with the same key. Only the operator can know.
         raise JournalMissing(
-            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}. If its disk was wiped, "
-            f"{declare_advice(identity.node)}"
+            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}",
+            f"If its disk was wiped, {declare_advice(identity.node)}",
         ) from None
     notes: list[str] = []
     try:

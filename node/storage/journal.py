@@ -63,7 +63,7 @@ from typing import Final, Protocol
 
 from consensus.core import Record
 from consensus.marks import sometimes
-from node.disk import Append, Create, Disk, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, Disk, Op, Remove, Rename, Reserve, Sync, SyncDirectory, Truncate, UnusableData
 from node.storage.segment import (
     MAX_INIT_BYTES,
     VERSION,
@@ -88,7 +88,7 @@ _MARK_BITS: Final = 48
 _NAME: Final = re.compile(r"(journal|archive)-(\d{16})\.seg")
 
 
-class JournalError(Exception):
+class JournalError(UnusableData):
     """The journal cannot be used. The text says which file and offset, what is wrong, and what to do."""
 
 
@@ -430,7 +430,7 @@ def _load(disk: Disk, number: int, identity: Identity) -> Segment:
     try:
         segment = parse_segment(name, number, disk.read(name), identity)
     except SegmentVersionError as error:
-        raise JournalVersion(f"{name}: {error}. Nothing was changed; start the program version that wrote it") from None
+        raise JournalVersion(f"{name}: {error}", "Nothing was changed; start the program version that wrote it") from None
     header = segment.header
     if header is not None and header.identity != identity:
         raise JournalForeign(
@@ -441,14 +441,14 @@ def _load(disk: Disk, number: int, identity: Identity) -> Segment:
 
 
 ADVICE: Final = (
-    " This node must not vote with what is left. Keep the folder for inspection; replace the node by a new one (`replace NODE`)."
+    "This node must not vote with what is left. Keep the folder for inspection; replace the node by a new one (`replace NODE`)."
 )
-"""How the text of `JournalCorrupt` ends."""
+"""The advice of `JournalCorrupt`."""
 
 
 def _corrupt(name: str, offset: int, what: str) -> JournalCorrupt:
     sometimes("recovery: data that was durable is damaged, and the node does not start")
-    return JournalCorrupt(f"{name}, offset {offset}: {what}.{ADVICE}")
+    return JournalCorrupt(f"{name}, offset {offset}: {what}", ADVICE)
 
 
 def choose_segment(disk: Disk, names: list[str], identity: Identity, heal: bool = False) -> tuple[Segment, int, Segment | None]:
@@ -460,8 +460,9 @@ def choose_segment(disk: Disk, names: list[str], identity: Identity, heal: bool 
         sometimes("recovery: there is no journal, and the node does not start")
         what = f"there are only archived segments, up to {archive_name(archived[-1])}" if archived else "none is there"
         raise JournalMissing(
-            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}: {what}. If its disk was wiped, it "
-            f"must come back as a new member (`replace {identity.node}`), because an empty journal would forget its votes"
+            f"no journal segment (journal-*.seg) in the data folder of node {identity.node!r}: {what}",
+            f"If its disk was wiped, it must come back as a new member (`replace {identity.node}`), because an empty journal "
+            "would forget its votes",
         )
     number, newer = numbers[-1], None
     segment = _load(disk, number, identity)

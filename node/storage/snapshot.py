@@ -23,7 +23,7 @@ import msgpack
 from consensus.core import NodeId, SnapshotMeta
 from consensus.marks import sometimes
 from node.chunks import ChunkBuffer, Lazy, joined
-from node.disk import Append, Create, Disk, Op, Remove, Rename, Sync, SyncDirectory, Truncate
+from node.disk import Append, Create, Disk, Op, Remove, Rename, Sync, SyncDirectory, Truncate, UnusableData
 from node.storage.segment import Identity
 
 VERSION: Final = 1
@@ -44,7 +44,7 @@ _LENGTH: Final = struct.Struct("<I")
 _NAME: Final = re.compile(r"snapshot-(\d{16})\.snap(\.partial)?")
 
 
-class SnapshotError(Exception):
+class SnapshotError(UnusableData):
     """The snapshot cannot be used. The text says which one, where and what is wrong."""
 
 
@@ -348,8 +348,8 @@ def newest(disk: Disk, identity: Identity, notes: list[str] | None = None) -> tu
         return manifest.meta, chunks
     if problem is not None:
         raise SnapshotCorrupt(
-            f"no undamaged snapshot is left: {problem}. Keep the folder for inspection; replace the node by a new one "
-            f"(`replace {identity.node}`)"
+            f"no undamaged snapshot is left: {problem}",
+            f"Keep the folder for inspection; replace the node by a new one (`replace {identity.node}`)",
         )
     return None
 

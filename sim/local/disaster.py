@@ -38,7 +38,7 @@ from node.admin.deployment.kubernetes import PROBE
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, DEFAULT_CLIENT, PRIVATE, SETTINGS, ClusterFolder, node_names, require_empty
 from node.admin.progress import Watch
-from node.disk import Disk, DiskError
+from node.disk import Disk, DiskError, UnusableData
 from node.formats import NewerFormat
 from node.io import documents
 from node.io.client import file as client_file
@@ -58,7 +58,7 @@ from node.ranking.switching import MODEL_KEY
 from node.replica import salvage
 from node.state.state import GENESIS, ReplicatedState
 from node.storage import first_state, snapshot
-from node.storage.journal import Journal, JournalError
+from node.storage.journal import Journal
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotError, SnapshotVersion
 from sim.check.audit.folders import ReadOnlyDisk
@@ -77,7 +77,7 @@ READ_ATTEMPTS: Final = 10
 """How often the disks of running nodes are read, if a node removes a snapshot while it is being read."""
 _TAKEN: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9:]{8} UTC")
 _MAX_NOTE_CHARACTERS: Final = 1000
-_DISK_ERRORS: Final = (JournalError, SnapshotError, DiskError, OSError, ValueError)
+_DISK_ERRORS: Final = (UnusableData, DiskError, OSError, ValueError)
 
 Tables = Mapping[str, Mapping[str, Any]]
 T = TypeVar("T")
@@ -484,7 +484,7 @@ def _read_disks(
                 disk, usable[node] = _read_disk(data, Identity(cluster.cluster, node), read)
                 disks.append(stack.enter_context(contextlib.closing(disk)))
             except _DISK_ERRORS as error:
-                lost[node] = str(error).split(". ")[0]  # the rest is advice for a node that is to be started
+                lost[node] = error.problem if isinstance(error, UnusableData) else str(error)
         if not usable:
             reasons = "; ".join(f"{node}: {reason}" for node, reason in lost.items())
             raise ClusterError(f"{cluster.folder}: no node's disk can be used: {reasons}", FAILED)

@@ -107,8 +107,9 @@ def test_a_damaged_snapshot_is_skipped_with_a_note_if_there_is_an_older_one() ->
     assert len(notes) == 1
     assert "chunk 2 does not match its hash; an older snapshot is used" in notes[0]
     disk.perform([Remove(snapshot_name(7))])
-    with pytest.raises(SnapshotCorrupt, match="no undamaged snapshot is left"):
+    with pytest.raises(SnapshotCorrupt, match="no undamaged snapshot is left") as caught:
         newest(disk, ME)
+    assert "replace" not in caught.value.problem  # the recovery of a whole cluster prints this
 
 
 def test_a_snapshot_under_the_name_of_another_index_is_corrupt() -> None:
