@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
+from sim.check.assertable import Assertable
 from sim.check.delay import Delay
 from sim.check.records import AdapterErrorRecord, FaultRecord
 from sim.check.records import SystemJson as SystemJson
@@ -31,8 +32,8 @@ BUSY_MACHINE: Final = "the machine was too busy"
 """The beginning of a reason for a void run, if the machine stalled (`sim.check.run.stalls`)."""
 
 
-@dataclass(slots=True)
-class Check:
+@dataclass(slots=True, repr=False)
+class Check(Assertable):
     """One check of a verdict."""
 
     name: str
@@ -61,6 +62,9 @@ class Check:
         return CheckJson(
             name=self.name, passed=self.passed, detail=self.detail, counted=self.counted, needs_count=self.needs_count
         )
+
+    def _explain(self) -> str:
+        return f"{'PASSED' if self.passed else 'FAILED'}: {self.name}: {self.detail}"
 
 
 @dataclass(slots=True, kw_only=True)

@@ -148,7 +148,7 @@ def verdict_json(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> d
         "passed_over_fields": loaded.other_fields,
         "notes": notes if loaded.answered else [*notes, NOTHING_CHECKED],
         "seconds": round(verdict.seconds, 6),
-        "failed": operation_json(loaded.ops, failure.failed) if failure and failure.failed is not None else None,
+        "failed": operation_json(loaded.ops, failure.failed) if failure is not None and failure.failed is not None else None,
         "cells": [cell_json(loaded.ops, cell) for cell in verdict.cells],
     }
 

@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from sim.check.assertable import Assertable
 from sim.crash.subject import Kind
 from sim.crash.wording import NOT_CHECKED, count, listed, moment_in_words
 from sim.local.recorded_disk.file_systems import DEFAULT
@@ -99,7 +100,7 @@ class CrashCause:
 
 
 @dataclass(slots=True, frozen=True, repr=False)
-class CrashResult:
+class CrashResult(Assertable):
     """A finished crash test."""
 
     passed: bool
@@ -135,12 +136,8 @@ class CrashResult:
     """How many crash states the recorded runs have. None for an older recording, whose cuts are drawn at random."""
     causes: tuple[CrashCause, ...] = ()
 
-    def __bool__(self) -> bool:
-        """`passed`, so that `assert run_crash_test(...)` means what it says."""
-        return self.passed
-
-    def __repr__(self) -> str:
-        return f"<CrashResult {self.summary}; see {self.folder}>"
+    def _explain(self) -> str:
+        return f"{self.summary}; see {self.folder}"
 
     def __str__(self) -> str:
         """The report for people."""

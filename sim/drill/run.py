@@ -21,6 +21,7 @@ from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from node.io.durable_file import is_vacant
 from sim import invocation
+from sim.check.assertable import Assertable
 from sim.check.run.stalls import stalls_before_abort
 from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
 from sim.drill.cluster_drill import ClusterDrill
@@ -168,8 +169,8 @@ def draw(cluster: VirtualCluster, scenario: Scenario, seed: int, command: str, f
 # From what a user asks for to a drill with its report. `run_drill` and `ridethrough drill run` both go this way.
 
 
-@dataclass(slots=True, frozen=True)
-class DrillResult:
+@dataclass(slots=True, frozen=True, repr=False)
+class DrillResult(Assertable):
     """A finished drill."""
 
     passed: bool
@@ -200,9 +201,10 @@ class DrillResult:
         """The checks that failed."""
         return [check for check in self.checks.values() if not check.passed]
 
-    def __bool__(self) -> bool:
-        """`passed`, so that `assert run_drill(...)` means what it says."""
-        return self.passed
+    def _explain(self) -> str:
+        if self.failed:
+            return f"FAILED: {', '.join(check.name for check in self.failed)}: {self.failed[0].detail}"
+        return f"PASSED: {self.summary}" if self.passed else f"VOID: {'; '.join(self.void_reasons)}"
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from node.io.config import plugins
+from sim.check.assertable import Assertable
 from sim.engine import Engine, EngineError, why_died
 from sim.explore import worker
 from sim.explore.guided import starters
@@ -23,6 +24,7 @@ from sim.explore.summary import EXIT_OK, Summary
 from sim.explore.swarm import Options, usual_nodes
 from sim.explore.worker import Batch, run_batch
 from sim.faults.fault import FaultError
+from sim.virtual.caveats import loss_clause
 from sim.virtual.plan import Plan
 from sim.virtual.result import RunResult
 
@@ -232,8 +234,8 @@ class Failure:
     plan: Plan = field(repr=False)
 
 
-@dataclass(slots=True, frozen=True)
-class CampaignResult:
+@dataclass(slots=True, frozen=True, repr=False)
+class CampaignResult(Assertable):
     """A finished campaign."""
 
     passed: bool
@@ -255,9 +257,13 @@ class CampaignResult:
     """Name of a kind of failure -> its failures, by seed. Violations come first, then crashes, then stalls. The name is that of
     the oracle; for a crash, the exception and its source file follow."""
 
-    def __bool__(self) -> bool:
-        """`passed`, so that `assert run_campaign(...)` means what it says."""
-        return self.passed
+    def _explain(self) -> str:
+        if self.failures:
+            first = self.failures[0]
+            return f"FAILED: {len(self.failures):,} of {self.seeds:,} seeds; seed {first.seed}: {first.oracle}: {first.text}"
+        if not self.passed:
+            return f"VOID: {'; '.join(self.void_reasons)}"
+        return f"PASSED: none of {self.seeds:,} seeds failed{loss_clause(self.figures['notes'])}"
 
 
 def run_campaign(

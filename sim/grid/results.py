@@ -11,6 +11,7 @@ from typing import Any, Final, get_type_hints
 from node.admin.tables import table_files
 from node.admin.tables.table_files import TableWriter
 from sim.bench.statistics import mean_interval
+from sim.check.assertable import Assertable
 from sim.drill.untested import never_tested
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell
@@ -29,8 +30,8 @@ MOST: Final = 0.9
 """The share of an outage that one phase must have. Many begin just before their cut, with a write that is under way."""
 
 
-@dataclass(slots=True, frozen=True, kw_only=True)
-class GridRun:
+@dataclass(slots=True, frozen=True, kw_only=True, repr=False)
+class GridRun(Assertable):
     """One finished run."""
 
     cell: Cell
@@ -61,6 +62,13 @@ class GridRun:
         last = {phase.event.split()[0]: phase for phase in self.phases if phase.phase == AFTER}
         return bool(last) and all(phase.write_outage_ms and not phase.goodput_per_s for phase in last.values())
 
+    @property
+    def passed(self) -> bool:
+        return self.verdict == PASSED
+
+    def _explain(self) -> str:
+        return f"{self.verdict.upper()}: {self.reason or 'no check failed'}; see {self.folder}"
+
 
 @dataclass(slots=True, frozen=True, kw_only=True)
 class ResultRow(Phase):
@@ -87,8 +95,8 @@ class Mean:
     left_out: int
 
 
-@dataclass(slots=True, frozen=True, kw_only=True)
-class GridResult:
+@dataclass(slots=True, frozen=True, kw_only=True, repr=False)
+class GridResult(Assertable):
     """The finished runs of a grid. It is true if all have passed."""
 
     scenario: str
@@ -124,9 +132,6 @@ class GridResult:
     def passed(self) -> bool:
         """Every run was made and has passed."""
         return not self.missing and not self.not_passed
-
-    def __bool__(self) -> bool:
-        return self.passed
 
     @property
     def exit_code(self) -> int:
@@ -184,6 +189,12 @@ class GridResult:
     def key_types(self) -> dict[str, type]:
         """Returns the columns of the varied keys with their types."""
         return {column_of(key): _common_type([cell.values[key] for cell in self.cells]) for key in self.cells[0].values}
+
+    def _explain(self) -> str:
+        for verdict in EXIT_CODES:
+            if runs := [run for run in self.runs if run.verdict == verdict]:
+                return f"{verdict.upper()}: {len(runs)} of {len(self.runs)} runs; the first: {runs[0].reason}"
+        return f"INTERRUPTED: {self.missing} of the runs were not made" if self.missing else "PASSED: every run passed"
 
 
 def column_of(key: str) -> str:

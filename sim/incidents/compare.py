@@ -18,8 +18,9 @@ from typing import Final
 
 from node.ranking import queries
 from sim import invocation
+from sim.check.assertable import Assertable
 from sim.check.history import Operation, read_history
-from sim.check.verdict import AlarmsJson, GoodputJson, exit_code, sentence
+from sim.check.verdict import PASSED, AlarmsJson, GoodputJson, exit_code, sentence
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
 from sim.engine import processes
@@ -44,8 +45,8 @@ HARM: Final = frozenset({"writes_in_log", "exactly_once", "results_match", "fold
 """Checks that fail if an acknowledged write was lost or a reply was wrong."""
 
 
-@dataclass(slots=True, frozen=True, kw_only=True)
-class Outcome:
+@dataclass(slots=True, frozen=True, kw_only=True, repr=False)
+class Outcome(Assertable):
     """The results of one configuration."""
 
     layout: str
@@ -88,6 +89,13 @@ class Outcome:
     def share(self) -> float:
         """The share of all requests that were answered in time."""
         return self.goodput["share"]
+
+    @property
+    def passed(self) -> bool:
+        return self.exit_code == PASSED
+
+    def _explain(self) -> str:
+        return f"{self.name}: {self.summary}"
 
 
 @lru_cache(maxsize=2)

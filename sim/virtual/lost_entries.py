@@ -11,6 +11,7 @@ from typing import Final
 
 from consensus.raft import RaftCore
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.caveats import NOTICED_LOSS, UNNOTICED_LOSS
 from sim.virtual.healing import Healing
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Violation
@@ -39,7 +40,7 @@ def check_evidence_is_kept(world: BaseWorld) -> None:
         names = _unaware(world)
         raise Violation(CHECK, f"{', '.join(names)}: no alarm, although the leader contradicts committed entries", names)
     keepers = [host for host in world.hosts.values() if host.view is not None and host.view.conflict_index]
-    world.count("runs with a conflict of logs" if keepers else "runs with a loss that no node could notice")
+    world.count(NOTICED_LOSS if keepers else UNNOTICED_LOSS)
     healing.wait(lambda: not any(host.replica is not None and host.replica.busy for host in keepers))
     before = {host.name: _evidence(host) for host in keepers if host.running}
     for host in keepers:

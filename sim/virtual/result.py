@@ -10,7 +10,9 @@ from typing import Final
 
 import msgpack
 
+from sim.check.assertable import short_repr
 from sim.check.history import Operation
+from sim.virtual.caveats import loss_clause
 from sim.virtual.plan import Plan
 
 CRASH: Final = "crash"
@@ -30,9 +32,11 @@ SIGNATURES_SEEN: Final = "signatures seen"
 """In `RunResult.notes`, this counts the signatures of a plugin protocol that were seen in a message of their signer."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, repr=False)
 class RunResult:
-    """The result of a run. It contains only plain data, because it is sent between processes."""
+    """The result of a run. It contains only plain data, because it is sent between processes.
+
+    It behaves like a `sim.check.assertable.Assertable`. It cannot inherit from that class, because this module is compiled."""
 
     plan: Plan
     """The faults, settings and seed of the run."""
@@ -74,6 +78,20 @@ class RunResult:
     recovery_us: int = 0
     """When the scheduled faults are over, enough nodes for a majority are repaired. This is the time from that repair until every
     client had made progress, in microseconds. 0 if no progress was required."""
+
+    @property
+    def passed(self) -> bool:
+        """Whether no check has failed."""
+        return self.outcome == OK
+
+    def __bool__(self) -> bool:
+        return self.passed
+
+    def __repr__(self) -> str:
+        if self.passed:
+            return short_repr(self, f"PASSED: no check failed in seed {self.plan.seed}{loss_clause(self.notes)}")
+        return short_repr(self, f"FAILED: seed {self.plan.seed} at {self.at / 1e6:.6f} s: {self.oracle}: {self.text}")
+
     exception: str = ""
     """For a crash: the class of the exception, and the source file if that helps to tell bugs apart: `KeyError leader.py`."""
 

@@ -29,6 +29,7 @@ from numpy.typing import NDArray
 
 from consensus.core import EntryKind, entry_position
 from consensus.raft import records as raft
+from sim.check.assertable import Assertable
 from sim.check.audit.folders import Damage, Item, Source, read_folder
 
 ZERO: Final = bytes(32)
@@ -73,8 +74,8 @@ class NodeLog:
     """Messages about records that are invalid or contradict other records."""
 
 
-@dataclass(slots=True, kw_only=True)
-class AuditReport:
+@dataclass(slots=True, kw_only=True, repr=False)
+class AuditReport(Assertable):
     """Result of the audit of all folders of a cluster."""
 
     nodes: dict[str, NodeLog]
@@ -93,12 +94,27 @@ class AuditReport:
     @property
     def passed(self) -> bool:
         """True if there is no fork, corruption, contradiction or missing entry, and at least one value was compared."""
-        bad = any(log.errors or any(damage.kind == "corrupt" for damage in log.damage) for log in self.nodes.values())
-        return not (self.forks or bad or self.missing) and self.compared > 0
+        return not any(self._problems()) and self.compared > 0
 
     def as_json(self) -> dict[str, Any]:
         """Return the report as plain data for a JSON file."""
         return asdict(self) | {"passed": self.passed}
+
+    def _problems(self) -> Iterator[str]:
+        for fork in self.forks:
+            yield f"the logs of {' and '.join(fork.nodes)} fork at entry {fork.index}"
+        for name, log in self.nodes.items():
+            yield from (f"{name}: {error}" for error in log.errors)
+            yield from (f"{name}: {damage.segment} is corrupt" for damage in log.damage if damage.kind == "corrupt")
+        for first, last in self.missing:
+            yield f"no folder has the entries {first} to {last}"
+
+    def _explain(self) -> str:
+        if problems := list(self._problems()):
+            return f"FAILED: {'; '.join(problems)}"
+        if not self.compared:
+            return "VOID: nothing was compared, because no entry is in the folders of two nodes"
+        return f"PASSED: the logs of {len(self.nodes)} nodes agree up to entry {self.agreed_index:,}"
 
 
 class _Chain:

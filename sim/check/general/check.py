@@ -65,7 +65,8 @@ def check_history(
         outcome = Outcome.UNDECIDED
     else:
         outcome = Outcome.LINEARIZABLE
-    return Verdict(outcome, cells, len(ops), time.monotonic() - began)
+    has_answers = any(op.returned is not None for op in ops)
+    return Verdict(outcome, cells, len(ops), time.monotonic() - began, has_answers)
 
 
 def check_cell(ops: Sequence[Op], budget: Budget, *, initial: Any = None, polynomial: bool = True) -> CellVerdict:

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, Final
 
+from sim.check.assertable import Assertable
+
 READ: Final = "read"
 WRITE: Final = "write"
 CAS: Final = "cas"
@@ -104,8 +106,8 @@ def printable(text: str) -> str:
     return "".join(each if each.isprintable() else each.encode("unicode_escape").decode("ascii") for each in text)
 
 
-@dataclass(slots=True, kw_only=True)
-class CellVerdict:
+@dataclass(slots=True, kw_only=True, repr=False)
+class CellVerdict(Assertable):
     """Result for one cell. Operations are identified by their index in the checked sequence."""
 
     key: Hashable
@@ -130,20 +132,48 @@ class CellVerdict:
     reason: str = ""
     """If undecided: the reason."""
 
+    @property
+    def passed(self) -> bool:
+        """Whether the cell is known to be linearizable."""
+        return self.outcome is Outcome.LINEARIZABLE
 
-@dataclass(slots=True)
-class Verdict:
+    def _explain(self) -> str:
+        subject = "the history" if self.key is None else f"key {show(self.key)}"
+        if self.outcome is Outcome.NOT:
+            return f"FAILED: {subject} is not linearizable, because no order explains the operation with index {self.failed}"
+        if self.outcome is Outcome.UNDECIDED:
+            return f"VOID: {subject} is undecided: {self.reason}"
+        return f"PASSED: {subject} is linearizable"
+
+
+@dataclass(slots=True, repr=False)
+class Verdict(Assertable):
     """Result for a history."""
 
     outcome: Outcome
     cells: list[CellVerdict]
     operations: int
     seconds: float
+    has_answers: bool = True
+    """Whether any operation has an answer. If none has, the history is linearizable whatever the system did."""
 
     @property
     def failure(self) -> CellVerdict | None:
-        """The cell that is not linearizable, or None. If there are several, the one whose failed operation returned first."""
+        """The cell that is not linearizable, or None. If there are several, the one whose failed operation returned first.
+        Compare it with None, because a cell that has failed is false, too."""
         return next((cell for cell in self.cells if cell.outcome is Outcome.NOT), None)
+
+    @property
+    def passed(self) -> bool:
+        """Whether the history is known to be linearizable, and had something to check."""
+        return self.outcome is Outcome.LINEARIZABLE and self.has_answers
+
+    def _explain(self) -> str:
+        if self.outcome is not Outcome.LINEARIZABLE:
+            return next(cell for cell in self.cells if cell.outcome is self.outcome)._explain()
+        if not self.has_answers:
+            return "VOID: nothing was checked, because no operation has an answer"
+        return f"PASSED: the history is linearizable (operations: {self.operations:,})"
 
 
 def verify(ops: Sequence[Op], order: Sequence[int], initial: Any = None) -> str | None:

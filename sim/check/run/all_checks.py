@@ -248,7 +248,7 @@ def assemble(
         check_replicas_complete(operations, logs),
         *([] if final_digests is None else [check_digests(final_digests, replay.digests)]),
         *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
-        reads or check_ranking(operations, availability, required),
+        reads if reads is not None else check_ranking(operations, availability, required),
         *(check_quality(name, quality, required, failed_updates) for name, quality in qualities.items() if quality),
         *more,
     ]

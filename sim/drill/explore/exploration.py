@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from sim.check.assertable import Assertable
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
 from sim.drill.explore.schedules import CUT
@@ -40,8 +41,8 @@ class Finding:
     """No seed has failed in this way, but a part of one has."""
 
 
-@dataclass(slots=True, kw_only=True)
-class Exploration:
+@dataclass(slots=True, kw_only=True, repr=False)
+class Exploration(Assertable):
     """The result of a campaign."""
 
     folder: Path
@@ -123,3 +124,14 @@ class Exploration:
             "findings": [asdict(finding) for finding in self.findings],
             "runs": [{key: value for key, value in asdict(run).items() if key != "scenario"} for run in self.runs],
         }
+
+    @property
+    def passed(self) -> bool:
+        return self.exit_code == PASSED
+
+    def _explain(self) -> str:
+        if self.findings:
+            return f"FAILED: {self.findings[0].check}: {self.findings[0].detail}"
+        if self.exit_code == RUN_NOT_POSSIBLE:
+            return f"NOT FINISHED: {self.stopped or 'some runs were not possible'}"
+        return "PASSED: no seed failed" if self.passed else f"VOID: {'; '.join(self.void_reasons)}"

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from node.admin.errors import ClusterError
 from node.formats import take_version
+from sim.check.assertable import Assertable
 from sim.check.verdict import FAILED, PASSED, RunVerdict, exit_code
 from sim.drill.delays import OF_TIME
 from sim.drill.explore.schedules import CUT, Values
@@ -29,8 +30,8 @@ RUNS: Final = "runs.jsonl"
 NOT_POSSIBLE: Final = "not possible"
 
 
-@dataclass(slots=True, frozen=True, kw_only=True)
-class Outcome:
+@dataclass(slots=True, frozen=True, kw_only=True, repr=False)
+class Outcome(Assertable):
     """What a campaign keeps of a run."""
 
     name: str
@@ -55,6 +56,13 @@ class Outcome:
     served_without: list[str] = field(default_factory=list)
     """As in the verdict."""
     longest_fault_s: float = 0.0
+
+    @property
+    def passed(self) -> bool:
+        return self.outcome == "passed"
+
+    def _explain(self) -> str:
+        return f"{self.outcome.upper()}: seed {self.seed}: {'; '.join(self.failed or self.reasons) or 'no check failed'}"
 
 
 class Runs:

@@ -26,6 +26,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from consensus.core import NodeId
+from sim.check.assertable import Assertable
 from sim.explore.exhaust.history import BEGINNING, Histories, Violation
 from sim.explore.exhaust.moves import BadMove, Inputs, Left, Move, Moves, OutOfTime
 from sim.explore.exhaust.node_table import SYNC, TIMEOUT, NodeTable, bits
@@ -44,8 +45,8 @@ Path = list[tuple[int, Inputs]]
 """Moves of nodes: (position of the node in `Scope.members`, what happens to it)."""
 
 
-@dataclass(slots=True, frozen=True)
-class Exploration:
+@dataclass(slots=True, frozen=True, repr=False)
+class Exploration(Assertable):
     """The result of a search. `states`: how many were visited. `complete`: whether all states of the scope are visited or
     covered. `violation`: the property that does not hold, or empty. `events`: a short run that leads to the violation, as
     text."""
@@ -56,6 +57,18 @@ class Exploration:
     seconds: float
     violation: str = ""
     events: tuple[str, ...] = ()
+
+    @property
+    def passed(self) -> bool:
+        """Whether the search has covered its whole scope without finding a violation."""
+        return self.complete and not self.violation
+
+    def _explain(self) -> str:
+        if self.violation:
+            return f"FAILED: {self.scope}: {self.violation}"
+        if not self.complete:
+            return f"VOID: {self.scope}: the time ran out after {self.states:,} states"
+        return f"PASSED: {self.scope}: no violation in all {self.states:,} states"
 
 
 class ScopeError(ValueError):

@@ -34,6 +34,7 @@ from consensus.bft.certificates import CertificateError, decode_qc
 from consensus.bft.messages import Batch, Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, Core, EntryKind, NodeId, Out, entry_payload, entry_position
+from sim.check.assertable import Assertable
 from sim.faults.byzantine.strategy import Strategy
 
 MAX_TIMEOUTS: Final = 8
@@ -135,8 +136,8 @@ class Counts:
     rounds: int = 0
 
 
-@dataclass(slots=True)
-class LockstepResult:
+@dataclass(slots=True, repr=False)
+class LockstepResult(Assertable):
     """The result of a run. `number`: the scenario's number, or the seed. `oracle`: the check that failed, or empty. `lied`:
     whether a Byzantine node really misbehaved: its two copies contradicted each other (Twins), or it changed or dropped a message
     (ByzzFuzz). `evidence`: how many pieces of evidence honest nodes hold."""
@@ -147,6 +148,15 @@ class LockstepResult:
     lied: bool = False
     evidence: int = 0
     counts: Counts = field(default_factory=Counts)
+
+    @property
+    def passed(self) -> bool:
+        return not self.oracle
+
+    def _explain(self) -> str:
+        if self.passed:
+            return f"PASSED: run {self.number} passed every check"
+        return f"FAILED: run {self.number}: {self.oracle}: {self.text}"
 
 
 class Lockstep:

@@ -11,7 +11,19 @@ import pytest
 from consensus.raft import records as raft
 from sim.check.run.all_checks import assemble, check_everything
 from sim.check.run.availability import rank_availability, write_outages
-from sim.check.verdict import FAILED, PASSED, VOID, Cut, Quality, Requirements, RunFacts, exit_code, sentence, write_verdict
+from sim.check.verdict import (
+    FAILED,
+    PASSED,
+    VOID,
+    Check,
+    Cut,
+    Quality,
+    Requirements,
+    RunFacts,
+    exit_code,
+    sentence,
+    write_verdict,
+)
 
 FACTS = RunFacts(
     seed=7,
@@ -34,7 +46,7 @@ CUT = Cut(
 )
 
 
-def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, quality=None):
+def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, quality=None, reads=None):
     records = [*((raft.ENTRY, entry) for entry in made.entries), raft.commit(made.index)]
     folders = {name: folder(name, (logs or {}).get(name, records)) for name in ("n1", "n2", "n3")}
     checked = check_everything(made.operations, folders, made.fresh_state(), fresh_limit_us=1000, digests_at=[made.index])
@@ -52,6 +64,7 @@ def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, qual
         cuts=list(cuts),
         hr_at_10=quality or Quality(0.66, 0.662, 0.6675),
         required=required,
+        reads=reads,
     )
     return verdict
 
@@ -149,3 +162,9 @@ def test_a_run_is_void_if_a_check_had_nothing_to_check(made, folder) -> None:
     assert "the check answers_match had nothing to check" in verdict["void_reasons"]
     assert "the check rank_requests_answered had nothing to check" in verdict["void_reasons"]
     assert exit_code(verdict) == VOID
+
+
+def test_a_failed_check_of_reads_is_not_taken_for_a_missing_one(made, folder) -> None:
+    verdict = judge(made, folder, reads=Check("reads_answered", False, "no read got an answer", 4))
+
+    assert failed(verdict) == ["reads_answered"]
