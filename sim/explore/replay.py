@@ -18,6 +18,7 @@ from sim.faults.fault import Fault
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
 from sim.virtual import plan as plans
+from sim.virtual.caveats import CAVEATS
 from sim.virtual.faults import catalogue
 from sim.virtual.plan import Plan, unusual
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
@@ -127,10 +128,13 @@ def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
 
 
 def verdict_lines(result: RunResult) -> list[str]:
-    """Returns the outcome of a run as text, with the error if it failed."""
+    """Returns the outcome of a run as text, with the error if it failed, or with what it has tolerated."""
     if result.outcome == OK:
-        return [f"The run passed every check. It ended after {seconds(result.at)}."]
-    return [f"The run ended in a {describe_failure(result)}:", *(f"  {line}" for line in result.text.splitlines())]
+        caveats = [
+            f"  However, {caveat.what}. {caveat.why}".rstrip() for name, caveat in CAVEATS.items() if result.notes.get(name)
+        ]
+        return [f"PASSED: the run passed every check. It ended after {seconds(result.at)}.", *caveats]
+    return [f"FAILED: the run ended in a {describe_failure(result)}:", *(f"  {line}" for line in result.text.splitlines())]
 
 
 def describe_failure(result: RunResult) -> str:

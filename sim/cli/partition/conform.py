@@ -15,7 +15,7 @@ import click
 from node.io.config import plugins
 from node.io.terminal import echo
 from sim import conformance
-from sim.cli.partition.output import fail
+from sim.cli.partition.output import fail, say
 from sim.explore.summary import EXIT_BAD_INPUT, EXIT_INTERRUPTED, EXIT_OK, EXIT_VIOLATION
 from sim.virtual import subjects
 
@@ -50,6 +50,10 @@ def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> N
     outcomes = _Outcomes()
     with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
         code = _run(specs, arguments, outcomes)
+    if code == EXIT_VIOLATION:
+        say(["FAILED: the code does not keep its contract"], as_json)
+    elif code == EXIT_OK and "passed" in outcomes.tests.values():  # pytest may have been asked only to list the tests
+        say(["PASSED: no test found a breach of the contract"], as_json)
     if as_json:
         echo(json.dumps({"tests": outcomes.tests, "exit_code": code}))
     sys.exit(code)

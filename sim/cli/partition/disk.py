@@ -91,9 +91,13 @@ def _own_storage(cuts: int, seed: int, jobs: int | None, without_fdatasync: bool
         raise
     if without_fdatasync:
         failed = 2 * len(result.broken) <= result.cuts
+        reason = f"without fdatasync, {'too few' if failed else 'most'} of the cuts showed a loss"
+    elif result.broken:
+        failed, reason = True, "the storage broke a promise"
     else:
-        failed = bool(result.broken) or not result.losses.keys() <= result.simulated
-    say(_report(result), as_json)
+        failed = not result.losses.keys() <= result.simulated
+        reason = "the real disk lost data in a way that the simulated one did not" if failed else "the storage kept its promises"
+    say([*_report(result), "", f"{'FAILED' if failed else 'PASSED'}: {reason}"], as_json)
     if as_json:
         seconds = round(time.perf_counter() - began, 1)
         echo(json.dumps({**_as_json(result), "seconds": seconds, "exit_code": int(failed)}))

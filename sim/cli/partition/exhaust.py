@@ -71,9 +71,16 @@ def exhaust(
         echo(json.dumps([asdict(found) for found in results]))
     for text in errors:
         echo(f"partition: {text}", err=True)
-    if any(found.violation for found in results):
+    if violated := [found.scope for found in results if found.violation]:
+        say([f"FAILED: there is a violation in {', '.join(violated)}"], as_json)
         sys.exit(EXIT_VIOLATION)
-    sys.exit(max(errors.values(), default=EXIT_OK if all(found.complete for found in results) else INCOMPLETE))
+    if errors:
+        sys.exit(max(errors.values()))
+    if unfinished := [found.scope for found in results if not found.complete]:
+        say([f"VOID: nothing failed, but the time ran out in {', '.join(unfinished)}; allow more --seconds"], as_json)
+        sys.exit(INCOMPLETE)
+    say(["PASSED: every search is complete, and found no violation"], as_json)
+    sys.exit(EXIT_OK)
 
 
 def _run(

@@ -321,7 +321,7 @@ def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
     elif tally.void(asked.byzantine):
         yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.byzantine))}"
     elif not tally.interrupted:
-        yield f"GREEN: all {tally.played:,} {asked.one}s passed every check"
+        yield f"PASSED: all {tally.played:,} {asked.one}s passed every check"
 
 
 def run_one(asked: LockstepRequest, number: int, as_json: bool) -> NoReturn:
@@ -340,9 +340,9 @@ def run_one(asked: LockstepRequest, number: int, as_json: bool) -> NoReturn:
     elif played.oracle:
         echo(f"FAILED: {played.oracle}: {played.text}")
     elif asked.simulated:
-        echo("GREEN: the scenario passed every check")
+        echo("PASSED: the scenario passed every check")
     else:
-        echo(f"GREEN: every node had committed everything {played.counts.rounds} rounds after the links were healed")
+        echo(f"PASSED: every node had committed everything {played.counts.rounds} rounds after the links were healed")
     sys.exit(code)
 
 

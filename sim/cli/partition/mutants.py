@@ -42,6 +42,12 @@ NOT_WITH_RANDOM: Final = (
     "again, use --only with its name and without --random"
 )
 EXIT_OK, EXIT_UNCAUGHT, EXIT_VOID, EXIT_INTERRUPTED = 0, 1, 4, 130
+VERDICTS: Final = {
+    EXIT_OK: "PASSED: no mutant was missed, and the control passed",
+    EXIT_UNCAUGHT: "FAILED: a mutant was missed, or the control did not pass",
+    EXIT_VOID: "VOID: no mutant was missed, but some were not tested",
+}
+"""Exit code -> the last line of a campaign."""
 
 
 @click.command("mutants")
@@ -171,17 +177,20 @@ def mutants(
     except OSError as error:
         fail(f"--out {out}: {error}", as_json)
     lines = findings.markdown(table) if markdown else findings.text(table)
-    _finish(table, findings.as_json(table) if as_json else lines, EXIT_OK if table.green else EXIT_VOID)
+    _finish(table, findings.as_json(table) if as_json else lines, EXIT_OK if table.green else EXIT_VOID, markdown)
 
 
-def _finish(results: Table | Results, output: dict[str, Any] | list[str], code: int) -> NoReturn:
-    """Print the JSON object or the lines of a campaign, and exit. `code`: the exit code if it has ended without a finding."""
+def _finish(results: Table | Results, output: dict[str, Any] | list[str], code: int, markdown: bool = False) -> NoReturn:
+    """Print the JSON object or the lines of a campaign, and exit. `code`: the exit code if it has ended without a finding.
+    `markdown`: the lines are a document, so the verdict goes to standard error."""
     if results.failed:
         code = EXIT_UNCAUGHT
     elif results.interrupted:
         code = EXIT_BAD_INPUT if results.error else EXIT_INTERRUPTED
     error = {"error": results.error} if results.error else {}
     echo(json.dumps({**output, **error, "exit_code": code}) if isinstance(output, dict) else "\n".join(output))
+    if code in VERDICTS:
+        echo(VERDICTS[code], err=markdown or isinstance(output, dict))
     if results.error:
         echo(f"partition: {results.error}", err=True)
     sys.exit(code)

@@ -6,6 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import groupby
 from typing import Final, NoReturn
 
 from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeElapsedColumn
@@ -20,6 +21,7 @@ from sim.explore.coverage import all_places
 from sim.explore.failure_kinds import GRAVEST_FIRST, examples
 from sim.explore.replay import FAILURES, counted, describe_failure, found_by, seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
+from sim.virtual.caveats import CAVEATS, loss_clause
 from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, OK, SIGNATURES_SEEN, VIOLATION, RunResult
 
 
@@ -45,15 +47,6 @@ LISTED: Final = 50
 FEW: Final = 10
 """Faults without an effect and marks that were not reached are named if there are at most this many. A short campaign leaves
 dozens of them, which would bury its result."""
-LIMITS: Final = {
-    "runs with a conflict of logs": "an older disk lost committed writes, and the nodes raised an alarm",
-    "runs with a loss that no node could notice": "an older disk lost committed writes, and no node could notice it",
-    "runs in which a diverged state spread, and was noticed": "a damaged state spread to other nodes, and the nodes noticed it",
-    "runs that reported their loss": "too many nodes were lost, and the cluster stopped acknowledging writes",
-    "runs with fewer operations than the plan demands": "the clients started fewer operations than the plan demands",
-    "general checker: undecided": "the general linearizability checker gave up",
-}
-"""Names in `Summary.notes` that limit what a passed run proves -> what happened in such a run."""
 
 
 def beginning(campaign: Campaign, engine: str, code: str, modules: str) -> list[str]:
@@ -229,8 +222,13 @@ def _marks(summary: Summary) -> list[str]:
 
 
 def _limits(summary: Summary) -> list[str]:
-    """Returns in how many runs something could not be checked as usual."""
-    lines = [f"  In {counted(summary.notes[name], 'run')}, {what}." for name, what in LIMITS.items() if summary.notes[name]]
+    """Returns in how many runs something could not be checked as usual, and why that is no failure."""
+    found = [(caveat, summary.notes[name]) for name, caveat in CAVEATS.items() if summary.notes[name]]
+    lines = []
+    for why, group in groupby(found, key=lambda pair: pair[0].why):
+        lines += [f"  In {counted(runs, 'run')}, {caveat.what}." for caveat, runs in group]
+        if why:
+            lines.append(f"    {why}")
     return ["Some runs could not be checked in full, which does not count as a failure:", *lines] if lines else []
 
 
@@ -301,4 +299,4 @@ def _verdict(summary: Summary) -> list[str]:
     void = summary.void()
     if void:
         return [*lines, "VOID: nothing failed, but the campaign proves nothing, because", *(f"  {reason}" for reason in void)]
-    return [*lines, f"GREEN: all {summary.seeds:,} seeds passed every check"]
+    return [*lines, f"PASSED: all {summary.seeds:,} seeds passed every check{loss_clause(summary.notes)}"]

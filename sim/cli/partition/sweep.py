@@ -128,11 +128,13 @@ def sweep(
         fail(str(error), as_json)
     verdicts.sort(key=lambda verdict: (verdict.change.file, verdict.change.span, verdict.change.after))
     counts = Counter(map(result_of, verdicts))
+    failed = bool(counts[SURVIVED] or counts[REFUTED])
     if as_json:
         echo(json.dumps({"changes": [*map(_row, verdicts)], "counts": {result: counts[result] for result in RESULTS}}))
     else:
         for verdict in verdicts:
             if result_of(verdict) in (SURVIVED, REFUTED):
                 echo(_line(verdict))
-        echo(f"{len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
-    sys.exit(1 if counts[SURVIVED] or counts[REFUTED] else 0)
+        word = "FAILED" if failed else "PASSED"
+        echo(f"{word}: {len(verdicts):,} changes: " + ", ".join(f"{counts[result]:,} {result}" for result in RESULTS))
+    sys.exit(int(failed))

@@ -235,7 +235,7 @@ class Table:
 def line(what: Finding | Control) -> str:
     """Returns one line with the results of a mutant or of a control."""
     if isinstance(what, Control):
-        state = "green" if not what.red else f"RED: {what.red[0]}"
+        state = "passed" if not what.red else f"FAILED: {what.red[0]}"
         return f"control, {what.focus or 'general'}: {what.seeds} {what.unit}, {state}"
     low, high = what.interval
     verdict = what.verdict.upper() if what.verdict == NOT_CAUGHT else what.verdict
@@ -288,7 +288,7 @@ def summary(table: Table) -> list[str]:
     red = sum(len(control.red) for control in table.controls)
     lines = [
         f"{caught} of {len(table.findings)} mutants caught on {seeds:,} {unit}; control: "
-        f"{sum(control.seeds for control in table.controls):,} {unit}, {red or 'none'} red; {table.seconds:.0f} s"
+        f"{sum(control.seeds for control in table.controls):,} {unit}, {red or 'none'} failed; {table.seconds:.0f} s"
     ]
     for verdict, message in (
         (CRASHES, "no check reports them, but a node crashes"),

@@ -295,14 +295,14 @@ class Results:
                     lines += show(fate.mutant).splitlines()
         counts = ", ".join(f"{count} {result}" for result, count in self.counts.items())
         seconds = sum(fate.cpu_s for fate in self.fates)
-        red = [f"control: RED: {message}" for message in self.control.red]
+        red = [f"control: FAILED: {message}" for message in self.control.red]
         if self.missing and not self.interrupted:
             red.append(f"control: {self.missing} runs took too long, so no mutant was tested with them")
         lines += ["", *red, f"{len(self.fates)} random mutants: {counts}; {seconds:.0f} s of CPU time"]
         if self.interrupted:
             lines.append(f"Interrupted: {self.draw.count - len(self.fates)} of the mutants have no result.")
         elif self.void:
-            lines.append("Void: no run has tested any of these changes. Try more --seeds, a larger --budget or more mutants.")
+            lines.append("No run has tested any of these changes. Try more --seeds, a larger --budget or more mutants.")
         return lines
 
 

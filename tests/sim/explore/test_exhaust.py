@@ -340,3 +340,15 @@ def test_the_command_shows_a_run_that_leads_to_the_violation() -> None:
     assert BUGS[BY_COMMAND][1] in found["violation"]
     assert found["events"][-1].startswith("n3 receives from n2: RequestVoteReply")
     assert len(found["events"]) < 20
+    assert "\nFAILED: " in done.stderr
+
+
+@pytest.mark.medium
+@pytest.mark.process
+@pytest.mark.parametrize(("seconds", "code", "word"), [("600", 0, "PASSED"), ("0.001", 4, "VOID")])
+def test_the_command_ends_with_its_verdict(seconds: str, code: int, word: str) -> None:
+    command = [sys.executable, "scripts/partition.py", "exhaust", "elections", "--jobs", "1", "--seconds", seconds]
+
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert (done.returncode, done.stdout.splitlines()[-1].split(":")[0]) == (code, word)

@@ -72,7 +72,7 @@ def test_paxos_passes_random_plans_and_its_summary_has_only_its_own_marks() -> N
     summary = Summary(request=Request(options))
     summary.take(Batch(results, 1.0))
     lines = output.ending(summary, {})
-    assert lines[-1].startswith("GREEN")
+    assert lines[-1].startswith("PASSED")
     assert len(lines) < 20
     assert sum("[sim/examples/paxos.py:" in line for line in lines) == 3
 

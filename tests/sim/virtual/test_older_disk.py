@@ -7,7 +7,12 @@ import pytest
 from consensus.raft import core as raft_core
 from consensus.raft import records, rollback
 from consensus.raft.messages import Confirmed, PreVoteReply, RequestVote
+from sim.cli.partition.output import ending
+from sim.explore.replay import verdict_lines
+from sim.explore.request import Request
+from sim.explore.summary import Summary
 from sim.explore.swarm import Options, draw
+from sim.explore.worker import Batch
 from sim.faults.fault import Fault
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.oracles.oracle import Violation
@@ -163,6 +168,17 @@ def test_after_a_blackout_an_older_disk_loses_nothing_if_all_nodes_return_togeth
 def test_a_loss_is_excused_if_the_node_with_the_entries_is_late_and_that_node_keeps_them() -> None:
     result = blackout(SEED, 700_000)
     assert (result.outcome, result.notes["runs with a conflict of logs"]) == ("ok", 1)
+
+
+def test_a_pass_with_a_loss_says_why_that_is_outside_the_promise() -> None:
+    result = blackout(SEED, 700_000)
+    summary = Summary(request=Request(Options()))
+    summary.take(Batch(results=[result], core_s=1.0))
+
+    of_replay, of_campaign = " ".join(verdict_lines(result)), ending(summary, {})[-1]
+
+    for text in (of_replay, of_campaign, repr(result)):
+        assert all(words in text for words in ("PASSED", "older disk", "promise", "synced")), text
 
 
 def test_a_loss_is_not_excused_if_the_voters_had_been_told(monkeypatch: pytest.MonkeyPatch) -> None:

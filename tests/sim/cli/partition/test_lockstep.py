@@ -46,7 +46,7 @@ def test_a_twins_campaign_reports_how_many_of_all_scenarios_it_played() -> None:
     assert report["total"] == 6_150_486_277_215_354_880
     assert report["total_told_apart"] == 2048**6
     assert "6,150,486,277,215,354,880 scenarios" in result.stderr
-    assert "GREEN" in result.stderr
+    assert "PASSED" in result.stderr
 
 
 @pytest.mark.medium

@@ -103,7 +103,7 @@ def test_breakpoints_stop_every_command_that_goes_on(session: Session) -> None:
 def test_at_the_end_of_the_run_the_result_is_shown_and_one_can_only_go_back(session: Session) -> None:
     end = do(session, "run")
     assert end.data["outcome"] == "ok"
-    assert any(line.startswith("The run passed every check") for line in end.lines)
+    assert any(line.startswith("PASSED: the run passed every check") for line in end.lines)
     with pytest.raises(CommandError, match="the run has ended"):
         do(session, "step")
     assert do(session, "back").data["event"] == end.data["event"] - 1

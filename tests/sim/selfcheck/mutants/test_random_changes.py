@@ -216,7 +216,7 @@ def test_a_draw_in_which_no_change_was_tested_is_void(monkeypatch: pytest.Monkey
     mutant = pick(["votes-twice"])[0]
     fates = [random_changes.run_mutant(mutant, draw, rows({0: values})) for values in ([], [True])]
     assert [fate.result for fate in fates] == ["never evaluated", "not tested"]
-    assert Results(draw, rows({0: []}), fates).text()[-1].startswith("Void: ")
+    assert Results(draw, rows({0: []}), fates).text()[-1].startswith("No run has tested")
 
 
 def test_a_run_that_fails_without_a_mutant_catches_none() -> None:

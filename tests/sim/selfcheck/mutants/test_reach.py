@@ -115,4 +115,5 @@ def test_the_results_before_ctrl_c_or_an_error_are_kept(
     done = CliRunner().invoke(mutants, ["--only", "votes-twice", "--only", "votes-for-any-log", "--jobs", "1"])
     assert done.exit_code == code
     assert ("1 of 1 mutants caught" if caught else "NOT CAUGHT: votes-twice") in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("Interrupted" if caught else "FAILED")
     assert "1 of the mutants have no result" in done.stdout
