@@ -470,6 +470,8 @@ MOVED: Final = {
     "node.admin.rivals": "node.admin.interactions.rivals",
     "node.admin.systemd": "node.admin.deployment.systemd",
     "node.admin.table_files": "node.admin.tables.table_files",
+    # 2ac7050b
+    "sim.drill.delays": "sim.check.run.decision",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If
 something moves again, change the right side. A path that still exists cannot have a line of its own: list the names that have

@@ -11,9 +11,12 @@ from typing import Final
 from node.admin.errors import ClusterError
 from sim.bench import page
 from sim.bench.machine import Environment
-from sim.check.verdict import FAILED_OVER, UNFLUSHED, RunVerdict
+from sim.check.reasons import because
+from sim.check.run.catalogue import FAILED_OVER, LINEARIZABLE, UNFLUSHED, UNSYNCED
+from sim.check.run.decision import decision_of
+from sim.check.verdict import RunVerdict
 from sim.drill.run import run_drill
-from sim.drill.untested import UNSYNCED, made_in, never_tested, untested_in
+from sim.drill.untested import made_in, never_tested, untested_in
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError, name_of
 from sim.systems import lookup
@@ -31,9 +34,8 @@ LEGEND: Final = (
     "Recovery: from the return of all power to the first acknowledged write, the median of the three cuts.",
     "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
 )
-_LINEARIZABLE: Final = "general_linearizable"
 _LOSSES: Final = ("writes_kept", "overwrites_kept")
-_PROMISES: Final = (*_LOSSES, _LINEARIZABLE, "all_recovered", "refused_stay_out", "reads_were_written")
+_PROMISES: Final = (*_LOSSES, LINEARIZABLE, "all_recovered", "refused_stay_out", "reads_were_written")
 """The checks of what a system promises. How soon it answers is measured, not judged."""
 
 
@@ -117,18 +119,18 @@ def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
         row.conclusive |= not verdict["void"] or False in passed.values()
         row.broken += _broken_promises(row, scenario, verdict)
         if verdict["cuts"] and row.linearizable_across_cuts is not False:
-            row.linearizable_across_cuts = passed.get(_LINEARIZABLE, row.linearizable_across_cuts)
+            row.linearizable_across_cuts = passed.get(LINEARIZABLE, row.linearizable_across_cuts)
         shown = set()
         if scenario == (ISOLATION if row.nodes != 1 else DURABILITY):
-            row.linearizable = passed.get(_LINEARIZABLE)
-            shown.add(_LINEARIZABLE)
+            row.linearizable = passed.get(LINEARIZABLE)
+            shown.add(LINEARIZABLE)
         if scenario == DURABILITY:
             row.no_loss, waits = verdict["system"]["no_loss"], verdict["recovery_ms"]
             if "writes_kept" in passed:
                 row.acknowledged, row.lost = verdict["acked_updates"], verdict["acked_updates_lost"]
             if waits and None not in waits and not verdict["void"]:
                 row.recovery_ms = round(statistics.median(wait or 0 for wait in waits), 1)
-            shown |= {*_LOSSES, _LINEARIZABLE} if row.lost else set()
+            shown |= {*_LOSSES, LINEARIZABLE} if row.lost else set()
         if scenario == LEADER_DARK and not verdict["void"]:
             outage, cut = verdict["write_outages"][0], verdict["cuts"][0]
             dark_us = cut["restored_at_us"] - cut["at_us"]
@@ -144,23 +146,23 @@ def _broken_promises(row: Row, scenario: str, verdict: RunVerdict) -> list[str]:
     if not row.promises_durability and (verdict["cuts"] or failed.keys() & _LOSSES):
         return []  # a loss that the documentation allows may explain all the rest
     if not row.promises_linearizability:
-        failed.pop(_LINEARIZABLE, None)
+        failed.pop(LINEARIZABLE, None)
     report = f" ({row.reports[scenario]})" if scenario in row.reports else ""
     return [f"{scenario}: {'; '.join(failed.values())}{report}"] if failed else []
 
 
 def _untested(row: Row, verdicts: Mapping[str, RunVerdict]) -> list[str]:
-    runs = [untested_in(verdict) for verdict in verdicts.values()]
-    made = {name for verdict in verdicts.values() for name in made_in(verdict)}
+    runs = [untested_in(decision_of(verdict)) for verdict in verdicts.values()]
+    made = {name for verdict in verdicts.values() for name in made_in(decision_of(verdict))}
     if any(verdict["cuts"] and not verdict["system"]["no_loss"] and not verdict["void"] for verdict in verdicts.values()):
         made.add(UNSYNCED)
     if row.nodes != 1:
         # Only a partition gives a replica the chance to be stale, whatever the drills with cuts have checked.
         if row.linearizable is None:
-            made.discard(_LINEARIZABLE)
-        runs.append({_LINEARIZABLE: f"Not tested: whether reads can be stale, because the drill {ISOLATION} has no result."})
+            made.discard(LINEARIZABLE)
+        runs.append({LINEARIZABLE: because("no_result", scenario=ISOLATION)})
         if row.write_outage_ms is None:
-            runs.append({FAILED_OVER: f"Not tested: whether a failover works, because the drill {LEADER_DARK} has no result."})
+            runs.append({FAILED_OVER: because("no_result", scenario=LEADER_DARK)})
     topics = (*_PROMISES, UNSYNCED, UNFLUSHED, FAILED_OVER)
     return never_tested(({name: run[name] for name in topics if name in run} for run in runs), made)
 

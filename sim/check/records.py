@@ -166,6 +166,8 @@ class AdapterErrorRecord(TypedDict):
     """The exceptions of one type that one method of a `sim.systems.System` has raised."""
 
     method: str
+    type: NotRequired[str]
+    """The name of the exception's class."""
     example: str
     count: int
     nodes: list[str]

@@ -10,26 +10,23 @@ Exit codes:
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
 from sim.check.assertable import Assertable
 from sim.check.delay import Delay
+from sim.check.reasons import Reason
 from sim.check.records import AdapterErrorRecord, FaultRecord
 from sim.check.records import SystemJson as SystemJson
+from sim.check.run.catalogue import FAILED_OVER, UNFLUSHED
 
 PASSED: Final = 0
 FAILED: Final = 1
 BAD_INPUT: Final = 2
 VOID: Final = 4
-FAILED_OVER: Final = "failed_over"
-UNFLUSHED: Final = "loss_of_unflushed_writes"
-"""Two checks of another program. If they were not made, the verdict's sentence says so."""
-BUSY_MACHINE: Final = "the machine was too busy"
-"""The beginning of a reason for a void run, if the machine stalled (`sim.check.run.stalls`)."""
 
 
 @dataclass(slots=True, repr=False)
@@ -65,6 +62,27 @@ class Check(Assertable):
 
     def _explain(self) -> str:
         return f"{'PASSED' if self.passed else 'FAILED'}: {self.name}: {self.detail}"
+
+
+@dataclass(slots=True, frozen=True)
+class NotMade:
+    """A check that was not made, or that a stall of the machine has spoiled. It has neither passed nor failed."""
+
+    name: str
+    why: Reason
+
+
+@dataclass(slots=True, frozen=True)
+class Void:
+    """Something that the run has missed, and without which it proves nothing."""
+
+    why: Reason
+    times: Mapping[str, tuple[int, int]] = field(default_factory=dict)
+    """When a busy machine could have caused it: words such as `during fault 3` -> the beginning and the end of that time."""
+
+
+Result = Check | NotMade | Void
+"""What the examination of a run yields. `sim.check.run.decision` makes the verdict from these."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -137,6 +155,9 @@ class Requirements:
     attacked, but learned nothing during the attack."""
 
 
+REQUIRE_KEYS: Final = tuple(key.name for key in fields(Requirements))
+
+
 @dataclass(slots=True, kw_only=True)
 class RunFacts:
     """How the run was made. These facts do not come from checks."""
@@ -150,6 +171,8 @@ class RunFacts:
     machine: dict[str, Any]
     begin_us: int = 0
     """Start of the report's time axis, on the clock of the history."""
+    load_us: tuple[int, int] = (0, 0)
+    """When the load began and ended."""
 
 
 class CheckJson(TypedDict):
@@ -162,11 +185,12 @@ class CheckJson(TypedDict):
     needs_count: bool
 
 
-class NotMade(TypedDict):
-    """A check that was not made, or that a stall of the machine has spoiled. It has neither passed nor failed."""
+class NotMadeJson(TypedDict):
+    """A `NotMade`, with its reason as a sentence and, from 0.6.0 on, as data."""
 
     name: str
     reason: str
+    cause: NotRequired[Reason]
 
 
 class GoodputJson(TypedDict):
@@ -198,13 +222,22 @@ class AlarmsJson(TypedDict):
     false: list[str]
 
 
-class RunVerdict(TypedDict):
-    """The content of `verdict.json`; docs/reference/run-folder.md describes it. A drill adds the keys that are not required."""
+class DecisionJson(TypedDict):
+    """A `sim.check.run.decision.Decision`."""
 
     passed: bool
     """True only if every check passed and the run is not void."""
     void: bool
     void_reasons: list[str]
+    void_causes: NotRequired[list[Reason]]
+    """The same reasons as data, from 0.6.0 on."""
+    checks: list[CheckJson]
+    not_made: NotRequired[list[NotMadeJson]]
+
+
+class RunVerdict(DecisionJson):
+    """The content of `verdict.json`; docs/reference/run-folder.md describes it. A drill adds the keys that are not required."""
+
     acked_updates: int
     acked_updates_lost: int
     digests_equal: bool
@@ -222,7 +255,6 @@ class RunVerdict(TypedDict):
     hr_at_10: dict[str, Any] | None
     """The fields of a `Quality`, as in `ndcg_at_10`."""
     ndcg_at_10: dict[str, Any] | None
-    checks: list[CheckJson]
     availability: dict[str, Any]
     """The fields of a `sim.check.run.availability.Availability`."""
     log: dict[str, int | str]
@@ -246,7 +278,6 @@ class RunVerdict(TypedDict):
     protocol: NotRequired[str]
     liars: NotRequired[list[dict[str, Any]]]
     system: NotRequired[SystemJson]
-    not_made: NotRequired[list[NotMade]]
     adapter_errors: NotRequired[list[AdapterErrorRecord]]
     beyond_promise: NotRequired[str]
     """A sentence, if the cuts and faults were more than the cluster promises to survive: which, and what was still demanded."""
@@ -268,19 +299,6 @@ def is_empty(check: CheckJson) -> bool:
     return check["passed"] and not check["counted"]
 
 
-def empty_checks(verdict: RunVerdict) -> list[NotMade]:
-    """Return the checks that had nothing to check, as checks that were not made."""
-    empty = filter(is_empty, verdict["checks"])
-    return [{"name": check["name"], "reason": f"it had nothing to check ({check['detail']})"} for check in empty]
-
-
-def checks_not_made(verdict: RunVerdict) -> list[NotMade]:
-    """Return all checks that were not made. Verdicts of earlier releases do not list the empty ones in `not_made`."""
-    listed = verdict.get("not_made", [])
-    names = {check["name"] for check in listed}
-    return [*listed, *(check for check in empty_checks(verdict) if check["name"] not in names)]
-
-
 def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
     """Write `verdict.json` into a run's folder. Raises OSError."""
     path = folder / "verdict.json"
@@ -288,10 +306,11 @@ def write_verdict(verdict: RunVerdict, folder: Path) -> Path:
     return path
 
 
-def sentence(verdict: RunVerdict) -> str:
+def sentence(verdict: RunVerdict, with_reasons: bool = True) -> str:
     """Describe the verdict in one sentence. A second sentence says whether the scenario's hypothesis was confirmed, if it has
-    one."""
-    message = _sentence_of_system(verdict) if "system" in verdict else _sentence_of_result(verdict)
+    one. `with_reasons`: whether to say why the run is void."""
+    describe = _sentence_of_system if "system" in verdict else _sentence_of_result
+    message = describe(verdict, with_reasons)
     if beyond := verdict.get("beyond_promise"):
         message += f" {beyond}"
     if not verdict.get("hypothesis"):
@@ -306,7 +325,7 @@ def title_of(system: SystemJson) -> str:
     return f"{system['name']} ({about})" if about else system["name"]
 
 
-def _sentence_of_system(verdict: RunVerdict) -> str:
+def _sentence_of_system(verdict: RunVerdict, with_reasons: bool) -> str:
     system, lost, writes = verdict["system"], verdict["acked_updates_lost"], verdict["acked_updates"]
     if exit_code(verdict) == PASSED:
         counts = ((len(verdict["cuts"]), "kill" if system["no_loss"] else "power cut"), (len(verdict["faults"]), "fault"))
@@ -322,7 +341,7 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
         found = "is not linearizable" if "general_linearizable" in failed else "has not passed"
         found = "lost acknowledged overwrites" if "overwrites_kept" in failed else found
         found = f"lost {lost:,} of {writes:,} acknowledged writes" if lost else found
-        message = f"{title_of(system)} {found}. {_sentence_of_result(verdict)}"
+        message = f"{title_of(system)} {found}. {_sentence_of_result(verdict, with_reasons)}"
         has_lost = bool(lost) or "overwrites_kept" in failed
         if (has_lost and not system["durable"]) or (failed == {"general_linearizable"} and not system["linearizable"]):
             message += " This is a documented trade-off."
@@ -336,13 +355,14 @@ def _sentence_of_system(verdict: RunVerdict) -> str:
     return message
 
 
-def _sentence_of_result(verdict: RunVerdict) -> str:
+def _sentence_of_result(verdict: RunVerdict, with_reasons: bool) -> str:
     cuts, writes, asked = len(verdict["cuts"]), verdict["acked_updates"], verdict["rank_requests"]
     failed = [check["name"] for check in verdict["checks"] if not check["passed"]]
     if failed:
         return f"Failed: {len(failed)} of {len(verdict['checks'])} checks ({', '.join(failed)})."
     if verdict["void"]:
-        return f"Void: no check failed, but the run proves nothing, because {'; '.join(verdict['void_reasons'])}."
+        reasons = f", because {'; '.join(verdict['void_reasons'])}" if with_reasons else ""
+        return f"Void: no check failed, but the run proves nothing{reasons}."
     if verdict.get("faults"):
         return _sentence_of_faults(verdict)
     if not cuts and not verdict.get("liars"):

@@ -23,8 +23,10 @@ from typing import Final
 
 from node.io.config.abilities import abilities_of
 from sim.check.history import Operation
+from sim.check.reasons import Reason, because
 from sim.check.records import CutRecord, FaultRecord, RunRecord, nodes_of
 from sim.check.run.availability import acknowledgements, describe_fault
+from sim.check.verdict import Void
 from sim.drill.quorum import Members
 from sim.scenario.scenario import MEMBERS, Scenario
 
@@ -35,6 +37,12 @@ _LASTING: Final = ("damage", "erase", "upgrade")
 """Kinds of faults that change a node for good. They also matter if it becomes a member later."""
 _STOPPING: Final = ("kill", "pause", "damage", "erase")
 """Kinds of faults during which the node does not run."""
+
+
+def void_fault(code: str, fault: FaultRecord, why: Reason) -> Void:
+    """Return the result for a fault that has tested nothing."""
+    times = {f"during {fault['label']}": (fault["at_us"], fault["until_us"])}
+    return Void(because(code, fault=describe_fault(fault), why=why), times)
 
 
 class Exposure:
@@ -50,7 +58,7 @@ class Exposure:
         """When each write was sent, and when it was answered or given up."""
         self._acks = acknowledgements(operations)
 
-    def correct_records(self) -> list[str]:
+    def correct_records(self) -> list[Void]:
         """Take back `bit` of each fault that could do no harm, and `leader_domain` of each cut that hit only a former leader.
         Returns why the run proves nothing; an empty list if everything could have done harm."""
         facts = self._facts
@@ -58,51 +66,51 @@ class Exposure:
             return []
         # Decide first: the decisions about later faults depend on `bit` of earlier ones.
         harmless = [(fault, why) for fault in facts["faults"] if fault["bit"] and (why := self._why_fault_is_harmless(fault))]
-        reasons = [f"{describe_fault(fault)} could do no harm: {why}" for fault, why in harmless]
+        reasons = [void_fault("harmless_fault", fault, why) for fault, why in harmless]
         for number, cut in enumerate(facts["cuts"], 1):
             if why := self._why_cut_is_harmless(cut):
-                reasons.append(f"cut {number} (of {cut['domain']}) could do no harm: {why}")
+                reasons.append(Void(because("harmless_cut", cut=number, domain=cut["domain"], why=why)))
             if all(self._is_down(node, cut["at_us"]) for node in cut["nodes"]):
                 cut["leader_domain"] = False
         for fault, _ in harmless:
             fault["bit"] = False
         return [*reasons, *self._nothing_to_lose()]
 
-    def _why_fault_is_harmless(self, fault: FaultRecord) -> str:
+    def _why_fault_is_harmless(self, fault: FaultRecord) -> Reason | None:
         kind, nodes, leader = fault["kind"], nodes_of(fault), fault["leader"]
         begin_us, end_us = fault["at_us"], fault["until_us"]
         if begin_us >= self._facts["load_end_us"]:
-            return "the load had ended"
+            return because("load_ended")
         if kind == MEMBERS and self._members.after(fault) == self._members.at(begin_us):
-            return "these were the members already"
+            return because("same_members")
         if nodes and not any(self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us) for node in nodes):
-            return f"{', '.join(nodes)} was no member, or had lost its files"
+            return because("no_member", nodes=nodes)
         # Under BFT the nodes lead in turn, also those that are down.
         aims_at_leader = "leader" in fault["what"] and not self._leads_in_turn
         if aims_at_leader and leader is not None and self._is_down(leader, begin_us):
-            return f"there was no leader, because {leader} was down already"
+            return because("leader_down", leader=leader)
         if kind == "hang" and not self._was_written(begin_us, end_us):
-            return "no write was under way, so no sync had to wait"
+            return because("no_sync_waited")
         if kind == "hang" and nodes and all(self._is_cut_off(node, begin_us, end_us) for node in nodes):
-            return f"no write could reach {', '.join(nodes)}, so no sync had to wait"
+            return because("no_write_arrived", nodes=nodes)
         if not self._was_written(begin_us - RECENT_US, end_us):
-            return "no write was under way"
-        return ""
+            return because("no_write_under_way")
+        return None
 
-    def _why_cut_is_harmless(self, cut: CutRecord) -> str:
+    def _why_cut_is_harmless(self, cut: CutRecord) -> Reason | None:
         begin_us, end_us = cut["at_us"], cut.get("restored_at_us") or math.inf
         if not any(self._takes_part(node, begin_us, end_us) for node in cut["nodes"]):
-            return "its nodes were no members, or had lost their files"
+            return because("no_member_in_domain")
         if begin_us >= self._facts["load_end_us"]:
-            return "the load had ended"
+            return because("load_ended")
         if not self._was_written(begin_us - RECENT_US, end_us):
-            return "no write was under way"
-        return ""
+            return because("no_write_under_way")
+        return None
 
-    def _nothing_to_lose(self) -> Iterator[str]:
+    def _nothing_to_lose(self) -> Iterator[Void]:
         cuts = self._facts["cuts"]
         if cuts and self._acks and self._acks[0] > max(cut["at_us"] for cut in cuts):
-            yield "no write had been acknowledged before any cut, so none could be lost"
+            yield Void(because("nothing_to_lose"))
 
     def _was_written(self, begin_us: int, end_us: float) -> bool:
         """Return whether a write was under way in this time."""

@@ -7,7 +7,7 @@ import math
 import os
 import platform
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from importlib import metadata
 from pathlib import Path
@@ -28,6 +28,7 @@ from sim.check.delay import Delay, allowed_misses, delay_of, late_requests
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
+from sim.check.reasons import because
 from sim.check.records import REJOIN, FaultRecord, RunRecord
 from sim.check.run import alarms
 from sim.check.run.all_checks import CheckResults, assemble, check_everything
@@ -47,10 +48,10 @@ from sim.check.run.availability import (
 from sim.check.run.damaged_disks import check_damage_repaired
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
 from sim.check.run.replicated import NodeState
+from sim.check.run.stalls import Stalls, read_stalls
 from sim.check.run.under_attack import check_under_attack
-from sim.check.verdict import Check, Cut, Quality, RunFacts, RunVerdict, write_verdict
-from sim.drill.delays import weigh_stalls
-from sim.drill.exposure import Exposure
+from sim.check.verdict import Check, Cut, Quality, Result, RunFacts, RunVerdict, Void, write_verdict
+from sim.drill.exposure import Exposure, void_fault
 from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
 from sim.drill.quorum import Quorum
@@ -154,7 +155,7 @@ def judge(
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
     served = goodput_of(run, scenario)
-    more = check_record(run, scenario, iterate_metrics(folder))
+    more: list[Result] = [*check_record(run, scenario, iterate_metrics(folder))]
     if stream is not None:
         more += check_goodput(served, scenario.require)
     if abilities_of(facts["protocol"]).has_signed_journal:
@@ -172,8 +173,8 @@ def judge(
         say("checking the journals that were damaged")
         more.append(check_damage_repaired(operations, run.data_folders, damaged, members))
     qualities: dict[str, Quality] = {}
-    void = reasons_for_void(run, scenario)
-    void += Exposure(facts, operations, scenario).correct_records()
+    more += reasons_for_void(run, scenario)
+    more += Exposure(facts, operations, scenario).correct_records()
     if facts.get("attached"):
         # The cluster was running before the drill. Its log also contains commands of other clients, which would distort the
         # ranking quality and the values of keys. So neither is checked.
@@ -184,24 +185,20 @@ def judge(
         say("measuring the ranking quality, with and without power cuts")
         replays = Replays(checked.log, stream.head(facts["interactions_sent"]), scenario.writes.batch, run.first_limits)
         qualities = measure_quality(replays, scenario)
-        recovery, harmless = check_recovery(facts["faults"], operations, replays, scenario.require)
-        more += recovery
-        void += harmless
+        more += check_recovery(facts["faults"], operations, replays, scenario.require)
     elif facts["machine"] == "kv":
         say("checking linearizability without the log, key by key")
         more.append(check_without_log(operations))
-    verdict, checks = _verdict(run, scenario, checked, more, qualities, void)
+    more += omissions(facts, scenario)
+    verdict = _verdict(run, scenario, checked, more, qualities, read_stalls(folder))
     verdict["full_hr_at_10"], verdict["full_ndcg_at_10"] = (
         asdict(qualities[name]) if name in qualities else None for name in ("full_hr_at_10", "full_ndcg_at_10")
     )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
     add_description(verdict, run, scenario, served)
-    if not_made := omissions(verdict, facts, scenario):
-        verdict["not_made"] = not_made
     has_limits = "max_outage_ms" in scenario.stated or not scenario.require.min_writes_per_s
     if statement := quorum.statement(of_cuts_alone=not (has_limits and "rank_requests_may_fail" in scenario.stated)):
         verdict["beyond_promise"] = statement
-    weigh_stalls(verdict, checks, folder, facts, scenario.require)
     write_verdict(verdict, folder)
     return verdict
 
@@ -215,10 +212,10 @@ def _verdict(
     run: RecordedRun,
     scenario: Scenario,
     checked: CheckResults,
-    more: Sequence[Check],
+    more: Sequence[Result],
     qualities: Mapping[str, Quality],
-    void: Sequence[str],
-) -> tuple[RunVerdict, list[Check]]:
+    stalls: Stalls | None,
+) -> RunVerdict:
     facts, operations, cuts = run.facts, run.operations, run.cuts
     # Leave out what was written before the load began: the catalogue of items, and the first part of the training data.
     writes = [o for o in operations if o.op == "write" and o.invoke >= facts["load_begin_us"]]
@@ -244,7 +241,7 @@ def _verdict(
         more=more,
         reads=check_reads(operations, scenario) if scenario.workload.machine != "ranking" else None,
         faults=facts["faults"],
-        void_reasons=void,
+        stalls=stalls,
         stopping=_stopping(run, scenario),
         queries=_has_queries(scenario),
         failed_updates=[delay_of(o, deadline_us, answered=False) for o in operations if o.op == "write" and o.outcome != "ok"],
@@ -274,6 +271,7 @@ def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
         versions=versions,
         machine=_machine(),
         begin_us=facts["begin_us"],
+        load_us=(facts["load_begin_us"], facts["load_end_us"]),
     )
 
 
@@ -508,37 +506,30 @@ def _key(key: object) -> str:
     return key.decode("utf-8", "replace") if isinstance(key, bytes) else str(key)
 
 
-def reasons_for_void(run: RecordedRun, scenario: Scenario) -> list[str]:
-    """Returns why the run proves nothing; an empty list if it proves something."""
-    unsteady = run.facts.get("unsteady", "")
-    return [
-        *([f"the load was not served well enough before the first fault: {unsteady}"] if unsteady else []),
-        *faults_without_effect(run.facts["faults"], len(scenario.faults)),
-        *inactive_byzantine_nodes(run.byzantine, run.lies),
-    ]
+def reasons_for_void(run: RecordedRun, scenario: Scenario) -> Iterator[Void]:
+    """Yields what was planned and did not happen."""
+    facts = run.facts
+    if unsteady := facts.get("unsteady"):
+        times = {"before the first fault": (facts["load_begin_us"], facts["load_end_us"])}
+        yield Void(because("unsteady", measured=unsteady), times)
+    yield from faults_without_effect(facts["faults"], len(scenario.faults))
+    yield from inactive_byzantine_nodes(run.byzantine, run.lies)
 
 
-def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> list[str]:
-    """Returns a text for each fault that had no effect, and one if fewer faults happened than were planned."""
-    effects = {"partition": "no byte or packet was dropped", MEMBERS: "the change was not finished in time"}
-    effects[POISON] = "no interaction of a fake user was acknowledged"
-    effects |= dict.fromkeys(ON_NODES, "its node had no power")
-    found = [
-        f"{describe_fault(fault)} had no effect: "
-        + (fault.get("no_target") or effects.get(fault["kind"], "no byte or packet was delayed"))
-        for fault in faults
-        if not fault["bit"]
-    ]
+def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> Iterator[Void]:
+    """Yields a reason for each fault that had no effect, and one if fewer faults happened than were planned."""
+    codes = {"partition": "nothing_dropped", MEMBERS: "change_unfinished", POISON: "no_fake_interaction"}
+    codes |= dict.fromkeys(ON_NODES, "node_dark")
+    for fault in faults:
+        if not fault["bit"]:
+            usual = because(codes.get(fault["kind"], "nothing_delayed"))
+            yield void_fault("no_effect", fault, because("quoted", text=fault["no_target"]) if "no_target" in fault else usual)
     if len(faults) < planned:
-        found.append(f"{len(faults)} faults happened, the scenario has {planned}")
-    return found
+        yield Void(because("faults_missing", happened=len(faults), planned=planned))
 
 
-def inactive_byzantine_nodes(byzantine: Mapping[str, str], lies: Mapping[str, Mapping[str, int]]) -> list[str]:
-    """Returns a text for each Byzantine node that never acted dishonestly. `byzantine`: node -> how it was to misbehave. `lies`:
-    node -> kind of message -> how many it sent that an honest node would not have sent."""
-    return [
-        f"the Byzantine node {node} ({strategy}) never sent a message that an honest node would not have sent"
-        for node, strategy in byzantine.items()
-        if not sum(lies[node].values())
-    ]
+def inactive_byzantine_nodes(byzantine: Mapping[str, str], lies: Mapping[str, Mapping[str, int]]) -> Iterator[Void]:
+    """Yields a reason for each Byzantine node that never acted dishonestly. `RecordedRun` explains the arguments."""
+    for node, strategy in byzantine.items():
+        if not sum(lies[node].values()):
+            yield Void(because("never_lied", node=node, strategy=strategy))

@@ -19,8 +19,9 @@ from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.delay import Delay
 from sim.check.history import Operation
+from sim.check.reasons import because
 from sim.check.records import FaultRecord, OpenFaultRecord, PoisonRecord
-from sim.check.verdict import Check, Requirements
+from sim.check.verdict import Check, Requirements, Result, Void
 from sim.drill.load import OperationRecorder, Writer
 from sim.scenario.scenario import ScenarioFault
 from sim.workload import client_operations
@@ -106,13 +107,13 @@ class Poisoner:
 
 def check_recovery(
     faults: Sequence[FaultRecord], operations: Sequence[Operation], replays: Replays, required: Requirements
-) -> tuple[list[Check], list[str]]:
+) -> list[Result]:
     """Return the checks of a run with a fault of kind `poison`, and the reasons why it proves nothing."""
     from sim.workload.quality import FullRanking  # compiles the model, which a drill of another machine does not need
 
     fault = next((fault for fault in faults if "poison" in fault), None)
     if fault is None:
-        return [], []
+        return []
     facts, stream = fault["poison"], replays.stream
     first, last = facts["first"], facts["last"]
     after = stream.head(last + AFTERWARDS)
@@ -127,7 +128,7 @@ def check_recovery(
     during = f"{poisoned.ndcg_at_10:.4f} during the attack ({clean.ndcg_at_10:.4f} without it)"
     # If the drill has not seen the alarm at the end of the attack, it orders no rollback, and all three checks fail.
     no_alarm = [] if facts["alarm"] else [Delay(fault["until_us"] - ALARM_US, fault["until_us"], ALARM_US, ended=False)]
-    checks = [
+    results: list[Result] = [
         Check.of_time("poison_alarm", no_alarm, f"{'a' if facts['alarm'] else 'no'} node raised {SURGE} during the attack", 1),
         _check_answers(facts, operations, no_alarm),
         Check(
@@ -139,8 +140,9 @@ def check_recovery(
             delays=no_alarm,
         ),
     ]
-    harmless = poisoned.ndcg_at_10 >= share * clean.ndcg_at_10
-    return checks, [f"the poison did no harm: NDCG@10 among all items is {during}"] if harmless else []
+    if poisoned.ndcg_at_10 >= share * clean.ndcg_at_10:
+        results.append(Void(because("harmless_poison", poisoned=poisoned.ndcg_at_10, clean=clean.ndcg_at_10)))
+    return results
 
 
 def _check_answers(facts: PoisonRecord, operations: Sequence[Operation], no_alarm: Sequence[Delay]) -> Check:

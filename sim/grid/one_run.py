@@ -8,22 +8,23 @@ import tempfile
 import zipfile
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from node.admin.errors import ClusterError
 from node.storage import journal, snapshot
 from sim import invocation
 from sim.check.history import HistoryError
-from sim.check.verdict import Requirements
+from sim.check.reasons import in_words
+from sim.check.run.decision import decision_of
 from sim.drill.run import DrillOptions, prepare
 from sim.drill.untested import made_in, untested_in
 from sim.grid.cells import SCENARIO_FILE, Cell
-from sim.grid.limits import apply_limits
+from sim.grid.limits import describe_missed, limits_of
 from sim.grid.phases import DURING, LOAD, Phase, read_phases
-from sim.grid.results import ERROR, FAILED, PASSED, VOID, GridRun
+from sim.grid.results import ERROR, GridRun
 from sim.local.isolation import in_isolation
 from sim.local.network.links import LinksError
-from sim.report.run_folder import RunFolderError, read_facts, read_verdict
+from sim.report.run_folder import RunFolderError, read_verdict
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ScenarioError
 from sim.systems.system import SystemUnavailable
@@ -122,13 +123,15 @@ def _read(task: Task, run: GridRun) -> GridRun:
     # Another system gets the load of [workload] whatever the scenario's machine is.
     timeout_us = scenario.answer_timeout_us if task.options.system is None else scenario.workload.patience_ms * 1000
     phases = read_phases(task.folder, task.cell.numbers, timeout_us)
-    settings: Any = read_facts(task.folder)["settings"]
-    required = Requirements(**settings["require"])  # for another system, they differ from those of the file
-    judgement = apply_limits(read_verdict(task.folder), scenario, required, task.cell.stated)
-    verdict = judgement.verdict
-    run = replace(run, phases=phases, missed=judgement.missed, untested=untested_in(verdict), made=made_in(verdict))
-    if failed := [f"{check['name']}: {check['detail']}" for check in verdict["checks"] if not check["passed"]]:
-        return replace(run, verdict=FAILED, reason="; ".join(failed))
-    if verdict["void"]:
-        return replace(run, verdict=VOID, reason="; ".join(verdict["void_reasons"]))
-    return replace(run, verdict=PASSED)
+    verdict = read_verdict(task.folder)
+    decision = decision_of(verdict, limits_of(verdict, scenario, task.cell.stated))
+    failures = [f"{check.name}: {check.detail}" for check in decision.failed]
+    return replace(
+        run,
+        verdict=decision.outcome,
+        reason="; ".join(failures or map(in_words, decision.void)),
+        phases=phases,
+        missed=tuple(map(describe_missed, decision.waived)),
+        untested=untested_in(decision),
+        made=made_in(decision),
+    )

@@ -12,6 +12,7 @@ from node.admin.tables import table_files
 from node.admin.tables.table_files import TableWriter
 from sim.bench.statistics import mean_interval
 from sim.check.assertable import Assertable
+from sim.check.reasons import Reason
 from sim.drill.untested import never_tested
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell
@@ -46,7 +47,7 @@ class GridRun(Assertable):
     phases: Sequence[Phase] = field(repr=False)
     missed: Sequence[str] = ()
     """The limits that it has missed, but that were not applied, because the user has not stated them."""
-    untested: Mapping[str, str] = field(default_factory=dict, repr=False)
+    untested: Mapping[str, Reason] = field(default_factory=dict, repr=False)
     made: Sequence[str] = field(default=(), repr=False)
     """The checks that it has not made, and those that it has (`sim.drill.untested`)."""
 

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from sim.check.verdict import RunVerdict, checks_not_made, sentence, title_of
+from sim.check.run.decision import decision_of
+from sim.check.verdict import RunVerdict, sentence, title_of
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import VERDICT, RunFolderError, read_facts, read_verdict
 
@@ -123,7 +124,7 @@ def compare(folders: Sequence[Path]) -> RunComparison:
 
 def _results(verdict: RunVerdict) -> dict[str, str]:
     made = {check["name"]: "holds" if check["passed"] else "FAILED" for check in verdict["checks"]}
-    return made | {check["name"]: "not made" for check in checks_not_made(verdict)}
+    return made | {check.name: "not made" for check in decision_of(verdict).not_made}
 
 
 def _system(facts: Mapping[str, Any]) -> dict[str, str]:

@@ -16,7 +16,8 @@ from markupsafe import Markup
 
 from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
-from sim.check.verdict import RunVerdict, checks_not_made, is_empty, sentence
+from sim.check.run.decision import decision_of
+from sim.check.verdict import RunVerdict, is_empty, sentence
 from sim.report.counterexample import counterexample
 from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
@@ -47,19 +48,13 @@ def page(run: Run) -> str:
         trim_blocks=True,
     )
     verdict = run.verdict
-    failed = any(not check["passed"] for check in verdict["checks"])
-    if failed:
-        state = "Failed"
-    elif verdict["void"]:
-        state = "Void"
-    else:
-        state = "Passed"
+    decision = decision_of(verdict)
     return environment.get_template("report.html.j2").render(
         run=run,
         v=verdict,
-        state=state,
+        state=decision.outcome.capitalize(),
         made=[check for check in verdict["checks"] if not is_empty(check)],
-        not_made=checks_not_made(verdict),
+        not_made=decision.as_json()["not_made"],
         sentence=sentence(verdict),
         style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from typing import Annotated, Final
 
 from consensus.bft.committee import Committee, CommitteeError
@@ -15,7 +15,7 @@ from node.io.config.abilities import abilities_of
 from node.io.config.config import MachineName, ProtocolName
 from node.io.config.plugins import ProtocolDescription
 from node.io.schema import Keys, Number, ParsedText, Share, Whole, bounds, one_of, text_of_form
-from sim.check.verdict import Requirements
+from sim.check.verdict import REQUIRE_KEYS, Requirements
 from sim.faults import catalogue, shapes
 from sim.faults.shapes import Setting
 
@@ -375,7 +375,7 @@ class Scenario:
     seconds: Annotated[float, Number(0, DAY)] = 0.0
     """The load ends after this many seconds, but not before every cut and fault is over. If this is 0, the load on a ranking
     model ends with the recorded stream, and any other load with the last cut or fault."""
-    stated: tuple[str, ...] = tuple(key.name for key in fields(Requirements))
+    stated: tuple[str, ...] = REQUIRE_KEYS
     """No key of the file: those keys of [require] that the file has. The others follow from the cuts, faults and load."""
 
     @property

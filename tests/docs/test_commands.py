@@ -17,7 +17,8 @@ import pytest
 from cores import Cores
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
 
-from sim.check.verdict import BUSY_MACHINE, VOID
+from sim.check.reasons import BUSY_MACHINE
+from sim.check.verdict import VOID
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.recorded_disk.device import Unsupported, mke2fs

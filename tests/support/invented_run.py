@@ -189,7 +189,7 @@ def judge(folder: Path, run: InventedRun, operations: list[Operation], fault: st
         )
         for node in NODES
     }
-    verdict, _ = assemble(
+    verdict = assemble(
         facts=RunFacts(
             seed=run.seed,
             command=command,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from sim.check.verdict import BUSY_MACHINE
+from sim.check.reasons import STALLED
 
 
 def assert_passed_or_machine_busy(verdict: Mapping[str, Any]) -> None:
@@ -15,5 +15,5 @@ def assert_passed_or_machine_busy(verdict: Mapping[str, Any]) -> None:
     assert verdict["acked_updates_lost"] == 0
     kept = "writes_kept" if "system" in verdict else "writes_in_log"
     assert [check["counted"] > 0 for check in verdict["checks"] if check["name"] == kept] == [True]
-    reasons = verdict["void_reasons"]
-    assert verdict["passed"] or any(reason.startswith(BUSY_MACHINE) for reason in reasons), reasons
+    reasons = verdict["void_causes"]
+    assert verdict["passed"] or any(reason["code"] in STALLED for reason in reasons), reasons

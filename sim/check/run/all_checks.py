@@ -3,7 +3,7 @@ its end. The checks can be repeated later from the run's folder."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
@@ -12,12 +12,19 @@ from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
 from sim.check.audit.folders import Source
 from sim.check.delay import Delay
 from sim.check.history import Operation
+from sim.check.reasons import because
 from sim.check.records import FaultRecord
 from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
 from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
+from sim.check.run.catalogue import Needs, kind_of
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
+from sim.check.run.decision import decide
 from sim.check.run.linear import Finding, Positions, check_chains_agree, check_real_time, check_unique_places
-from sim.check.verdict import Check, Cut, Quality, Requirements, RunFacts, RunVerdict
+from sim.check.run.stalls import Stalls
+from sim.check.verdict import Check, Cut, Quality, Requirements, Result, RunFacts, RunVerdict, Void
+
+TRAP_US: Final = 1_000_000
+"""The time before a cut in which the drill tries to catch a node between a write and its fsync."""
 
 
 @dataclass(slots=True)
@@ -97,11 +104,6 @@ _EXPLAINED: Final = {
 }
 """Name of a passed check -> what it found. The number of checked things is put before the text."""
 
-_MAY_BE_EMPTY: Final = ("refused_stay_out", "bounded_within_age")
-"""Checks whose subject need not occur in every run."""
-_OF_QUERIES: Final = ("answers_match", "ages_true", "tiers_true", "rank_requests_answered")
-"""Checks that have no subject in a load of writes alone."""
-
 
 def check_of(finding: Finding) -> Check:
     """Convert a finding about the history into a check of the verdict."""
@@ -109,7 +111,7 @@ def check_of(finding: Finding) -> Check:
     detail = f"{finding.counted:,} {explained}" if finding.passed else "; ".join(finding.examples)
     if finding.problems > len(finding.examples):
         detail += f"; and {finding.problems - len(finding.examples):,} more"
-    return Check(finding.name, finding.passed, detail, finding.counted, finding.name not in _MAY_BE_EMPTY)
+    return Check(finding.name, finding.passed, detail, finding.counted, needs_count=not kind_of(finding.name).optional)
 
 
 def check_audit(report: AuditReport) -> Check:
@@ -184,28 +186,25 @@ def check_quality(name: str, quality: Quality, required: Requirements, failed_up
 
 
 def unmet_requirements(
-    cuts: Sequence[Cut], outages: Sequence[Outage], checks: Sequence[Check], required: Requirements
-) -> list[str]:
-    """Return why a run is void by these requirements."""
-    empty = [check.name for check in checks if check.needs_count and check.counted == 0]
-    # Too little load empties the check of outages. If that is reported below, it need not be said twice.
-    lacks_load = any(outage.offered_per_s < required.min_writes_per_s for outage in outages)
-    reasons = [f"the check {name} had nothing to check" for name in empty if not (name == "write_outages" and lacks_load)]
+    cuts: Sequence[Cut], outages: Sequence[Outage], required: Requirements, load_us: tuple[int, int]
+) -> Iterator[Void]:
+    """Yield the keys of [require] by which a run is void. `load_us`: when its load began and ended."""
+    before_cuts = {f"before cut {number}": (cut.at_us - TRAP_US, cut.at_us) for number, cut in enumerate(cuts, 1)}
     if len(cuts) < required.min_cuts:
-        reasons.append(f"{len(cuts)} power cuts happened, {required.min_cuts} are required")
+        why = because("min_cuts", happened=len(cuts), required=required.min_cuts)
+        yield Void(why, {"to recover in time for all cuts": load_us})
     if required.leader_cut and not any(cut.leader_domain for cut in cuts):
-        reasons.append("no cut hit the leader's domain")
+        yield Void(because("leader_cut"), before_cuts)
     if required.cut_between_write_and_fsync and not any(cut.between_write_and_fsync for cut in cuts):
-        reasons.append("no cut fell between a write and its fsync")
+        yield Void(because("cut_between_write_and_fsync"), before_cuts)
     if required.unsynced_bytes and not any(cut.unsynced_bytes_dropped for cut in cuts):
-        reasons.append("no cut dropped an unsynced byte")
+        yield Void(because("unsynced_bytes"), before_cuts)
     for number, outage in enumerate(outages, 1):
         if outage.offered_per_s < required.min_writes_per_s:
-            reasons.append(
-                f"the drill sent only {outage.offered_per_s:.0f} writes a second around cut {number}, "
-                f"but the scenario requires {required.min_writes_per_s:.0f}"
+            why = because(
+                "min_writes_per_s", cut=number, sent=round(outage.offered_per_s), required=round(required.min_writes_per_s)
             )
-    return reasons
+            yield Void(why, {f"after cut {number}": (outage.at_us, outage.until_us)})
 
 
 def assemble(
@@ -223,22 +222,21 @@ def assemble(
     hr_at_10: Quality | None = None,
     ndcg_at_10: Quality | None = None,
     required: Requirements | None = None,
-    more: Sequence[Check] = (),
+    more: Sequence[Result] = (),
     reads: Check | None = None,
     faults: Sequence[FaultRecord] = (),
-    void_reasons: Sequence[str] = (),
+    stalls: Stalls | None = None,
     stopping: Mapping[int, str] | None = None,
     queries: bool = True,
     failed_updates: Sequence[Delay] = (),
-) -> tuple[RunVerdict, list[Check]]:
-    """Combine all results into the verdict. Also returns its checks, whose delays the verdict does not keep.
+) -> RunVerdict:
+    """Combine all results into the verdict.
 
     `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
     write; None: all in `audit`. `final_digests`: None if the nodes do not hash their states.
-    `more`: further checks of the caller. `reads`: replaces the check on rank requests if the load
-    had none. `faults`: network and process faults with their counts. `void_reasons`: further reasons of the caller why the run
-    is void. `stopping`: see `check_outages`. `queries`: whether the load was meant to have any. `failed_updates`: see
-    `check_quality`."""
+    `more`: further results of the caller. `reads`: replaces the check on rank requests if the load had none. `faults`: network
+    and process faults with their counts. `stalls`: see `decide`. `stopping`: see `check_outages`. `queries`: whether the load was
+    meant to have any. `failed_updates`: see `check_quality`."""
     required = required or Requirements()
     qualities = {"hr_at_10": hr_at_10, "ndcg_at_10": ndcg_at_10}
     logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
@@ -250,49 +248,52 @@ def assemble(
         *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
         reads if reads is not None else check_ranking(operations, availability, required),
         *(check_quality(name, quality, required, failed_updates) for name, quality in qualities.items() if quality),
-        *more,
     ]
     for check in checks:
-        check.needs_count &= queries or check.name not in _OF_QUERIES
+        check.needs_count &= queries or Needs.QUERIES not in kind_of(check.name).needs
     verdict = bare_verdict(
         facts=facts,
-        checks=checks,
+        results=[*checks, *more],
         availability=availability,
         outages=outages,
         cuts=cuts,
         faults=faults,
         required=required,
-        void_reasons=void_reasons,
+        stalls=stalls,
     )
     verdict |= {
         "acked_updates": replay.acked_updates,
         "acked_updates_lost": _lost(operations, replay, logs),
         "digests_equal": any(c.name == "digests_equal" and c.passed and c.counted for c in checks),
-        "linearizable": all(c.passed for c in checks if c.name in _LINEARIZABLE) and replay.acked_updates > 0,
+        "linearizable": all(c.passed for c in checks if kind_of(c.name).of_linearizability) and replay.acked_updates > 0,
         "hr_at_10": asdict(hr_at_10) if hr_at_10 else None,
         "ndcg_at_10": asdict(ndcg_at_10) if ndcg_at_10 else None,
         "log": {"agreed_index": audit.agreed_index, "chain": audit.chain, "replayed_to": replay.last_index},
     }
-    return verdict, checks
+    return verdict
 
 
 def bare_verdict(
     facts: RunFacts,
-    checks: Sequence[Check],
+    results: Sequence[Result],
     availability: Availability,
     outages: Sequence[Outage],
     cuts: Sequence[Cut],
     faults: Sequence[FaultRecord],
     required: Requirements,
-    void_reasons: Sequence[str],
+    stalls: Stalls | None,
 ) -> RunVerdict:
     """Return a verdict that claims nothing yet about writes, logs and ranking quality. `assemble` explains the arguments."""
-    void = [*unmet_requirements(cuts, outages, checks, required), *void_reasons]
+    unmet = unmet_requirements(cuts, outages, required, facts.load_us)
+    decision = decide([*unmet, *results], stalls=stalls, origin_us=facts.begin_us).as_json()
     dropped = [cut.unsynced_bytes_dropped for cut in cuts]
     return {
-        "passed": all(check.passed for check in checks) and not void,
-        "void": bool(void),
-        "void_reasons": void,
+        "passed": decision["passed"],
+        "void": decision["void"],
+        "void_reasons": decision["void_reasons"],
+        "void_causes": decision["void_causes"],
+        "checks": decision["checks"],
+        "not_made": decision["not_made"],
         "acked_updates": 0,
         "acked_updates_lost": 0,
         "digests_equal": False,
@@ -307,7 +308,6 @@ def bare_verdict(
         "unsynced_bytes_dropped": None if None in dropped else sum(filter(None, dropped)),
         "hr_at_10": None,
         "ndcg_at_10": None,
-        "checks": [check.as_json() for check in checks],
         "availability": availability.as_json(),
         "log": {},
         "seed": facts.seed,
@@ -318,20 +318,6 @@ def bare_verdict(
         "machine": facts.machine,
         "begin_us": facts.begin_us,
     }
-
-
-_LINEARIZABLE: Final = (
-    "writes_in_log",
-    "results_match",
-    "exactly_once",
-    "refused_stay_out",
-    "answers_match",
-    "chain_values_match",
-    "real_time_order",
-    "places_unique",
-    "chains_agree",
-)
-"""The history is linearizable if all of these checks passed."""
 
 
 def _lost(operations: Sequence[Operation], replay: Replay, logs: Mapping[str, NodeLog]) -> int:

@@ -8,7 +8,7 @@ them, the check has neither passed nor failed, and the run is void. `Stalls.expl
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,7 +17,7 @@ import numpy as np
 
 from sim.check.delay import Delay
 from sim.check.history import HistoryError
-from sim.check.verdict import BUSY_MACHINE, Check, CheckJson, RunVerdict
+from sim.check.reasons import BUSY_MACHINE
 
 STALLS_FILE: Final = "stalls.jsonl"
 SAMPLE_US: Final = 25_000
@@ -194,50 +194,10 @@ def read_stalls(folder: Path) -> Stalls | None:
     return Stalls(samples) if samples else None
 
 
-def excuse(verdict: RunVerdict, of_time: Mapping[str, Check], stalls: Stalls) -> None:
-    """Move each failed check that the stalls explain from `checks` to `not_made`, and make the run void.
-
-    `of_time`: the checks of real time with their delays, by name. No other check is ever excused."""
-    excused: list[CheckJson] = []
-    evidence = ""
-    for check in verdict["checks"]:
-        late = of_time.get(check["name"])
-        if check["passed"] or late is None or len(late.delays) <= late.tolerated:
-            continue
-        unexplained = [delay for delay in late.delays if not stalls.explain(delay)]
-        if len(unexplained) > late.tolerated:
-            measured = stalls.describe(*_longest(unexplained), verdict["begin_us"])
-            check["detail"] += f"; a busy computer does not explain this: {measured}"
-            continue
-        longest = _longest([delay for delay in late.delays if stalls.explain(delay)])
-        measured = f"during the longest delay, {stalls.blame(*longest, verdict['begin_us'])}"
-        reason = f"{BUSY_MACHINE}: {measured}. Found: {check['detail']}"
-        verdict.setdefault("not_made", []).append({"name": check["name"], "reason": reason})
-        excused.append(check)
-        evidence = evidence or measured
-    if excused:
-        verdict["checks"] = [check for check in verdict["checks"] if check not in excused]
-        names = ", ".join(check["name"] for check in excused)
-        verdict["void"] = True
-        verdict["void_reasons"].insert(0, f"{BUSY_MACHINE} for a fair result of {names}: {evidence}")
-
-
-def _longest(delays: Sequence[Delay]) -> tuple[int, int]:
+def longest_span(delays: Sequence[Delay]) -> tuple[int, int]:
     """Return the beginning and the end of the time in which stalls count for the longest of these delays."""
     longest = max(delays, key=lambda delay: delay.end_us - delay.since_us)
     return longest.since_us, longest.end_us
-
-
-def name_busy_machine(verdict: RunVerdict, missed: Mapping[str, tuple[int, int]], stalls: Stalls) -> None:
-    """Add to the reasons of a void run that the machine was busy, if it was so when the run missed something that it needs.
-
-    `missed`: description of such a time, as in `during fault 3` -> its beginning and end."""
-    if any(reason.startswith(BUSY_MACHINE) for reason in verdict["void_reasons"]):
-        return
-    for when, (begin_us, end_us) in missed.items():
-        if stalls.were_frequent(begin_us, end_us):
-            verdict["void_reasons"].append(f"{BUSY_MACHINE} {when}: {stalls.blame(begin_us, end_us, verdict['begin_us'])}")
-            return
 
 
 def stalls_before_abort(folder: Path, begin_us: int) -> list[str]:

@@ -9,7 +9,10 @@ from typing import Final
 
 from rich.text import Text
 
-from sim.check.verdict import BUSY_MACHINE, UNFLUSHED, CheckJson, RunVerdict, checks_not_made, is_empty, sentence
+from sim.check.reasons import STALLED, in_words
+from sim.check.run.catalogue import UNFLUSHED
+from sim.check.run.decision import Decision, decision_of
+from sim.check.verdict import CheckJson, RunVerdict, is_empty, sentence
 from sim.drill.untested import not_checked
 from sim.report.data import later_gaps
 from sim.report.difference import Row
@@ -40,32 +43,36 @@ def wrapped(text: str, width: int, first: str = "") -> Text:
 def summary(verdict: RunVerdict, width: int, all_checks: bool = False) -> Iterator[Text]:
     """Yield the paragraphs that describe a verdict, for a terminal with `width` columns. `all_checks`: also describe each check
     that holds or was not made."""
-    for mark, text in _findings(verdict, all_checks):
+    decision = decision_of(verdict)
+    for mark, text in _findings(verdict, decision, all_checks):
         line = wrapped(text, width, mark.ljust(_MARK_WIDTH))
         line.stylize(_MARKS[mark], 0, len(mark))
         yield line
     # The reasons for a void run stand above already.
-    yield wrapped(sentence(verdict).replace(f", because {'; '.join(verdict['void_reasons'])}.", "."), width)
-    if any(reason.startswith(BUSY_MACHINE) for reason in verdict["void_reasons"]):
+    yield wrapped(sentence(verdict, with_reasons=False), width)
+    if any(reason["code"] in STALLED for reason in decision.void):
         yield wrapped(_ON_A_BUSY_MACHINE if "system" in verdict else f"{_ON_A_BUSY_MACHINE} {_SIMULATE}", width)
     for text in _figures(verdict):
         yield wrapped(text, width)
     if not all_checks:
         # The sentence of a passed run has explained the unflushed writes already.
-        for text in not_checked(verdict, said=[UNFLUSHED] if verdict["passed"] else []):
+        said = [UNFLUSHED] if verdict["passed"] else []
+        if "system" in verdict:
+            said.append("folders_agree")  # nobody expects us to read another program's logs
+        for text in not_checked(decision, said):
             yield wrapped(text, width)
 
 
-def _findings(verdict: RunVerdict, all_checks: bool) -> Iterator[tuple[str, str]]:
+def _findings(verdict: RunVerdict, decision: Decision, all_checks: bool) -> Iterator[tuple[str, str]]:
     """Yield pairs of a mark and a text, the worst first."""
     checks = [check for check in verdict["checks"] if not is_empty(check)]
     yield from (("FAILED", _described(check, all_checks)) for check in checks if not check["passed"])
     # A busy machine comes first, because it explains the other reasons.
-    for reason in sorted(verdict["void_reasons"], key=lambda reason: not reason.startswith(BUSY_MACHINE)):
-        yield "VOID", reason
+    for reason in sorted(decision.void, key=lambda reason: reason["code"] not in STALLED):
+        yield "VOID", in_words(reason)
     if all_checks:
         yield from (("holds", _described(check, counted=True)) for check in checks if check["passed"])
-        yield from (("not made", f"{check['name']}: {check['reason']}") for check in checks_not_made(verdict))
+        yield from (("not made", f"{check.name}: {in_words(check.why)}") for check in decision.not_made)
     yield from (("adapter", text) for text in _adapter_errors(verdict, all_checks))
     if verdict["passed"]:
         hint = "" if all_checks else "; --checks and the report list them"

@@ -14,8 +14,9 @@ from typing import Final
 
 from node.admin.errors import ClusterError
 from sim import invocation
+from sim.check.run.catalogue import kind_of
 from sim.drill.explore.exploration import Exploration, Finding
-from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs, is_of_safety
+from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs
 from sim.drill.explore.schedules import Event, Values, events_of, with_events
 from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
@@ -119,7 +120,11 @@ class Campaign:
         finding = next((one for one in findings if one.check == check), None)
         if finding is None:
             finding = Finding(
-                check=check, safety=is_of_safety(check), seeds=[outcome.seed], detail=detail, while_shrinking=while_shrinking
+                check=check,
+                safety=not kind_of(check).of_time,
+                seeds=[outcome.seed],
+                detail=detail,
+                while_shrinking=while_shrinking,
             )
             findings.append(finding)
             findings.sort(key=lambda one: not one.safety)

@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.check.assertable import Assertable
+from sim.check.run.catalogue import UNSYNCED
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
 from sim.drill.explore.schedules import CUT
-from sim.drill.untested import UNSYNCED, never_tested
+from sim.drill.untested import never_tested
 
 RUN_NOT_POSSIBLE: Final = 3
 """The exit code."""
@@ -84,7 +85,7 @@ class Exploration(Assertable):
     def not_tested(self) -> list[str]:
         """A sentence for each thing that no run has tested, although a reader might think so."""
         made = {check for run in self.runs for check in run.tested}
-        return [*never_tested((run.untested for run in self.runs), made), *self._untested_time_outs()]
+        return [*never_tested((run.untested_causes for run in self.runs), made), *self._untested_time_outs()]
 
     def _judged(self) -> list[Outcome]:
         return [run for run in self.runs if run.outcome in ("passed", "failed")]

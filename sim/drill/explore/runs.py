@@ -15,11 +15,12 @@ from typing import Any, Final
 from node.admin.errors import ClusterError
 from node.formats import take_version
 from sim.check.assertable import Assertable
-from sim.check.verdict import FAILED, PASSED, RunVerdict, exit_code
-from sim.drill.delays import OF_TIME
+from sim.check.reasons import Reason, because
+from sim.check.run.decision import decision_of
+from sim.check.verdict import RunVerdict
 from sim.drill.explore.schedules import CUT, Values
 from sim.drill.run import DrillOptions, carry_out, make_folder
-from sim.drill.untested import made_in, untested_in
+from sim.drill.untested import made_in, never_tested, untested_in
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
@@ -52,7 +53,8 @@ class Outcome(Assertable):
     command: str = ""
     tested: list[str] = field(default_factory=list)
     untested: dict[str, str] = field(default_factory=dict)
-    """See `made_in` and `untested_in`."""
+    untested_causes: dict[str, Reason] = field(default_factory=dict)
+    """See `made_in` and `untested_in`. `untested` has the same reasons as sentences."""
     served_without: list[str] = field(default_factory=list)
     """As in the verdict."""
     longest_fault_s: float = 0.0
@@ -93,7 +95,7 @@ class Runs:
         with contextlib.suppress(FileNotFoundError):
             for line in (self.folder / RUNS).read_bytes().splitlines():
                 with contextlib.suppress(ValueError, TypeError):  # a line that an interruption has torn; its run is repeated
-                    known = Outcome(**json.loads(line))
+                    known = _with_causes(Outcome(**json.loads(line)))
                     self._known[known.name] = known
 
     def run(self, name: str, values: Values, seed: int) -> Outcome:
@@ -129,30 +131,33 @@ class Runs:
             os.fsync(rows.fileno())
 
 
-def is_of_safety(check: str) -> bool:
-    """Return whether a check is about wrong results, and not about late or missing ones."""
-    return check not in OF_TIME
+def _with_causes(stored: Outcome) -> Outcome:
+    """Release 0.5.0 stored only sentences, all of the form "Not tested: ..., because ...."."""
+    for name, sentence in stored.untested.items():
+        stored.untested_causes.setdefault(name, because("quoted", text=sentence.partition(", because ")[2].removesuffix(".")))
+    return stored
 
 
 def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
-    failed = [check for check in verdict["checks"] if not check["passed"]]
-    failed.sort(key=lambda check: not is_of_safety(check["name"]))
-    harmless = [reason for reason in verdict["void_reasons"] if reason.startswith("cut ") and "could do no harm" in reason]
+    decision = decision_of(verdict)
+    untested = untested_in(decision)
+    harmless = [reason for reason in decision.void if reason["code"] == "harmless_cut"]
     lengths_us = [fault["until_us"] - fault["at_us"] for fault in verdict["faults"] if fault["bit"]]
     lengths_us += [cut["restored_at_us"] - cut["at_us"] for cut in verdict["cuts"] if cut["restored_at_us"]]
     return Outcome(
         name=name,
         seed=verdict["seed"],
         scenario=text,
-        outcome={PASSED: "passed", FAILED: "failed"}.get(exit_code(verdict), "void"),
-        failed={check["name"]: check["detail"] for check in failed},
+        outcome=decision.outcome,
+        failed={check.name: check.detail for check in decision.failed},
         reasons=verdict["void_reasons"],
         effective=[CUT] * (len(verdict["cuts"]) - len(harmless)) + [one["kind"] for one in verdict["faults"] if one["bit"]],
         beyond_promise=verdict.get("beyond_promise", ""),
         acknowledged_writes=verdict["acked_updates"],
         command=verdict["command"],
-        tested=made_in(verdict),
-        untested=untested_in(verdict),
+        tested=made_in(decision),
+        untested={name: never_tested([{name: why}])[0] for name, why in untested.items()},
+        untested_causes=untested,
         served_without=verdict.get("served_without", []),
         longest_fault_s=round(max(lengths_us, default=0) / 1e6, 1),
     )

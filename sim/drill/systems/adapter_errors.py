@@ -63,7 +63,14 @@ class AdapterErrors:
             place = traceback.extract_tb(error.__traceback__)[-1]
             example += f" ({place.filename.rpartition('/')[2]}, line {place.lineno})"
         first = AdapterErrorRecord(
-            method=method, example=example, count=0, nodes=[], returned=0, bug=bug, refusal=isinstance(error, Refused)
+            method=method,
+            type=type(error).__name__,
+            example=example,
+            count=0,
+            nodes=[],
+            returned=0,
+            bug=bug,
+            refusal=isinstance(error, Refused),
         )
         with self._lock:
             row = self._errors.setdefault((method, type(error).__name__, bug), first)

@@ -2,53 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from sim.check.reasons import Reason, because
 from sim.check.records import AdapterErrorRecord
-from sim.check.verdict import Check, NotMade
+from sim.check.run.catalogue import Needs, kind_of, needing
+from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.systems.adapter_errors import ReturnedFalse
 
-_READS: Final = ("general_linearizable", "reads_were_written")
-_KEPT: Final = ("writes_kept", "overwrites_kept", "replicas_complete", "refused_stay_out")
-_TIMES: Final = ("write_outages", "progress_during_faults", "progress_after_heals", "went_to_its_end")
-_BLINDS: Final[Mapping[str, Sequence[str]]] = {
-    "connect": (*_READS, *_KEPT, *_TIMES),
-    "write": (*_READS, *_KEPT, *_TIMES),
-    "read": (*_READS, "went_to_its_end"),
-    "compare_and_set": _READS,
-    "leads": (),
+_PROVIDES: Final = {
+    "connect": Needs.WRITE | Needs.READ,
+    "write": Needs.WRITE,
+    "read": Needs.READ,
+    "compare_and_set": Needs.COMPARE_AND_SET,
+    "leads": Needs.NOTHING,
 }
-"""Method -> the checks that rely on it. A bug in `leads` may send a fault to the wrong node, and so spoils the whole run. The
-other methods are repeated until they succeed, or, as `close`, influence no check."""
+"""The methods without which a run is void. No check needs `leads`, but a bug in it may send a fault to the wrong node. The other
+methods are repeated until they succeed, or, as `close`, influence no check."""
 
 
-def weigh_adapter_errors(
-    results: Sequence[Check | NotMade], errors: Sequence[AdapterErrorRecord], void: list[str]
-) -> list[Check | NotMade]:
-    """Return the results, with every blinded check as not made. Adds to `void`."""
-    blinded: dict[str, str] = {}
-    unused: dict[str, NotMade] = {}
+def weigh_adapter_errors(results: Iterable[Result], errors: Sequence[AdapterErrorRecord]) -> Iterator[Result]:
+    """Yield the results, with every blinded check as not made."""
+    blinded: dict[str, Reason] = {}
     for error in errors:
         method = error["method"]
-        if method not in _BLINDS or (error["returned"] and not error["bug"]):
+        if method not in _PROVIDES or (error["returned"] and not error["bug"]):
             continue
-        problem = "has a bug" if error["bug"] else "never succeeded"
-        reason = f"the adapter's `{method}` {problem}: {error['example']}"
-        if method == "compare_and_set" and error["example"].startswith("NotImplementedError"):
-            unused[method] = NotMade(name=method, reason=reason)  # a subclass has switched it off
-            continue
-        void.append(reason)
-        blinded = dict.fromkeys(_BLINDS[method], reason) | blinded
-    doubt = next((error["example"] for error in errors if error["example"].startswith(ReturnedFalse.__name__)), "")
-    weighed: list[Check | NotMade] = []
-    for result in results:
-        # A call that raises has an unknown outcome, so a loss or a stale read is real all the same. A pause may not be.
-        if isinstance(result, Check) and result.name in blinded and (result.passed or result.name in _TIMES):
-            weighed.append(NotMade(name=result.name, reason=blinded[result.name]))
-        elif isinstance(result, Check) and doubt and not result.passed and result.name in (*_KEPT, *_READS):
-            void.append(f"{result.name} may have failed because of the adapter's `write` ({doubt})")
-            weighed.append(NotMade(name=result.name, reason=f"{doubt}. Found: {result.detail}"))
+        why = because("adapter_bug" if error["bug"] else "adapter_never_succeeded", method=method, example=error["example"])
+        if method == "compare_and_set" and error.get("type") == NotImplementedError.__name__:
+            yield NotMade(method, why)  # a subclass has switched it off
         else:
-            weighed.append(result)
-    return [*weighed, *unused.values()]
+            yield Void(why)
+            blinded = dict.fromkeys(needing(_PROVIDES[method]), why) | blinded
+
+    doubt = next((error for error in errors if error.get("type") == ReturnedFalse.__name__), None)
+    for result in results:
+        if not isinstance(result, Check):
+            yield result
+            continue
+        kind = kind_of(result.name)
+        # A call that raises has an unknown outcome, so a loss or a stale read is real all the same. A pause may not be.
+        if result.name in blinded and (result.passed or kind.of_time):
+            yield NotMade(result.name, blinded[result.name])
+        elif doubt and not result.passed and Needs.WRITE in kind.needs and not kind.of_time:
+            yield Void(because("adapter_doubted", check=result.name, example=doubt["example"]))
+            yield NotMade(result.name, because("doubtful_failure", example=doubt["example"], detail=result.detail))
+        else:
+            yield result

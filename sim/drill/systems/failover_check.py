@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from sim.check.reasons import because
 from sim.check.records import FailoverRecord
-from sim.check.verdict import FAILED_OVER, Check, NotMade
+from sim.check.run.catalogue import FAILED_OVER
+from sim.check.verdict import Check, NotMade, Result, Void
 
 
-def check_failovers(records: Sequence[FailoverRecord], void: list[str]) -> Iterator[Check | NotMade]:
-    """Yield nothing if no cut or fault concerned the leader. Adds to `void` if one was meant to cause a failover, and did not."""
+def check_failovers(records: Sequence[FailoverRecord]) -> Iterator[Result]:
+    """Yield nothing if no cut or fault concerned the leader. The run is void if a failover that was due did not happen."""
     yield from _check_service_of_the_rest([record for record in records if "without" in record])
     records = [record for record in records if "without" not in record]
     done = [record for record in records if record["successor"] is not None]
@@ -17,12 +19,12 @@ def check_failovers(records: Sequence[FailoverRecord], void: list[str]) -> Itera
     for record in missed:
         # After one failover, a scenario may well go on with short faults. One that waits for a failover always needs it.
         if record["required"] and (record["awaited"] or not done):
-            void.append(f"no failover was tested by {_describe_miss(record)}")
+            yield Void(because("no_failover", misses=_describe_miss(record)))
     if done:
         texts = [*map(_describe_failover, done), *(f"none in {_describe_miss(record)}" for record in missed)]
         yield Check(FAILED_OVER, True, "; ".join(texts), len(done))
     elif missed:
-        yield NotMade(name=FAILED_OVER, reason=f"no failover was tested by {'; nor by '.join(map(_describe_miss, missed))}")
+        yield NotMade(FAILED_OVER, because("no_failover", misses="; nor by ".join(map(_describe_miss, missed))))
 
 
 def served_without(records: Sequence[FailoverRecord]) -> list[str]:
@@ -45,7 +47,7 @@ def _check_service_of_the_rest(records: Sequence[FailoverRecord]) -> Iterator[Ch
     if served:
         yield Check("others_served", True, "; ".join([*served, *unserved]), len(served))
     elif unserved:
-        yield NotMade(name=FAILED_OVER, reason="; ".join(unserved))
+        yield NotMade(FAILED_OVER, because("others_did_not_serve", misses="; ".join(unserved)))
 
 
 def _describe_failover(record: FailoverRecord) -> str:

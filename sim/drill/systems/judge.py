@@ -9,6 +9,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from sim.check.reasons import because, in_words
 from sim.check.records import nodes_of
 from sim.check.run.all_checks import bare_verdict
 from sim.check.run.availability import (
@@ -19,9 +20,10 @@ from sim.check.run.availability import (
     time_to_first,
     write_outages,
 )
-from sim.check.verdict import UNFLUSHED, Check, NotMade, RunVerdict, write_verdict
+from sim.check.run.catalogue import LINEARIZABLE, UNFLUSHED, UNSYNCED, Needs, kind_of, needing
+from sim.check.run.stalls import read_stalls
+from sim.check.verdict import Check, NotMade, Result, RunVerdict, Void, write_verdict
 from sim.drill import judge as own
-from sim.drill.delays import weigh_stalls
 from sim.drill.judge import RecordedRun
 from sim.drill.quorum import Quorum
 from sim.drill.systems.blinded import weigh_adapter_errors
@@ -35,9 +37,6 @@ from sim.scenario.scenario import Scenario
 
 RECENT_US: Final = 2_000_000
 """A cut tests durability only if a write was acknowledged at most this long before it."""
-_NEED_INTACT_MAJORITY: Final = ("writes_kept", "overwrites_kept", "general_linearizable", "all_recovered")
-
-_Result = Check | NotMade
 
 
 def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda message: None) -> RunVerdict:
@@ -49,55 +48,51 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     acked, lost = kept.acknowledged, kept.lost
     acks = acknowledgements(operations)
     outages = write_outages(operations, [cut.at_us for cut in cuts], effects_end_us=ends_of_effects(cuts, facts["faults"]))
-    void = own.reasons_for_void(run, scenario)
-    results: list[_Result] = []
+    results: list[Result] = [*own.reasons_for_void(run, scenario)]
     quorum = Quorum(facts, scenario, repairs=False)
     beyond = quorum.statement(of_cuts_alone=False)
     damaged = sorted(
         {node for fault in facts["faults"] if fault["kind"] == "damage" and fault["bit"] for node in nodes_of(fault)}
     )
     if acked and 2 * len(damaged) >= len(facts["nodes"]):
-        why = f"the files of {', '.join(damaged)} were damaged, and no majority was intact"
-        beyond = f"Only safety was demanded, because {why}: data may be lost, but no wrong value may be returned."
+        why = because("majority_damaged", nodes=damaged)
+        beyond = f"Only safety was demanded, because {in_words(why)}: data may be lost, but no wrong value may be returned."
         results += [check_values_alone(run), _check_surprises(run)]
-        results += [_not_made(name, why) for name in _NEED_INTACT_MAJORITY]
+        results += [NotMade(name, why) for name in needing(Needs.INTACT_MAJORITY)]
     elif acked:
         say("checking linearizability, key by key")
-        results += kept.checks(void)
-        results += check_reads(run, void, [label for episode in quorum.beyond for label in episode.labels])
-        results += _check_course(run, scenario, kept.agreement, void)
-        results += check_failovers(facts.get("failovers", []), void)
+        results += kept.checks()
+        results += check_reads(run, [label for episode in quorum.beyond for label in episode.labels])
+        results += _check_course(run, scenario, kept.agreement)
+        results += check_failovers(facts.get("failovers", []))
         results += _check_times(run, scenario, check_outages(outages, scenario.require))
-        results += _check_exposure(run, scenario, acks, void)
+        results += _check_exposure(run, scenario, acks)
     else:
         errors = Counter(o.error for o in operations if o.error and o.client.startswith(WRITER)).most_common(1)
-        why = "; ".join([*(error for error, _ in errors), *facts["surprises"]]) or "none was sent"
-        void.insert(0, f"the system acknowledged no write ({why})")
-        results += [_not_made(name, "no write was acknowledged") for name in ("writes_kept", "general_linearizable")]
-    results = weigh_adapter_errors(results, facts.get("adapter_errors", []), void)
-    results += _out_of_reach(run, scenario)
-    checks = [result for result in results if isinstance(result, Check)]
+        seen = "; ".join([*(error for error, _ in errors), *facts["surprises"]]) or "none was sent"
+        results.insert(0, Void(because("system_never_wrote", errors=seen)))
+        results += [NotMade(name, because("no_write")) for name in ("writes_kept", LINEARIZABLE)]
+    results = [*weigh_adapter_errors(results, facts.get("adapter_errors", [])), *_out_of_reach(run, scenario)]
     availability = rank_availability(operations, {node: place["domain"] for node, place in facts["nodes"].items()})
     verdict = bare_verdict(
         facts=own.facts_of(run, scenario),
-        checks=checks,
+        results=results,
         availability=availability,
         outages=outages,
         cuts=cuts,
         faults=facts["faults"],
         required=scenario.require,
-        void_reasons=void,
+        stalls=read_stalls(folder),
     )
     served = own.goodput_of(run, scenario)
     own.add_description(verdict, run, scenario, served)
-    passed = {check.name: check.passed for check in checks}
+    passed = {check["name"]: check["passed"] for check in verdict["checks"]}
     verdict |= {
         "acked_updates": len(acked),
         "acked_updates_lost": len(lost) if "writes_kept" in passed else 0,
         "linearizable": not lost and passed.get("overwrites_kept", True) and passed.get("general_linearizable", False),
         "protocol": facts["system"]["name"],
         "system": facts["system"],
-        "not_made": [result for result in results if not isinstance(result, Check)],
         "recovery_ms": [None if wait is None else round(wait / 1000, 1) for wait in _recoveries_us(run, acks)],
         "adapter_errors": facts.get("adapter_errors", []),
     }
@@ -105,13 +100,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         verdict["served_without"] = away
     if beyond:
         verdict["beyond_promise"] = beyond
-    weigh_stalls(verdict, checks, folder, facts, scenario.require)
     write_verdict(verdict, folder)
     return verdict
-
-
-def _not_made(name: str, reason: str) -> NotMade:
-    return {"name": name, "reason": reason}
 
 
 def _recoveries_us(run: RecordedRun, acks: Sequence[int]) -> list[int | None]:
@@ -119,34 +109,29 @@ def _recoveries_us(run: RecordedRun, acks: Sequence[int]) -> list[int | None]:
     return [None if cut.restored_at_us is None else time_to_first(acks, cut.restored_at_us) for cut in run.cuts]
 
 
-def _check_exposure(run: RecordedRun, scenario: Scenario, acks: Sequence[int], void: list[str]) -> Iterator[NotMade]:
-    """List the cuts that had no recent write to lose. Adds to `void` if the cuts or the faults could do no harm."""
+def _check_exposure(run: RecordedRun, scenario: Scenario, acks: Sequence[int]) -> Iterator[Result]:
+    """List the cuts that had no recent write to lose. The run is void if the cuts or the faults could do no harm."""
     cuts, faults = run.cuts, run.facts["faults"]
 
     def written(begin_us: int, end_us: int) -> bool:
         return bisect_right(acks, end_us) > bisect_right(acks, begin_us)
 
-    idle = [str(number) for number, cut in enumerate(cuts, 1) if not written(cut.at_us - RECENT_US, cut.at_us)]
+    idle = [number for number, cut in enumerate(cuts, 1) if not written(cut.at_us - RECENT_US, cut.at_us)]
     if cuts and len(idle) == len(cuts):
-        void.append("no write was acknowledged shortly before any cut")
+        yield Void(because("idle_before_all_cuts"))
     elif idle:
-        yield _not_made("loss_at_every_cut", f"no write was acknowledged shortly before cut {', '.join(idle)}")
+        yield NotMade("loss_at_every_cut", because("idle_before_cuts", cuts=idle))
     if all(cut.after_recovery for cut in scenario.cuts):
         for number, (earlier, cut) in enumerate(pairwise(cuts), 2):
             restored_us = earlier.restored_at_us or cut.at_us
             if restored_us < cut.at_us and not written(restored_us, cut.at_us):
-                void.append(f"cut {number} came before the system had recovered from the one before. {_more_time(run)}")
+                yield Void(because("cut_too_early", cut=number, limit_s=run.facts["system"].get("recovery_s") or RECOVERY_S))
                 break
     if faults and not any(written(fault["at_us"] - RECENT_US, fault["until_us"]) for fault in faults):
-        void.append("no write was acknowledged during any fault, or shortly before")
+        yield Void(because("idle_during_faults"))
 
 
-def _more_time(run: RecordedRun) -> str:
-    limit_s = run.facts["system"].get("recovery_s") or RECOVERY_S
-    return f"To allow more than {limit_s:g} s, set `recovery_s` in the system's class"
-
-
-def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> _Result:
+def _check_recovery(run: RecordedRun, agreement: Agreement) -> list[Result]:
     """To need more than the default time is no failure: the system has promised nothing about it."""
     name, count, limit_s = "all_recovered", len(run.facts["nodes"]), run.facts["system"].get("recovery_s")
     late = list(agreement.late)
@@ -155,20 +140,19 @@ def _check_recovery(run: RecordedRun, agreement: Agreement, void: list[str]) -> 
             if wait_us is not None and wait_us > limit_s * 1e6:
                 late.append(f"writes resumed {wait_us / 1e6:.1f} s after the end of cut {number}")
     if agreement.failures:
-        return Check(name, False, "; ".join([*agreement.failures, *late]), count, delays=own.wait_for_recovery(run.facts))
+        return [Check(name, False, "; ".join([*agreement.failures, *late]), count, delays=own.wait_for_recovery(run.facts))]
     if agreement.adapter_bug:
-        return _not_made(name, agreement.adapter_bug)
+        return [NotMade(name, because("quoted", text=agreement.adapter_bug))]
     if not late:
         damaged = [node for node, about in run.facts["nodes"].items() if about.get("disk")]
         silent = [node for node in damaged if not run.facts["read_back"][node]["complete"]]
         but = f", but for {', '.join(silent)}, whose files were damaged" if silent else ""
-        return Check(name, True, f"every node serves again{but}", count)
+        return [Check(name, True, f"every node serves again{but}", count)]
     if limit_s is not None:
         detail = f"not within `recovery_s`, {limit_s:g} s: {'; '.join(late)}"
-        return Check(name, False, detail, count, delays=own.wait_for_recovery(run.facts))
-    reason = f"the time for the recovery ran out before the nodes agreed: {'; '.join(late)}. {_more_time(run)}"
-    void.append(reason)
-    return _not_made(name, reason)
+        return [Check(name, False, detail, count, delays=own.wait_for_recovery(run.facts))]
+    why = because("recovery_unfinished", late="; ".join(late), limit_s=RECOVERY_S)
+    return [Void(why), NotMade(name, why)]
 
 
 def _check_surprises(run: RecordedRun) -> Check:
@@ -176,32 +160,31 @@ def _check_surprises(run: RecordedRun) -> Check:
     return Check("no_surprise", not surprises, "; ".join(surprises) or "no node process ended unexpectedly", events)
 
 
-def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement, void: list[str]) -> Iterator[_Result]:
-    yield _check_recovery(run, agreement, void)
+def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement) -> Iterator[Result]:
+    yield from _check_recovery(run, agreement)
     yield _check_surprises(run)
     if scenario.stop.in_time:
         yield own.check_not_stopped(run, scenario)
 
 
-def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[_Result]:
-    limits = run.facts["system"]["time_limits"]
-    reason = "no limit is set for this system (state [require] {} in a scenario of your own)"
-    if run.cuts:
-        yield outages if "max_outage_ms" in limits else _not_made("write_outages", reason.format("max_outage_ms"))
+def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[Result]:
+    checks = [outages] if run.cuts else []
     if scenario.faults:
-        for check in own.check_progress(run, scenario):
-            yield check if "max_progress_ms" in limits else _not_made(check.name, reason.format("max_progress_ms"))
+        checks += own.check_progress(run, scenario)
+    for check in checks:
+        (key,) = kind_of(check.name).keys
+        yield check if key in run.facts["system"]["time_limits"] else NotMade(check.name, because("no_limit", key=key))
 
 
 def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
     system = run.facts["system"]
     if scenario.cuts and system["no_loss"]:
-        yield _not_made("loss_of_unsynced_data", f"no unsynced data was dropped: {system['no_loss']}")
+        yield NotMade(UNSYNCED, because("only_killed", why=system["no_loss"]))
     elif any(not cut.network for cut in scenario.cuts):
-        yield _not_made(UNFLUSHED, "a drill's cut keeps what O_DIRECT wrote without a flush (the crash test loses it)")
+        yield NotMade(UNFLUSHED, because("unflushed_kept"))
     if any(cut.trap for cut in scenario.cuts):
-        yield _not_made("cut_between_write_and_fsync", "a cut cannot wait for this moment in another program")
+        yield NotMade("cut_between_write_and_fsync", because("no_trap"))
     for name, required in (("answered_in_time", scenario.require.min_in_time), ("fresh_again", scenario.require.max_recovery_s)):
         if required:
-            yield _not_made(name, "it is about rank requests")
-    yield _not_made("folders_agree", "the logs and the state of another program cannot be read")
+            yield NotMade(name, because("no_rank_requests"))
+    yield NotMade("folders_agree", because("foreign_files"))

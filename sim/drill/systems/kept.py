@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from sim.check.formats.own import as_texts
 from sim.check.general import CAS, READ, Op
-from sim.check.verdict import Check, NotMade
+from sim.check.reasons import Reason, because
+from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import RecordedRun
 from sim.drill.systems.load import WRITER, key_of
 from sim.drill.systems.read_back import Agreement, ReadBack
@@ -30,32 +31,32 @@ class KeptWrites:
             Agreement(**run.facts["agreement"]) if "agreement" in run.facts else Agreement(failures=run.facts["behind"])
         )
         self.blind = self._why_blind()
-        """Why the reading shows neither a loss nor that there is none; empty if it can show one."""
+        """Why the reading shows neither a loss nor that there is none; None if it can show one."""
         self.lost: set[str] = set()
         """The unique keys that no node has."""
         if not self.blind:
             self.lost = set(self.acknowledged).intersection(*(found.missing for found in self._read.values()))
 
-    def _why_blind(self) -> str:
+    def _why_blind(self) -> Reason | None:
         if self.agreement.adapter_bug:
-            return self.agreement.adapter_bug
+            return because("quoted", text=self.agreement.adapter_bug)
         if not self._read:
-            return "no node could be read at the end"
+            return because("no_node_read")
         # A node that is still recovering may have what the others lack, unless the system has gone on without it.
         unread = [node for node, found in self._readings.items() if not found.complete and not found.refuses]
         if unread and not any(found.current for found in self._read.values()):
-            return f"{', '.join(unread)} could not be read"
-        return ""
+            return because("nodes_unread", nodes=unread)
+        return None
 
-    def checks(self, void: list[str]) -> Iterator[Check | NotMade]:
-        """Yield the result of each check. A failure stands in any case, but a pass needs nodes that agree. Adds to `void`."""
+    def checks(self) -> Iterator[Result]:
+        """Yield the result of each check. A failure stands in any case, but a pass needs nodes that agree."""
         if self.blind:
-            void.append(f"the acknowledged writes could not be read back: {self.blind}")
-            yield from (NotMade(name=name, reason=self.blind) for name in ("writes_kept", "overwrites_kept"))
+            yield Void(because("not_read_back", why=self.blind))
+            yield from (NotMade(name, self.blind) for name in ("writes_kept", "overwrites_kept"))
             return
-        for result in (self._unique_keys(), self._overwrites(void), *self._replicas(), *self._refusals()):
+        for result in (self._unique_keys(), *self._overwrites(), *self._replicas(), *self._refusals()):
             if isinstance(result, Check) and result.passed and self.agreement.obstacle:
-                yield NotMade(name=result.name, reason=f"the nodes never agreed: {self.agreement.obstacle}")
+                yield NotMade(result.name, because("no_agreement", obstacle=self.agreement.obstacle))
             else:
                 yield result
 
@@ -82,18 +83,17 @@ class KeptWrites:
             detail += f". More may be lost, because the nodes never agreed: {self.agreement.obstacle}"
         return Check("writes_kept", False, detail + self._trade_off(), count)
 
-    def _overwrites(self, void: list[str]) -> Check | NotMade:
+    def _overwrites(self) -> list[Result]:
         name = "overwrites_kept"
         if "agreement" not in self._run.facts:
-            return NotMade(name=name, reason="the release that made this run did not read overwritten keys back")
+            return [NotMade(name, because("overwrites_unread"))]
         changes: dict[str, list[Op]] = defaultdict(list)
         for op in as_texts([o for o in self._run.operations if not o.client.startswith(WRITER)]):
             if op.kind != READ:
                 changes[str(op.key)].append(op)
         overwritten = {key: ops for key, ops in changes.items() if sum(op.returned is not None for op in ops) > 1}
         if not overwritten:
-            void.append("no overwrite was acknowledged")
-            return NotMade(name=name, reason="no overwrite was acknowledged")
+            return [Void(because("no_overwrite")), NotMade(name, because("no_overwrite"))]
         problems = []
         for key, ops in overwritten.items():
             values = [found.overwritten.get(key) for found in self._read.values()]
@@ -105,9 +105,9 @@ class KeptWrites:
                 problems.append(f"two compare-and-sets of {key} have both replaced {twice!r}")
         count = len(overwritten)
         if not problems:
-            return Check(name, True, f"all {count:,} overwritten keys have their last acknowledged values", count)
+            return [Check(name, True, f"all {count:,} overwritten keys have their last acknowledged values", count)]
         detail = f"{len(problems):,} of {count:,} overwritten keys have lost an acknowledged write: {problems[0]}"
-        return Check(name, False, detail + self._trade_off(), count)
+        return [Check(name, False, detail + self._trade_off(), count)]
 
     def _replicas(self) -> Iterator[Check | NotMade]:
         name, read = "replicas_complete", self._read
@@ -118,10 +118,9 @@ class KeptWrites:
         if differences := self._differences():
             yield Check(name, False, "; ".join(differences), count)
         elif not self._run.facts["system"].get("reads_own_copy"):
-            reason = "the adapter does not declare `reads_own_copy`, so one node may have answered for all"
-            yield NotMade(name=name, reason=reason)
+            yield NotMade(name, because("copies_unknown"))
         elif unread := [node for node in self._readings if node not in read]:
-            yield NotMade(name=name, reason=f"{', '.join(unread)} could not be read")
+            yield NotMade(name, because("nodes_unread", nodes=unread))
         else:
             yield Check(name, True, f"all {len(read)} nodes have the same keys and values", count)
 

@@ -11,29 +11,29 @@ from sim.check.formats.own import as_texts
 from sim.check.general import READ, Op, Outcome, check_history, describe
 from sim.check.general.operations import without_unseen
 from sim.check.history import Operation
+from sim.check.reasons import Reason, because
 from sim.check.records import nodes_of
-from sim.check.verdict import Check, NotMade
+from sim.check.run.catalogue import LINEARIZABLE
+from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import GENERAL_S, RecordedRun
 from sim.drill.systems.kept import TRADE_OFF
 from sim.drill.systems.load import OVERWRITER, WRITER, key_of
 
-LINEARIZABLE: Final = "general_linearizable"
 _STOPPING: Final = ("kill", "pause", "damage")
 
 
-def check_reads(run: RecordedRun, void: list[str], without_quorum: Container[str] = ()) -> Iterator[Check | NotMade]:
-    """Check linearizability, or else that reads return written values. Adds to `void` if a check is due and cannot be made.
+def check_reads(run: RecordedRun, without_quorum: Container[str] = ()) -> Iterator[Result]:
+    """Check linearizability, or else that reads return written values. The run is void if a check is due and cannot be made.
     `without_quorum`: the labels of the faults during which no register could be changed."""
     system = run.facts["system"]
     operations = _on_registers(run)
     ops = without_unseen(as_texts(operations))
     if system.get("stale_reads_allowed"):
-        yield NotMade(name=LINEARIZABLE, reason="--allow-stale-reads was given")
+        yield NotMade(LINEARIZABLE, because("stale_reads_allowed"))
     elif not system["linearizable"] and not any(fault["kind"] == "partition" for fault in run.facts["faults"]):
-        reason = "the system does not promise it; a scenario with a partition checks it all the same"
-        yield NotMade(name=LINEARIZABLE, reason=reason)
+        yield NotMade(LINEARIZABLE, because("not_promised"))
     else:
-        yield _check_linearizable(run, operations, ops, void, without_quorum)
+        yield from _check_linearizable(run, operations, ops, without_quorum)
         return
     yield _check_values(ops)
 
@@ -64,7 +64,7 @@ def _check_values(ops: Sequence[Op]) -> Check | NotMade:
     written = {(op.key, op.value) for op in ops if op.kind != READ}
     reads = [op for op in ops if op.kind == READ and op.value is not None]
     if not reads:
-        return NotMade(name=name, reason="no read of a register returned a value")
+        return NotMade(name, because("no_value_read"))
     if invented := [op for op in reads if (op.key, op.value) not in written]:
         detail = f"{len(invented):,} reads returned a value that was not written: {invented[0].key} was {invented[0].value!r:.80}"
         return Check(name, False, detail, len(reads))
@@ -72,51 +72,48 @@ def _check_values(ops: Sequence[Op]) -> Check | NotMade:
 
 
 def _check_linearizable(
-    run: RecordedRun, operations: Sequence[Operation], ops: list[Op], void: list[str], without_quorum: Container[str]
-) -> Check | NotMade:
+    run: RecordedRun, operations: Sequence[Operation], ops: list[Op], without_quorum: Container[str]
+) -> list[Result]:
     verdict = check_history(ops, GENERAL_S)
     if verdict.failure is not None and verdict.failure.failed is not None:
         op = ops[verdict.failure.failed]
         node = next(o.node for o in operations if o.client == op.process)
         at_s = (op.invoke - run.facts["begin_us"]) / 1e6
         detail = f"{op.key} is not linearizable: no order explains {describe(op)} on {node} at {at_s:.3f} s"
-        return Check(LINEARIZABLE, False, detail + ("" if run.facts["system"]["linearizable"] else TRADE_OFF), len(ops))
+        return [Check(LINEARIZABLE, False, detail + ("" if run.facts["system"]["linearizable"] else TRADE_OFF), len(ops))]
+    blind = _why_blind(run, operations)
     if verdict.outcome is Outcome.UNDECIDED:
-        reason = f"the search for an order did not end: {next(cell.reason for cell in verdict.cells if cell.reason)}"
-    else:
-        reason = _why_blind(run, operations)
-    if reason:
-        void.append(reason)
-        return NotMade(name=LINEARIZABLE, reason=reason)
+        blind = because("search_unfinished", why=next(cell.reason for cell in verdict.cells if cell.reason))
+    if blind:
+        return [Void(blind), NotMade(LINEARIZABLE, blind)]
     tested, untested = _isolations(run, operations, without_quorum)
     if untested:
-        if not tested:
-            void.append(f"no stale read was possible: {untested[0]}")
-        return NotMade(name=LINEARIZABLE, reason=f"no violation was found, but {'; '.join(untested)}")
+        not_made = NotMade(LINEARIZABLE, because("no_violation_but", why=untested))
+        return [not_made] if tested else [Void(because("no_stale_read_possible", why=untested[0])), not_made]
     if _silent_during_faults(run, operations):
-        return NotMade(name=LINEARIZABLE, reason="no violation was found, but no read was answered during any fault")
+        return [NotMade(LINEARIZABLE, because("no_violation_but", why=[because("silent_during_faults")]))]
     detail = f"{len(ops):,} operations on {len(verdict.cells)} registers are linearizable"
-    return Check(LINEARIZABLE, True, "; ".join([detail, *tested]), len(ops))
+    return [Check(LINEARIZABLE, True, "; ".join([detail, *tested]), len(ops))]
 
 
-def _why_blind(run: RecordedRun, operations: Sequence[Operation]) -> str:
-    """Return why the history could not have shown a violation; empty if it could."""
+def _why_blind(run: RecordedRun, operations: Sequence[Operation]) -> Reason | None:
+    """Return why the history could not have shown a violation; None if it could."""
     reads = [o for o in operations if o.op == "query"]
     answered = [o for o in reads if o.outcome == "ok"]
     if not answered:
-        return "no read of a register was answered" + (f" ({reads[-1].error})" if reads else "")
+        return because("no_register_read", error=reads[-1].error if reads else "none was sent")
     if not any(o.op == "write" and o.outcome == "ok" for o in operations):
-        return "no write of a register was acknowledged"
+        return because("no_register_written")
     begins = [cut.at_us for cut in run.cuts] + [fault["at_us"] for fault in run.facts["faults"]]
     if max(o.invoke for o in answered) < max(begins, default=0):
-        return "no read of a register was answered after the last cut or fault began"
+        return because("no_late_read")
     # A standby may refuse all reads. Any other error that never ends hides what the node would have answered.
     refusing = {node for row in run.facts.get("adapter_errors", ()) if row["refusal"] for node in row["nodes"]}
     for node in run.facts["nodes"]:
         errors = [o.error for o in reads if o.node == node]
         if errors and node not in refusing and not any(o.node == node for o in answered):
-            return f"{node} never answered a read ({errors[-1]})"
-    return ""
+            return because("node_never_read", node=node, error=errors[-1])
+    return None
 
 
 def _silent_during_faults(run: RecordedRun, operations: Sequence[Operation]) -> bool:
@@ -128,7 +125,9 @@ def _silent_during_faults(run: RecordedRun, operations: Sequence[Operation]) -> 
     return not any(begin <= o.invoke and (o.returned or 0) <= end for o in answered for begin, end in spans)
 
 
-def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quorum: Container[str]) -> tuple[list[str], list[str]]:
+def _isolations(
+    run: RecordedRun, operations: Sequence[Operation], without_quorum: Container[str]
+) -> tuple[list[str], list[Reason]]:
     """Describe the partitions that cut nodes off from a majority: those that tested for stale reads, and those that did not.
 
     The majority must have changed a register, and each node that was cut off must have been asked after that. It need not
@@ -150,15 +149,13 @@ def _isolations(run: RecordedRun, operations: Sequence[Operation], without_quoru
         if not changed_us and label in without_quorum:
             continue
         if not changed_us:
-            untested.append(f"the other nodes changed no register while {label} cut off {names}")
+            untested.append(because("nothing_changed", fault=label, nodes=isolated))
         elif not any(o.op == "query" for o in done):
-            untested.append(f"no read was answered during {label}")
+            untested.append(because("silent_during", fault=label))
         elif {o.node for o in asked} != set(isolated):
-            untested.append(f"{label} ended before {names} was asked for a register that the other nodes had changed")
+            untested.append(because("not_asked", fault=label, nodes=isolated))
         elif down := sorted(set(isolated) - {read.node for read in counted}):
-            untested.append(
-                f"{', '.join(down)} was not serving when {label} cut it off, so it could not have given a stale answer"
-            )
+            untested.append(because("not_serving", fault=label, nodes=down))
         else:
             answers = f"{sum(read in done for read in counted):,} of {len(counted):,}"
             tested.append(f"cut off by {label}, {names} answered {answers} reads that could have been stale")

@@ -52,7 +52,7 @@ def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, qual
     checked = check_everything(made.operations, folders, made.fresh_state(), fresh_limit_us=1000, digests_at=[made.index])
     operations = made.operations
     final = dict.fromkeys(("n1", "n2", "n3"), (made.index, digest or made.state.digest()))
-    verdict, _ = assemble(
+    return assemble(
         facts=FACTS,
         operations=operations,
         findings=checked.findings,
@@ -66,7 +66,6 @@ def judge(made, folder, required=EASY, cuts=(CUT,), digest=None, logs=None, qual
         required=required,
         reads=reads,
     )
-    return verdict
 
 
 def failed(verdict) -> list[str]:

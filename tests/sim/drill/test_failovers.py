@@ -15,6 +15,8 @@ from drilled_systems import Memory
 from trio.testing import MockClock
 
 from sim.check.history import Operation
+from sim.check.reasons import in_words
+from sim.check.run.decision import decide
 from sim.drill.failovers import Failovers, OwnFailovers
 from sim.drill.faults import Faults
 from sim.drill.live import Live
@@ -116,9 +118,9 @@ class Store:
 
     def verdict(self) -> tuple[str, Sequence[str]]:
         """Returns the text of the check, and the reasons why the run is void."""
-        void: list[str] = []
-        texts = [one["reason"] if isinstance(one, dict) else one.detail for one in check_failovers(self.failovers, void)]
-        return "".join(texts), void
+        decision = decide(check_failovers(self.failovers))
+        texts = [check.detail for check in decision.checks] + [in_words(check.why) for check in decision.not_made]
+        return "".join(texts), [in_words(reason) for reason in decision.void]
 
 
 @pytest.mark.parametrize("plan", [ISOLATE, KILL, PAUSE, DARK])

@@ -15,6 +15,7 @@ from virtual_drills import KV
 from virtual_drills import made as scenario
 
 from node.admin.errors import ClusterError
+from sim.check.reasons import because, in_words
 from sim.check.records import nodes_of
 from sim.drill.faults import Faults, change_members
 from sim.drill.judge import check_reads, faults_without_effect, inactive_byzantine_nodes
@@ -181,7 +182,7 @@ async def test_a_follower_or_any_node_is_a_member_that_has_its_files_and_power(
     made = Faults(world=Switch({}), view=ClientView(Led()), live=live, seed=1)  # type: ignore[arg-type]
     await made.run(1, plan("kill", node=node))
     (reason,) = faults_without_effect(made.final_records(), 1)
-    assert "that runs, so the fault kill cannot" in reason
+    assert "that runs, so the fault kill cannot" in in_words(reason.why)
 
 
 @pytest.mark.parametrize(
@@ -265,7 +266,7 @@ async def test_a_fault_of_a_node_without_power_has_no_effect_and_does_not_end_th
         nursery.start_soon(supply.cut, 0, 9)
         await made.run(1, plan(kind, node="n1", share=0.5 if kind == "throttle" else 0))
     (reason,) = faults_without_effect(made.records, 1)
-    assert reason == f"fault 1 ({kind} n1) had no effect: its node had no power"
+    assert reason.why == because("no_effect", fault=f"fault 1 ({kind} n1)", why=because("node_dark"))
     assert made.end_times
 
 
@@ -337,11 +338,11 @@ def record(**changes: Any) -> dict[str, Any]:
 
 
 def test_a_fault_without_effect_or_a_missing_one_makes_the_run_void() -> None:
-    assert faults_without_effect([record(), record()], 2) == []
+    assert list(faults_without_effect([record(), record()], 2)) == []
     (reason,) = faults_without_effect([record(), record(bit=False)], 2)
-    assert "fault 1 (partition bridge) had no effect" in reason
+    assert "fault 1 (partition bridge) had no effect" in in_words(reason.why)
     (reason,) = faults_without_effect([record(), record()], 3)
-    assert "2 faults happened, the scenario has 3" in reason
+    assert reason.why == because("faults_missing", happened=2, planned=3)
 
 
 def test_only_reads_with_consistency_any_must_be_answered(tmp_path: Path) -> None:
@@ -372,7 +373,7 @@ def test_a_byzantine_node_that_never_lied_makes_a_run_void() -> None:
     liars = {"n2": "equivocate", "n3": "late"}
     lies = {"n2": {"Vote": 3}, "n3": {}}
     (reason,) = inactive_byzantine_nodes(liars, lies)
-    assert reason.startswith("the Byzantine node n3 (late) never sent")
+    assert reason.why == because("never_lied", node="n3", strategy="late")
 
 
 @pytest.mark.parametrize(("kind", "keys"), [("partition", {"shape": "bridge"}), ("kill", {"node": "n1"})])

@@ -14,12 +14,13 @@ from virtual_drills import KV, explained, failed, made, run
 from node.admin.errors import ClusterError
 from sim.check.delay import Delay, allowed_misses
 from sim.check.history import HistoryError, Operation
+from sim.check.reasons import BUSY_MACHINE, STALLED
 from sim.check.run.all_checks import bare_verdict, check_quality
 from sim.check.run.availability import check_outages, check_ranking, rank_availability, write_outages
+from sim.check.run.catalogue import CHECKS
 from sim.check.run.goodput import check_goodput, goodput
 from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALLS_FILE, Sample, Stalls, read_stalls
-from sim.check.verdict import BUSY_MACHINE, FAILED, VOID, Check, Quality, Requirements, RunFacts, exit_code, sentence
-from sim.drill.delays import OF_TIME, weigh_stalls
+from sim.check.verdict import FAILED, VOID, Check, Quality, Requirements, RunFacts, exit_code, sentence
 from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reasons_for_void
 from sim.drill.program import Drill
 from sim.report.html import render
@@ -30,6 +31,7 @@ from sim.scenario.scenario import ServiceThreshold
 MS = 1000
 S = 1_000_000
 END_US = 20 * S
+OF_TIME = {name for name, kind in CHECKS.items() if kind.of_time}
 BRIDGE = scenario.load("bridge")
 
 
@@ -136,10 +138,9 @@ def judged(folder: Path, history: list[Operation], *more: Check, min_cuts: int =
         check_outages(outages, required), check_ranking(history, availability, required), check_reads(history, plan),
         *check_goodput(served, required), *check_record(recorded, plan, iterate_metrics(folder)), *more,
     ]  # fmt: skip
-    how = RunFacts(seed=1, command="", scenario="invented", duration_s=21, versions={}, machine={})
-    void = reasons_for_void(recorded, plan)
-    verdict = bare_verdict(how, checks, availability, outages, recorded.cuts, facts["faults"], required, void)
-    weigh_stalls(verdict, checks, folder, facts, required)
+    how = RunFacts(seed=1, command="", scenario="invented", duration_s=21, versions={}, machine={}, load_us=(0, END_US))
+    results = [*checks, *reasons_for_void(recorded, plan)]
+    verdict = bare_verdict(how, results, availability, outages, recorded.cuts, facts["faults"], required, read_stalls(folder))
     return verdict, checks
 
 
@@ -172,7 +173,7 @@ def test_checks_of_real_time_are_void_only_if_the_machine_stalled_when_they_fail
     record(tmp_path, samples(SILENCE))
     verdict = verdict_of(tmp_path, history, **facts)
     assert exit_code(verdict) == VOID, explained(verdict)
-    assert {check["name"] for check in verdict["not_made"]} == names
+    assert {check["name"] for check in verdict["not_made"] if check["cause"]["code"] in STALLED} == names
     assert BUSY_MACHINE in sentence(verdict)
     assert "the drill stood still for" in sentence(verdict)
 
@@ -195,7 +196,7 @@ def test_a_check_of_time_that_fails_has_more_delays_than_it_tolerates(tmp_path: 
             assert check.passed or len(check.delays) > check.tolerated, (check, begins)
             assert check.name in OF_TIME or not check.delays
             have_failed |= set() if check.passed else {check.name}
-    assert set(OF_TIME) - have_failed == {"poison_alarm", "poison_gone", "quality_restored"}  # see test_poison.py
+    assert OF_TIME - have_failed == {"poison_alarm", "poison_gone", "quality_restored"}  # see test_poison.py
 
 
 @pytest.mark.parametrize(("count", "share", "misses"), [(100, 0.07, 93), (100, 0.99, 1), (99, 0.99, 0), (5, 1.0, 0), (0, 0.5, 0)])

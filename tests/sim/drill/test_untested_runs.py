@@ -11,6 +11,7 @@ import pytest
 from virtual_drills import explained, failed, made, run
 
 from sim.check.history import Operation
+from sim.check.reasons import in_words
 from sim.check.run.all_checks import check_quality
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import PASSED, VOID, Quality, Requirements, exit_code
@@ -83,8 +84,8 @@ DEAF_N2 = fault("partition", 1, 4, pairs=["n1>n2", "n3>n2"])
 def test_a_cut_or_fault_that_could_do_no_harm_is_named(events: list[dict[str, Any]], reason: str) -> None:
     facts, plan = recorded(*events)
     (found,) = Exposure(facts, WRITES, plan).correct_records()
-    assert reason in found
-    assert sum(not one["bit"] for one in facts["faults"]) == found.startswith("fault")
+    assert reason in in_words(found.why)
+    assert sum(not one["bit"] for one in facts["faults"]) == (found.why["code"] == "harmless_fault")
 
 
 @pytest.mark.parametrize(
@@ -124,15 +125,13 @@ def test_a_cut_of_a_leader_that_was_dead_is_no_cut_of_the_leader() -> None:
 )
 def test_what_a_run_left_out_is_not_made(events: list[dict[str, Any]], more: dict[str, Any], names: list[str]) -> None:
     facts, plan = recorded(*events)
-    verdict: Any = {"checks": []}
-    assert [one["name"] for one in omissions(verdict, facts | more, plan)] == names
+    assert [one.name for one in omissions(facts | more, plan)] == names
 
 
 def test_cuts_that_never_began_and_limits_without_a_subject_are_not_made() -> None:
     facts, _ = recorded(cut(1, 2, "n1"))
-    verdict: Any = {"checks": []}
     plan = replace(scenario.load("quick"), require=Requirements(min_in_time=0.9))
-    assert [one["name"] for one in omissions(verdict, facts, plan)] == ["all_cuts", "answered_in_time"]
+    assert [one.name for one in omissions(facts, plan)] == ["all_cuts", "answered_in_time"]
 
 
 def test_a_quality_that_cannot_fall_is_not_counted() -> None:

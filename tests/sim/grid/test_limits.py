@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from sim.check.verdict import BUSY_MACHINE
-from sim.drill.delays import OF_TIME
+from sim.check.reasons import Reason, because, in_words
+from sim.check.run.decision import decision_of
 from sim.grid import GridResult, plot, run_grid
-from sim.grid.limits import KEYS_OF_CHECKS, apply_limits
+from sim.grid.limits import describe_missed, limits_of
 from sim.scenario import scenario as scenarios
 
 SCENARIO = """
@@ -49,26 +49,21 @@ def test_a_long_outage_is_measured_to_its_end_and_fails_only_a_stated_limit(grid
 @pytest.mark.parametrize(
     ("reason", "stated", "void"),
     [
-        ("no cut dropped an unsynced byte", (), False),
-        ("no cut dropped an unsynced byte", ("unsynced_bytes",), True),
-        ("no cut hit the leader's domain", (), True),
-        ("cut 1 (of A) could do no harm: the load had ended", (), True),
-        (f"{BUSY_MACHINE} to check write_outages", (), False),
+        (because("unsynced_bytes"), (), False),
+        (because("unsynced_bytes"), ("unsynced_bytes",), True),
+        (because("leader_cut"), (), True),
+        (because("harmless_cut", cut=1, domain="A", why=because("load_ended")), (), True),
+        (because("busy_for_checks", checks=["write_outages"], measured=""), (), False),
     ],
 )
 def test_a_run_is_void_if_it_missed_its_aim_but_not_by_a_default_demand(
-    grid: GridResult, reason: str, stated: tuple[str, ...], void: bool
+    grid: GridResult, reason: Reason, stated: tuple[str, ...], void: bool
 ) -> None:
     folder = grid.runs_of(grid.cells[0])[0].folder
     scenario = scenarios.load(str(folder / "scenario.toml"))
-    verdict = json.loads((folder / "verdict.json").read_text()) | {"void": True, "void_reasons": [reason]}
-    verdict["cuts"][0] |= {"unsynced_bytes_dropped": 0, "leader_domain": "leader" not in reason}
-    judged = apply_limits(verdict, scenario, replace(scenario.require, unsynced_bytes="unsynced" in reason), stated)
-    assert judged.verdict["void_reasons"] == [reason] * void
-    assert (reason in judged.missed) != void
+    verdict = json.loads((folder / "verdict.json").read_text()) | {"void": True, "void_causes": [reason]}
 
+    decision = decision_of(verdict, limits_of(verdict, scenario, stated))
 
-def test_the_table_of_limits_names_checks_of_time_and_keys_of_require() -> None:
-    assert set(KEYS_OF_CHECKS) <= set(OF_TIME)
-    required = scenarios.load("quick").require
-    assert all(hasattr(required, key) for keys in KEYS_OF_CHECKS.values() for key in keys)
+    assert decision.void == [reason] * void
+    assert (in_words(reason) in map(describe_missed, decision.waived)) != void

@@ -6,7 +6,6 @@ from __future__ import annotations
 import pytest
 
 from sim.check.history import Operation
-from sim.check.run.all_checks import unmet_requirements
 from sim.check.run.availability import (
     Gap,
     Outage,
@@ -252,11 +251,3 @@ def test_a_gap_that_begins_just_before_a_cut_is_a_delay_only_if_that_cut_must_no
     check = check_outages(outages, Requirements(), stopping)
     assert [(delay.begin_us // MS, delay.end_us // MS) for delay in check.delays] == delays_ms
     assert check.passed is not bool(delays_ms)
-
-
-def test_an_empty_check_of_outages_makes_a_run_void_even_if_no_load_is_required() -> None:
-    """A grid waives the required load, but must not pass a limit on outages that was never measured."""
-    outages = outages_with_pause(8000, 8300, (1000, 2000))
-    empty = check_outages(outages, Requirements(min_writes_per_s=1e9))
-    reasons = unmet_requirements([], outages, [empty], Requirements(min_writes_per_s=0))
-    assert "the check write_outages had nothing to check" in reasons

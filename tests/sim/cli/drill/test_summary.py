@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from invented_run import invent
 
+from sim.check.reasons import because
 from sim.cli.drill.summary import changes, summary
 from sim.report.difference import Row
 from sim.report.run_folder import read_verdict
@@ -65,9 +66,11 @@ def test_an_empty_check_that_a_reader_would_expect_is_never_hidden(
     assert "all 0 of them" not in shown
 
 
-@pytest.mark.parametrize(("reason", "advised"), [("the machine was too busy: it stalled", True), ("no cut happened", False)])
-def test_a_run_that_a_busy_machine_made_void_says_what_to_do(passed: Any, reason: str, advised: bool) -> None:
-    shown = " ".join(lines(passed | {"passed": False, "void": True, "void_reasons": [reason]}))
+@pytest.mark.parametrize(
+    ("reason", "advised"), [(because("busy_at", when="", measured=""), True), (because("leader_cut"), False)]
+)
+def test_a_run_that_a_busy_machine_made_void_says_what_to_do(passed: Any, reason: Any, advised: bool) -> None:
+    shown = " ".join(lines(passed | {"passed": False, "void": True, "void_causes": [because("unsynced_bytes"), reason]}))
     assert ("Try again" in shown, "virtual" in shown) == (advised, advised)
 
 

@@ -13,7 +13,9 @@ from drilled_systems import Memory
 
 from node.kv import machine as kv
 from sim.check.history import SYSTEM, Operation
-from sim.check.verdict import Check, NotMade
+from sim.check.reasons import in_words
+from sim.check.run.decision import decide
+from sim.check.verdict import Check, Result, Void
 from sim.drill.judge import RecordedRun
 from sim.drill.systems.adapter_errors import AdapterErrors
 from sim.drill.systems.blinded import weigh_adapter_errors
@@ -48,16 +50,16 @@ def run_of(operations: Sequence[Operation], system: dict[str, Any] | None = None
     return RecordedRun(facts, list(operations), {}, {}, {})
 
 
-def outcomes(results: Iterable[Check | NotMade]) -> dict[str, bool | None]:
+def outcomes(results: Iterable[Result]) -> dict[str, bool | None]:
     """None: not made."""
-    return dict((one.name, one.passed) if isinstance(one, Check) else (one["name"], None) for one in results)
+    return {one.name: one.passed if isinstance(one, Check) else None for one in results if not isinstance(one, Void)}
 
 
 def kept(changes: Sequence[Operation], readings: Sequence[ReadBack], obstacle: str = "", **system: Any) -> dict[str, bool | None]:
     read_back = {node: found.record() for node, found in zip(NODES, readings, strict=True)}
     operations = [write("n1", 0, "v", client="writer-", key="a"), *changes]
     agreement = Agreement(obstacle=obstacle, in_touch=True).record()
-    return outcomes(KeptWrites(run_of(operations, system, read_back=read_back, agreement=agreement)).checks([]))
+    return outcomes(KeptWrites(run_of(operations, system, read_back=read_back, agreement=agreement)).checks())
 
 
 def reading(value: str = "2", missing: Sequence[str] = ()) -> ReadBack:
@@ -108,9 +110,9 @@ CHANGE = [write("n2", 120, "new"), read("n2", 130, "new")]
     ids=["silent", "stale", "asked too early", "nothing changed", "no answer anywhere"],
 )
 def test_linearizability_holds_only_if_a_stale_read_was_possible(during: list[Operation], outcome: bool | None) -> None:
-    void: list[str] = []
-    assert outcomes(check_reads(run_of([*BEFORE, *during], faults=[N1_CUT_OFF]), void)) == {LINEARIZABLE: outcome}
-    assert bool(void) == (outcome is None)
+    results = list(check_reads(run_of([*BEFORE, *during], faults=[N1_CUT_OFF])))
+    assert outcomes(results) == {LINEARIZABLE: outcome}
+    assert bool(decide(results).void) == (outcome is None)
 
 
 def refusal(node: str, at_us: int) -> Operation:
@@ -134,19 +136,19 @@ KILL = {"kind": "kill", "label": "fault 2", "node": "n1", "pairs": []}
 )
 def test_silence_counts_only_if_the_node_was_working(before, faults, asked, outcome) -> None:
     run = run_of([*BEFORE, *before, *CHANGE, asked], faults=[N1_CUT_OFF, *faults])
-    assert outcomes(check_reads(run, [])) == {LINEARIZABLE: outcome}
+    assert outcomes(check_reads(run)) == {LINEARIZABLE: outcome}
 
 
 def test_the_refusal_of_a_standby_counts_if_standbys_never_read() -> None:
     operations = [write("n2", 10, "old"), read("n2", 20, "old"), refusal("n1", 20), *CHANGE, refusal("n1", 150)]
     run = run_of(operations, faults=[N1_CUT_OFF], adapter_errors=[{"refusal": True, "nodes": ["n1"]}])
-    assert outcomes(check_reads(run, [])) == {LINEARIZABLE: True}
+    assert outcomes(check_reads(run)) == {LINEARIZABLE: True}
 
 
 @pytest.mark.parametrize(("value", "holds"), [("old", True), ("invented", False)])
 def test_allowed_stale_reads_must_still_return_what_was_written(value: str, holds: bool) -> None:
     run = run_of([*BEFORE, *CHANGE, read("n1", 150, value)], {"stale_reads_allowed": True}, faults=[N1_CUT_OFF])
-    assert outcomes(check_reads(run, [])) == {LINEARIZABLE: None, "reads_were_written": holds}
+    assert outcomes(check_reads(run)) == {LINEARIZABLE: None, "reads_were_written": holds}
 
 
 @pytest.mark.parametrize(
@@ -154,12 +156,11 @@ def test_allowed_stale_reads_must_still_return_what_was_written(value: str, hold
     [(Agreement(late=["n1"]), None, None), (Agreement(late=["n1"]), 5, False), (Agreement(failures=["n1"]), None, False)],
 )
 def test_only_a_stated_time_makes_a_slow_recovery_a_failure(agreement: Agreement, recovery_s: int, outcome: bool | None) -> None:
-    void: list[str] = []
     run = run_of([], {"recovery_s": recovery_s}, surprises=[], load_end_us=0, duration_s=9)
-    result = _check_recovery(run, agreement, void)
+    *void, result = _check_recovery(run, agreement)
     assert outcomes([result]) == {"all_recovered": outcome}
     assert not isinstance(result, Check) or result.delays
-    assert ("set `recovery_s`" in "".join(void)) == (outcome is None)
+    assert ("set `recovery_s`" in "".join(in_words(one.why) for one in void)) == (outcome is None)
 
 
 class Faulty(Memory):
@@ -187,10 +188,9 @@ async def test_a_bug_or_a_method_that_never_works_blinds_a_check(key: str, worke
         await connection.read("fine")
     with pytest.raises(CallFailed):
         await connection.read(key)
-    void: list[str] = []
-    results = weigh_adapter_errors([Check(LINEARIZABLE, True, "", 1), Check("writes_kept", True, "", 1)], errors.records(), void)
+    results = list(weigh_adapter_errors([Check(LINEARIZABLE, True, "", 1), Check("writes_kept", True, "", 1)], errors.records()))
     assert outcomes(results) == {LINEARIZABLE: outcome, "writes_kept": True}
-    assert bool(void) == (outcome is None)
+    assert bool(decide(results).void) == (outcome is None)
     assert [(error["method"], error["count"]) for error in errors.records()] == [("read", 1)]
 
 
@@ -198,7 +198,7 @@ async def test_a_write_that_returns_false_is_not_blamed_on_the_system() -> None:
     connection, errors = connect()
     await connection.write("k", "v")
     connection.close()
-    assert outcomes(weigh_adapter_errors([Check("writes_kept", False, "", 1)], errors.records(), [])) == {"writes_kept": None}
+    assert outcomes(weigh_adapter_errors([Check("writes_kept", False, "", 1)], errors.records())) == {"writes_kept": None}
 
 
 async def test_the_name_of_a_role_is_no_claim_to_lead() -> None:
