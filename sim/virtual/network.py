@@ -62,7 +62,9 @@ class Link:
 
     __slots__ = (
         "_arrived",
+        "_backlog",
         "_last",
+        "_last_unqueued",
         "_log_arrival",
         "_low",
         "_ordered",
@@ -98,6 +100,10 @@ class Link:
         self.loss = properties.loss
         self._last = 0
         """Arrival time of the latest message, if messages arrive in order."""
+        self._backlog: dict[int, Any] | None = None
+        """While the bandwidth is limited: the messages that are under way, by their numbers."""
+        self._last_unqueued = 0
+        """What `_last` was when that limit began."""
         self.cuts: list[ActiveFault] = []
         """The faults that cut the link at present."""
         self.conditions: list[Condition] = []
@@ -131,11 +137,14 @@ class Link:
         """Add a condition to the link."""
         self.conditions.append(condition)
         self.plain = False
+        if condition.bytes_per_s and self._backlog is None:
+            self._backlog, self._last_unqueued = {}, self._last
 
     def lift(self, by: ActiveFault) -> None:
         """Remove every condition of a fault. If the link is no longer clogged, its delayed messages are sent."""
         self.conditions = [condition for condition in self.conditions if condition.by is not by]
         self._update_plain()
+        self._end_backlog()
         if self.delayed and not any(condition.kind == "clog" for condition in self.conditions):
             self._release()
 
@@ -145,7 +154,22 @@ class Link:
         self.conditions.clear()
         self.loss = 0.0
         self._update_plain()
+        self._end_backlog()
         self._release()
+
+    def _end_backlog(self) -> None:
+        """Send the backlog at once if the link has its bandwidth again. Otherwise the fault would go on long after its end."""
+        backlog = self._backlog
+        if backlog is None or any(condition.bytes_per_s for condition in self.conditions):
+            return
+        self._backlog, self._last = None, self._last_unqueued
+        late = sum(condition.low for condition in self.conditions if condition.kind == "delay")
+        for number, message in backlog.items():
+            self._carry(message, number, late, 0)
+
+    def _leave_backlog(self, number: int) -> None:
+        if self._backlog is not None and number in self._backlog:
+            self._arrive_traced((self._backlog.pop(number), number))
 
     def _release(self) -> None:
         delayed, self.delayed = self.delayed, []
@@ -204,7 +228,10 @@ class Link:
     def _deliver_at(self, message: Any, number: int, due: int) -> None:
         if self.world.coded:
             message = recoded(message)
-        if self.world.trace is None:
+        if self._backlog is not None:
+            self._backlog[number] = message
+            self._timeline.at(due, self._leave_backlog, number)
+        elif self.world.trace is None:
             self._timeline.at(due, self._arrived, message)
         else:
             self._timeline.at(due, self._arrive_traced, (message, number))

@@ -21,8 +21,9 @@ up, as
    for a closed port.
 7. A slow direction (one with a delay or a rate limit) delays every piece of a connection by at least its delay. It keeps the
    order of all bytes and of the connection's end. It buffers `DELAY_WINDOW_BYTES` bytes per connection and then stops reading.
-   When the fault ends, buffered data is still sent at its planned time, and new data waits behind it. Opening a connection
-   is not delayed, because the kernel does it before the relay is involved.
+   When a delay ends, buffered data is still sent at its planned time, and new data waits behind it. When the last rate limit
+   ends, its backlog is sent at full speed. Opening a connection is not delayed, because the kernel does it before the relay is
+   involved.
 
 If only one direction is silent, this stops the data that programs send in it. The sender still gets TCP acknowledgements, because
 they come from the relay's kernel. A connection opened while one of its directions is silent is dead in both (rule 4), because no
@@ -41,7 +42,7 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Final
 
@@ -138,11 +139,13 @@ class Direction:
         self._rates[label] = bytes_per_s
 
     def remove_shaping(self, label: str) -> None:
-        """Remove the delays and rate limits of a label. Data that is already buffered is still sent at its planned time."""
+        """Remove the delays and rate limits of a label (see rule 7)."""
         self._delays.pop(label, None)
-        self._rates.pop(label, None)
-        if not self._rates:
+        if self._rates.pop(label, None) and not self._rates:
             self._free_at = 0
+            latest_us = now_us() + sum(delay.delay_us for delay in self._delays.values())
+            for flow in self._flows:
+                flow.send_by(latest_us)
 
     def piece_size(self) -> int | None:
         """Return the largest size of a piece in bytes. Without a rate limit, any size is allowed, and the result is None."""
@@ -318,6 +321,13 @@ class Flow:
         while self.alive and self._delayed_bytes > DELAY_WINDOW_BYTES:
             self._room = trio.Event()
             await self._room.wait()
+
+    def send_by(self, latest_us: int) -> None:
+        """Bring forward the buffered items that are planned for a later time."""
+        self._last_due = min(self._last_due, latest_us)
+        self._delayed = deque(replace(item, due=min(item.due, latest_us)) for item in self._delayed)
+        if self._delayed and self._scope is not None:
+            self._scope.cancel()
 
     def _push(self, item: _DelayedItem) -> None:
         self._delayed.append(item)

@@ -163,6 +163,19 @@ async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: World) -> 
         assert not world.relay.tolls("wide").get(("n1", "n2"), Toll()).as_json()
 
 
+async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_clock: MockClock, world: World) -> None:
+    async with listening(world.target) as listener:
+        dialled, accepted = await pair(world, listener)
+        world.relay.limit("trickle", [("n1", "n2")], 1)
+        backlog = bytes(range(200))
+        await dialled.send_all(backlog)
+        await until(lambda: world.relay.tolls("trickle").get(("n1", "n2"), Toll()).delayed_bytes > 0)
+
+        world.relay.lift("trickle")
+
+        assert await timed(dialled, accepted, b"next", backlog) < 10  # at the limit, it would take 200 s
+
+
 async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual_clock: MockClock, world: World) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
