@@ -37,7 +37,7 @@ SENTENCES: Final = {
     "nothing_to_look_at": "the run gave this check nothing to look at",
     "few_writes_around_cuts": "too few writes were sent around the cuts",
     "no_quality_limit": "this run has no limit on the change ([require] max_quality_change)",
-    "no_progress_due": "the faults were too short, left no quorum, or did not require it",
+    "no_progress_due": "the faults were too short, left no healthy quorum, or did not require it",
     "damaged_nodes_left": "the damaged nodes were no longer members at the end",
     # A cut or fault has tested nothing.
     "unsteady": "the load was not served well enough before the first fault: {measured}",
@@ -71,12 +71,13 @@ SENTENCES: Final = {
     "no_control": "there was no fault of kind busy to compare the attack with",
     "memory_unknown": "the memory of the nodes could not be measured",
     "attached": "the cluster ran before the drill, so its log has commands of other clients",
-    "no_rank_requests": "it is about rank requests",
+    "no_return_of_power": "no power came back during the load",
     # Another program: cuts and faults
     "no_limit": "no limit is set for this system (state [require] {key} in a scenario of your own)",
     "only_killed": "no unsynced data was dropped: {why}",
     "unflushed_kept": "a drill's cut keeps what O_DIRECT wrote without a flush (the crash test loses it)",
     "no_trap": "a cut cannot wait for this moment in another program",
+    "freshness_unknown": "another program does not say how fresh its answers are",
     "foreign_files": "the logs and the state of another program cannot be read",
     "majority_damaged": "the files of {nodes} were damaged, and no majority was intact",
     "idle_before_all_cuts": "no write was acknowledged shortly before any cut",

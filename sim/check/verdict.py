@@ -136,11 +136,16 @@ class Requirements:
     max_outage_ms: Annotated[float, Number(0, 86_400_000)] = 1000.0
     max_progress_ms: Annotated[float, Number(0, 86_400_000)] = 3000.0
     """Longest allowed time without an acknowledged write, after a fault ended and during a fault that leaves a quorum."""
+    max_write_ms: Annotated[float, Number(0.1, 3_600_000)] = 500.0
+    """A write is in time if it is acknowledged within this time."""
+    min_writes_in_time: Share = 0.0
+    """Minimum share of the load's time in which writes are in time. 0: not checked."""
     max_times_slower: Annotated[float, Number(1, 1000)] = 3.0
     """Largest allowed latency (99th percentile) during an attack by a hostile client, as a multiple of the latency while a
     harmless program uses as much CPU time."""
     min_in_time: Share = 0.0
-    """Minimum share of rank requests answered before their deadline, by the model or by a fallback. 0: not checked."""
+    """Minimum share of rank requests answered before their deadline, by the model or by a fallback. With another load: the
+    minimum share of the time in which reads are. 0: not checked."""
     max_recovery_s: Annotated[float, Number(0, 3600)] = 0.0
     """Longest allowed time from the last return of power until nearly all answers come from fresh models. 0: not checked."""
     rank_requests_may_fail: Annotated[int, Whole(0, 100_000_000)] = 0
@@ -209,6 +214,32 @@ class GoodputJson(TypedDict):
     """For each second: requests asked, answered in time, answered fresh, and sent."""
 
 
+class PeriodJson(TypedDict):
+    """What users got in a part of a run (`sim.check.run.service`). A figure without anything to measure is None."""
+
+    events: list[str]
+    """The labels of the cuts and faults that it is about."""
+    begin_us: int
+    end_us: int
+    write_availability: float | None
+    read_availability: float | None
+    """The shares of the time in which writes, and reads, succeeded in time."""
+    fresh_share: float | None
+    write_p50_ms: float | None
+    read_p50_ms: float | None
+
+
+class ServiceJson(TypedDict):
+    """A `sim.check.run.service.Service`."""
+
+    write_limit_ms: float
+    read_limit_ms: float
+    run: PeriodJson
+    events: list[PeriodJson]
+    worst: PeriodJson | None
+    """None unless service clearly fell."""
+
+
 class AlarmsJson(TypedDict):
     """A `sim.check.run.alarms.Warnings`."""
 
@@ -272,6 +303,7 @@ class RunVerdict(DecisionJson):
     hypothesis: NotRequired[str]
     quality_command: NotRequired[str]
     workload: NotRequired[str]
+    service: NotRequired[ServiceJson]
     goodput: NotRequired[GoodputJson]
     writes: NotRequired[dict[str, Any]]
     links: NotRequired[str]

@@ -25,7 +25,7 @@ from sim.drill.poison import Poisoner
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import Attacks, DiskDamage, FileDamage, HangingDisks, SlowDisks, SlowLinks, Upgrades, World, require
-from sim.faults.shapes import Pair, reach
+from sim.faults.shapes import Pair
 from sim.report.svg import duration
 from sim.scenario import targets
 from sim.scenario.tables import MEMBERS, ON_LINKS, ON_NODES, POISON, TRUNCATE, ScenarioError, ScenarioFault
@@ -73,14 +73,12 @@ class Faults:
         view: NodeView,
         live: Live,
         seed: int,
-        quorum: Callable[[ScenarioFault], bool] | None = None,
         protocol: ProtocolDescription | None = None,
         poisoner: Poisoner | None = None,
         timetable: Timetable | None = None,
         rejoins: bool = False,
     ) -> None:
-        """`view`: is asked for the leader. `live`: the progress display, which shows the active faults. `quorum(plan)` returns
-        whether a fault leaves a quorum, whatever targets are chosen. If `quorum` is None, a majority counts as a quorum.
+        """`view`: is asked for the leader. `live`: the progress display, which shows the active faults.
         `protocol`: the plugin protocol, if the nodes run one. It tells which faults stop it. `poisoner`: None if the load
         does not train a ranking model. `timetable`: the one that the power cuts follow too. `rejoins`: whether a node whose
         disk is damaged or erased rejoins under its own name (BFT)."""
@@ -91,7 +89,6 @@ class Faults:
         self._view = view
         self._live = live
         self._seed = seed
-        self._quorum = quorum
         self._protocol = protocol
         self._poisoner = poisoner
         self._timetable = timetable or Timetable()
@@ -142,7 +139,7 @@ class Faults:
     async def _carry_out(self, number: int, plan: ScenarioFault) -> None:
         leader = await self._find_leader(plan)
         rng = targets.stream(self._seed, number)
-        record = targets.new_record(number, plan, leader, self._quorum(plan) if self._quorum else None)
+        record = targets.new_record(number, plan, leader)
         label = record["label"]
         message = f"{plan.kind} {plan.what}"
         self._live.faults[label] = message
@@ -219,19 +216,12 @@ class Faults:
     def _may_stop(self, record: OpenFaultRecord, reason: str) -> None:
         """Note why the protocol makes no progress during a fault. Does nothing if `reason` is empty."""
         if reason:
-            record["progress"], record["stops"] = False, reason
-
-    def _leaves_majority(self, lost: Collection[str] = (), cut: Collection[Pair] = ()) -> bool:
-        """Return whether a node can communicate with a majority of the members, if the nodes `lost` do not run and the directed
-        pairs in `cut` cannot communicate."""
-        left = [name for name in self._domains if name not in lost and not self._live.is_gone(name)]
-        return 2 * reach(left, cut) > len(self._domains) - len(self._live.outside)
+            record["stops"] = reason
 
     # Faults on links
 
     async def _partition(self, fault: ActiveFault) -> None:
         pairs = self._choose_links(fault)
-        fault.record["progress"] &= self._leaves_majority(cut=pairs)
         if self._protocol is not None:
             self._may_stop(fault.record, stopped_by_partition(self._protocol, list(self._domains), pairs))
         await self._hold_links(fault, partial(self._world.partition, pairs=pairs), cut=pairs)
@@ -250,7 +240,6 @@ class Faults:
         record = fault.record
         pairs = targets.directions(fault.plan, self._domains, record["leader"], fault.rng)
         record["pairs"] = [f"{a}>{b}" for a, b in pairs]
-        record["progress"] &= self._leaves_majority()
         return pairs
 
     async def _hold_links(self, fault: ActiveFault, begin: Callable[[str], Awaitable[int]], cut: Collection[Pair] = ()) -> None:
@@ -463,7 +452,6 @@ class Faults:
             record["node"] = nodes[0]
         else:
             record["nodes"] = nodes
-        record["progress"] &= self._leaves_majority(lost=nodes)
         return nodes
 
     async def _hold_node(

@@ -8,7 +8,7 @@ import os
 import platform
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
@@ -34,20 +34,20 @@ from sim.check.run import alarms
 from sim.check.run.all_checks import CheckResults, assemble, check_everything
 from sim.check.run.availability import (
     acknowledgements,
-    check_progress_after,
-    check_progress_during,
+    check_outages,
+    check_pauses,
     describe_fault,
     ends_of_effects,
     longest_gap,
     rank_availability,
-    watched_faults,
-    watched_heals,
     write_outages,
     write_service,
 )
 from sim.check.run.damaged_disks import check_damage_repaired
 from sim.check.run.goodput import Goodput, as_json, check_goodput, goodput
+from sim.check.run.progress import check_progress_after, check_progress_during, watched_heals
 from sim.check.run.replicated import NodeState
+from sim.check.run.service import Service
 from sim.check.run.stalls import Stalls, read_stalls
 from sim.check.run.under_attack import check_under_attack
 from sim.check.verdict import Check, Cut, Quality, Result, RunFacts, RunVerdict, Void, write_verdict
@@ -55,6 +55,7 @@ from sim.drill.exposure import Exposure, void_fault
 from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
 from sim.drill.quorum import Quorum
+from sim.drill.service import check_service, events_of, is_overloaded, service_of
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import iterate_metrics, read_facts
@@ -149,15 +150,19 @@ def judge(
         source=source_of(facts["protocol"]),
     )
     acks = acknowledgements(operations)
-    quorum = Quorum(facts, scenario)
+    service = service_of(facts, operations, scenario)
+    quorum = Quorum(facts, scenario, overloaded=is_overloaded(service, facts, scenario))
+    quorum.record_progress()
     scenario = quorum.relaxed(operations, acks)
     for fault in facts["faults"]:
         if fault["kind"] in (MEMBERS, *ON_DISKS):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
     served = goodput_of(run, scenario)
-    more: list[Result] = [*check_record(run, scenario, iterate_metrics(folder))]
+    more: list[Result] = [*check_record(run, scenario, quorum, iterate_metrics(folder)), *check_service(service, scenario)]
     if stream is not None:
         more += check_goodput(served, scenario.require)
+    elif run.cuts:
+        more += check_goodput(served, replace(scenario.require, min_in_time=0))  # `check_service` has measured that by time
     if abilities_of(facts["protocol"]).has_signed_journal:
         say("checking the votes and timeouts that the nodes signed")
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
@@ -190,12 +195,12 @@ def judge(
         say("checking linearizability without the log, key by key")
         more.append(check_without_log(operations))
     more += omissions(facts, scenario)
-    verdict = _verdict(run, scenario, checked, more, qualities, read_stalls(folder))
+    verdict = _verdict(run, scenario, quorum, checked, more, qualities, read_stalls(folder))
     verdict["full_hr_at_10"], verdict["full_ndcg_at_10"] = (
         asdict(qualities[name]) if name in qualities else None for name in ("full_hr_at_10", "full_ndcg_at_10")
     )
     verdict["alarms"] = alarms.as_json(_alarms(folder, scenario, run))
-    add_description(verdict, run, scenario, served)
+    add_description(verdict, run, scenario, served, service)
     has_limits = "max_outage_ms" in scenario.stated or not scenario.require.min_writes_per_s
     if statement := quorum.statement(of_cuts_alone=not (has_limits and "rank_requests_may_fail" in scenario.stated)):
         verdict["beyond_promise"] = statement
@@ -211,6 +216,7 @@ def members_at_end(facts: RunRecord) -> Sequence[str]:
 def _verdict(
     run: RecordedRun,
     scenario: Scenario,
+    quorum: Quorum,
     checked: CheckResults,
     more: Sequence[Result],
     qualities: Mapping[str, Quality],
@@ -224,6 +230,11 @@ def _verdict(
         # With other state machines than the model, the load can end some time after its last write. This time is no outage.
         load_end_us = max((o.returned or o.invoke for o in writes), default=load_end_us)
     deadline_us = int(scenario.writes.deadline_s * 1e6)
+    outages = write_outages(writes, [cut.at_us for cut in cuts], load_end_us, ends_of_effects(cuts, facts["faults"]))
+    of_cuts = (
+        check_outages(outages, scenario.require, _stopping(run, scenario, quorum)) if scenario.require.min_writes_per_s else None
+    )
+    is_switched_off = of_cuts is None and "min_writes_per_s" in scenario.stated
     return assemble(
         facts=facts_of(run, scenario),
         operations=operations,
@@ -233,7 +244,7 @@ def _verdict(
         members=members_at_end(facts),
         final_digests=run.final_digests if abilities_of(facts["protocol"]).compares_states else None,
         availability=rank_availability(operations, {n: place["domain"] for n, place in facts["nodes"].items()}),
-        outages=write_outages(writes, [cut.at_us for cut in cuts], load_end_us, ends_of_effects(cuts, facts["faults"])),
+        outages=outages,
         cuts=cuts,
         hr_at_10=qualities.get("hr_at_10"),
         ndcg_at_10=qualities.get("ndcg_at_10"),
@@ -242,7 +253,7 @@ def _verdict(
         reads=check_reads(operations, scenario) if scenario.workload.machine != "ranking" else None,
         faults=facts["faults"],
         stalls=stalls,
-        stopping=_stopping(run, scenario),
+        of_outages=None if is_switched_off else with_earlier_pauses(of_cuts, run, scenario),
         queries=_has_queries(scenario),
         failed_updates=[delay_of(o, deadline_us, answered=False) for o in operations if o.op == "write" and o.outcome != "ok"],
     )
@@ -252,9 +263,24 @@ def _has_queries(scenario: Scenario) -> bool:
     return bool(scenario.rank.per_s if scenario.workload.machine == "ranking" else scenario.workload.read)
 
 
-def _stopping(run: RecordedRun, scenario: Scenario) -> dict[int, str]:
+def with_earlier_pauses(of_cuts: Check | None, run: RecordedRun, scenario: Scenario) -> Check | None:
+    """Extend the check of outages to the faults before the first cut, if the scenario states its limit."""
+    last_write_us = max((o.returned or o.invoke for o in run.operations if o.op == "write"), default=0)
+    end_us = run.cuts[0].at_us if run.cuts else last_write_us
+    begin_us = min((fault["at_us"] for fault in run.facts["faults"]), default=end_us) if run.cuts else run.facts["load_begin_us"]
+    if "max_outage_ms" not in scenario.stated or begin_us >= end_us:
+        return of_cuts
+    earlier = check_pauses(acknowledgements(run.operations), begin_us, end_us, scenario.require)
+    if of_cuts is None or not run.cuts:
+        return earlier
+    if earlier.passed:
+        return of_cuts
+    return replace(earlier, detail=f"{earlier.detail}; {of_cuts.detail}", delays=[*earlier.delays, *of_cuts.delays])
+
+
+def _stopping(run: RecordedRun, scenario: Scenario, quorum: Quorum) -> dict[int, str]:
     plugin = plugin_of(scenario.cluster)
-    found = Quorum(run.facts, scenario).stopping_cuts(acknowledgements(run.operations), run.facts["load_end_us"])
+    found = quorum.stopping_cuts(acknowledgements(run.operations), run.facts["load_end_us"])
     return found if plugin is None else found | stopping_cuts(run, plugin)
 
 
@@ -275,13 +301,14 @@ def facts_of(run: RecordedRun, scenario: Scenario) -> RunFacts:
     )
 
 
-def add_description(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput) -> None:
+def add_description(verdict: RunVerdict, run: RecordedRun, scenario: Scenario, served: Goodput, service: Service) -> None:
     """Add the parts of the verdict that only describe the run."""
     facts = run.facts
     verdict |= {
         "hypothesis": scenario.hypothesis,
         "quality_command": facts["command"],
         "workload": facts["machine"],
+        "service": service.as_json(events_of(facts)),
         "goodput": as_json(served),
         "writes": write_service(run.operations, facts["load_begin_us"], facts["load_end_us"]),
         "links": facts["links"],
@@ -355,7 +382,7 @@ def _machine() -> dict[str, Any]:
 # Checks of what the drill recorded itself: run.json and the history. They do not read the nodes' logs.
 
 
-def check_record(run: RecordedRun, scenario: Scenario, metrics: Iterable[Mapping[str, Any]] = ()) -> list[Check]:
+def check_record(run: RecordedRun, scenario: Scenario, quorum: Quorum, metrics: Iterable[Mapping[str, Any]] = ()) -> list[Check]:
     """Check that the run went as planned: it ended with every node serving, and writes continued during and after faults.
     `metrics`: the rows of metrics.jsonl."""
     facts, required = run.facts, scenario.require
@@ -389,7 +416,7 @@ def check_record(run: RecordedRun, scenario: Scenario, metrics: Iterable[Mapping
     if scenario.stop.in_time:
         checks.append(check_not_stopped(run, scenario))
     if scenario.faults:
-        checks += check_progress(run, scenario)
+        checks += check_progress(run, scenario, quorum)
         checks += check_under_attack(run.operations, facts["faults"], required.max_times_slower, metrics)
     return checks
 
@@ -426,20 +453,17 @@ def check_not_stopped(run: RecordedRun, scenario: Scenario) -> Check:
     return Check.of_time("went_to_its_end", delays, detail, 1, tolerated=tolerated)
 
 
-def check_progress(run: RecordedRun, scenario: Scenario) -> list[Check]:
+def check_progress(run: RecordedRun, scenario: Scenario, quorum: Quorum) -> list[Check]:
     """Check that writes went on during and after the faults."""
     end_us = run.facts["load_end_us"]
-    windows = Quorum(run.facts, scenario, repairs="system" not in run.facts).windows()
+    windows = quorum.windows()
     dark = [(cut.at_us, cut.restored_at_us or end_us) for cut in run.cuts]
     bound = int(scenario.require.max_progress_ms * 1000)
-    during = check_progress_during(run.operations, windows, bound, dark)
+    during = check_progress_during(run.operations, windows, bound, end_us)
     for fault in run.facts["faults"]:
         if fault.get("stops"):
             during.detail += f"; {describe_fault(fault)} may stop writes, because {fault['stops']}"
     after = check_progress_after(run.operations, windows, bound, end_us, dark)
-    watched = list(watched_faults(windows, bound, dark))
-    if skipped := [window.name for window in windows if window.progress and window not in watched]:
-        during.detail += f"; not checked, because too short or not alone: {', '.join(skipped)}"
     watched = [window for window, _ in watched_heals(acknowledgements(run.operations), windows, bound, end_us, dark)]
     if skipped := [window.name for window in windows if window not in watched]:
         after.detail += f"; not checked, because a fault, a cut or the end of the load was in the way: {', '.join(skipped)}"

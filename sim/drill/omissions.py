@@ -32,9 +32,7 @@ def omissions(facts: RunRecord, scenario: Scenario) -> Iterator[NotMade]:
     if facts.get("attached"):
         for name in {"ranking": ("hr_at_10", "ndcg_at_10"), "kv": (LINEARIZABLE,)}.get(facts["machine"], ()):
             yield NotMade(name, because("attached"))
-    if facts["machine"] != "ranking":
-        for name, limit in (("answered_in_time", required.min_in_time), ("fresh_again", required.max_recovery_s)):
-            if limit:
-                yield NotMade(name, because("no_rank_requests"))
+    if facts["machine"] != "ranking" and required.max_recovery_s and not happened:
+        yield NotMade("fresh_again", because("no_return_of_power"))
     if not abilities_of(facts["protocol"]).compares_states:
         yield NotMade("digests_equal", because("no_digests"))

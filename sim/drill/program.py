@@ -22,13 +22,14 @@ from node.io.config.abilities import abilities_of
 from node.version import VERSION
 from sim.check.history import HistoryWriter, Operation
 from sim.check.records import EarlyEndRecord, LoadRecord, NodeRecord, RunRecord, StateRecord
+from sim.check.run.progress import RESUME_US
 from sim.drill.failovers import Failovers
 from sim.drill.faults import Faults
 from sim.drill.live import Live, Watcher
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.outages import Outages
 from sim.drill.poison import Poisoner
-from sim.drill.quorum import RESUME_US, Quorum
+from sim.drill.quorum import Quorum
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import DrillNode, RealProcesses, World
@@ -241,7 +242,6 @@ class Drill(ABC, Generic[AnyWorld]):
             view=view,
             live=self.live,
             seed=self.seed,
-            quorum=lambda fault: fault.leaves_quorum(scenario) and fault.for_s * 1000 > scenario.require.max_progress_ms,
             protocol=plugin_of(scenario.cluster),
             poisoner=self._new_poisoner(recorder),
             timetable=timetable,
@@ -314,7 +314,7 @@ class Drill(ABC, Generic[AnyWorld]):
             return True
         if self.cluster.now() > healed_us + RESUME_US + LOAD_AFTER_FAULT_MS * 1000:
             return False
-        return bool(Quorum({"cuts": self._outages.records, "faults": self._faults.final_records()}, self.scenario).beyond)
+        return bool(Quorum({"cuts": self._outages.records, "faults": self._faults.final_records()}, self.scenario).unpromised)
 
     @property
     def _election_s(self) -> float:
@@ -402,6 +402,7 @@ class Drill(ABC, Generic[AnyWorld]):
             "surprises": [*self.surprises, *more.pop("surprises", ())],
             **more,
         }
+        Quorum(facts, self.scenario, repairs="system" not in facts).record_progress()
         (self.folder / "run.json").write_text(json.dumps(facts, indent=2) + "\n", encoding="utf-8")
 
     # What depends on the program that the nodes run

@@ -1,29 +1,35 @@
-"""Finds the times at which the cuts and faults of a run, taken together, left no quorum.
+"""Finds out what the cuts and faults of a run, taken together, have left of the cluster, and what it has promised then.
 
-No cluster promises to serve then. So it must stay safe and come back afterwards, but a limit on time applies only if the scenario
-states it.
+Writes must go on while clients can reach a healthy, connected quorum. That depends on the links and nodes that were really hit,
+not on how the scenario names them. At other times the cluster must stay safe and come back afterwards, but a limit on time
+applies only if the scenario states it.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import Any, Final, TypedDict
 
 from consensus.quorum import majority
 from node.io.config.abilities import abilities_of
+from node.io.config.config import Timing
+from node.io.config.plugins import is_plugin
 from sim.check.history import Operation
 from sim.check.records import CutRecord, FaultRecord, nodes_of
-from sim.check.run.availability import REJOIN_US, Window, failure, gaps, time_to_first, windows_of
-from sim.faults.shapes import Pair, largest_clique, reach
-from sim.scenario.tables import MEMBERS, ON_LINKS, ON_NODES, RESTARTING, Scenario, plugin_of
+from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps, time_to_first
+from sim.check.run.progress import RESUME_US, Stretch, Window
+from sim.check.verdict import Requirements
+from sim.faults.shapes import Pair, largest_clique
+from sim.scenario.tables import MEMBERS, ON_NODES, OUTSIDE, RESTARTING, Scenario, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
 
-RESUME_US: Final = 30_000_000
-"""When a quorum is back, writes must resume within this time. Processes may have to start, and time-outs may have grown."""
+USUAL_DELAY_MS: Final = 40
+"""A link is healthy if it delays data by at most this, and by at most a third of the timeout for elections or rounds."""
 WAIVED: Final = ("max_outage_ms", "max_progress_ms", "rank_requests_may_fail", "max_quality_change")
-"""The keys of [require] whose defaults do not apply without a quorum."""
+"""The keys of [require] whose defaults do not apply without a healthy quorum."""
 RECONNECT_US: Final = 1_000_000
 """When writes have resumed, every client has found a node again within this time."""
 
@@ -66,8 +72,12 @@ class _Span:
     down: Collection[str] = ()
     """The nodes that take no part."""
     cut: Collection[Pair] = ()
+    slow_nodes: Collection[str] = ()
+    slow_links: Collection[Pair] = ()
     restarts: bool = False
-    """Whether these nodes start anew at its end."""
+    """Whether the nodes that are down start anew at its end."""
+    exempt: bool = False
+    """Whether the scenario allows writes to stop during it."""
     fault: FaultRecord | None = None
 
 
@@ -97,73 +107,129 @@ class Episode:
         """The records of its faults."""
         return [span.fault for span in self.spans if span.fault]
 
+    def active(self, at_us: float, restart_us: int = 0) -> list[_Span]:
+        """Return those that are in effect at this time. `restart_us`: for how long a node that starts anew still is down."""
+        return [span for span in self.spans if span.begin_us <= at_us < span.end_us + restart_us * span.restarts]
+
+    def always_leaves(self, holds: Callable[[Sequence[_Span], float], bool]) -> bool:
+        """Return whether something holds throughout. It can only be lost when a cut or fault begins."""
+        return all(holds(self.active(span.begin_us), span.begin_us) for span in self.spans)
+
 
 class Quorum:
     """What the cuts and faults of a run have left of the cluster."""
 
-    def __init__(self, facts: Happened, scenario: Scenario, *, repairs: bool = True) -> None:
-        """`repairs`: whether a node with damaged files must come back. Another program may refuse to start instead."""
+    def __init__(self, facts: Happened, scenario: Scenario, *, repairs: bool = True, overloaded: bool = False) -> None:
+        """`repairs`: whether a node with damaged files must come back. Another program may refuse to start instead.
+        `overloaded`: whether the load was too much even without a fault."""
         self._facts, self._scenario = facts, scenario
         self._members = Members(facts, scenario)
         lasting = ["erase"] * (not abilities_of(scenario.cluster.protocol).rejoins) + ["damage"] * (not repairs)
         self._lost = [fault for fault in facts["faults"] if fault["bit"] and fault["kind"] in lasting]
         """The faults whose nodes are gone for good."""
         self._episodes: list[Episode] = []
-        for span in sorted(_spans(facts), key=lambda span: span.begin_us):
+        spans = list(_spans(facts, scenario))
+        if overloaded:
+            spans.append(_Span(label="overload", begin_us=0, end_us=math.inf, slow_nodes=scenario.cluster.node_names))
+        for span in sorted(spans, key=lambda span: span.begin_us):
             if not self._episodes or span.begin_us >= self._episodes[-1].end_us:
                 self._episodes.append(Episode())
             self._episodes[-1].spans.append(span)
-        self.beyond = [episode for episode in self._episodes if not self._keeps_quorum(episode, restart_us=0)]
+        self.beyond = [episode for episode in self._episodes if not episode.always_leaves(self._has_quorum)]
         """The episodes that left no quorum at some moment."""
+        self.unpromised = [episode for episode in self._episodes if not episode.always_leaves(self._has_healthy_quorum)]
+        """These, and the episodes that left only a quorum that was slow, or out of the clients' reach."""
 
-    def _keeps_quorum(self, episode: Episode, restart_us: int) -> bool:
-        """`restart_us`: for how long a node that starts anew still counts as down."""
-        for at_us in (span.begin_us for span in episode.spans):
-            begun = [span for span in episode.spans if span.begin_us <= at_us]
-            active = [span for span in begun if at_us < span.end_us + restart_us * span.restarts]
-            down = {node for span in active for node in span.down}
-            down.update(node for fault in self._lost if fault["at_us"] <= at_us for node in nodes_of(fault))
-            if not self._is_quorum(self._members.at(at_us), down, {pair for span in active for pair in span.cut}):
-                return False
-        return True
+    def _running(self, active: Sequence[_Span], at_us: float) -> list[str]:
+        """Return the honest members that are not down."""
+        absent = {node for span in active for node in span.down} | {member.node for member in self._scenario.liars}
+        absent.update(node for fault in self._lost if fault["at_us"] <= at_us for node in nodes_of(fault))
+        return sorted(self._members.at(at_us) - absent)
 
-    def _is_quorum(self, members: Collection[str], down: Collection[str], cut: Collection[Pair]) -> bool:
-        shape = self._scenario.cluster
+    def _has_quorum(self, active: Sequence[_Span], at_us: float) -> bool:
+        return self._is_quorum(self._running(active, at_us), {pair for span in active for pair in span.cut}, at_us)
+
+    def _has_healthy_quorum(self, active: Sequence[_Span], at_us: float) -> bool:
+        bad_links = {pair for span in active for pair in (*span.cut, *span.slow_links)}
+        unfit = {node for span in active for node in span.slow_nodes}
+        unfit.update(node for pair in bad_links if OUTSIDE in pair for node in pair)
+        if is_plugin(self._scenario.cluster.protocol) and (unfit or any(span.slow_links for span in active)):
+            return False  # a plugin declares which nodes it needs, but not that it gets around a sick one
+        return self._is_quorum([node for node in self._running(active, at_us) if node not in unfit], bad_links, at_us)
+
+    def _is_quorum(self, nodes: list[str], cut: Collection[Pair], at_us: float) -> bool:
+        shape, apart = self._scenario.cluster, {*cut, *((b, a) for a, b in cut)}
         if protocol := plugin_of(shape):
+            down = [node for node in shape.node_names if node not in nodes]
             silent = [(node, other) for node in down for other in shape.node_names if other != node]
             stopped = protocol.stopped_without(shape.node_names, down)
             return not (stopped or stopped_by_partition(protocol, shape.node_names, [*cut, *silent]))
-        byzantine = [member.node for member in self._scenario.liars]
-        left = [node for node in shape.node_names if node in members and node not in down and node not in byzantine]
-        if shape.committee is None:
-            return reach(left, cut) >= majority(list(members))
-        return largest_clique(left, {*cut, *((b, a) for a, b in cut)}) >= shape.committee.quorum
+        if shape.committee is not None:
+            return largest_clique(nodes, apart) >= shape.committee.quorum
+        # Raft's followers need not hear each other, but a witness cannot lead them.
+        witnesses, domain_of = shape.node_names[shape.nodes - shape.witnesses :], shape.domain_of
+        groups = [[node for node in nodes if (leader, node) not in apart] for leader in nodes if leader not in witnesses]
+        majorities = [group for group in groups if len(group) >= majority(list(self._members.at(at_us)))]
+        return any(len({domain_of[node] for node in group}) >= shape.storage.get("commit_domains", 0) for group in majorities)
+
+    def _demands_progress(self, active: Sequence[_Span], at_us: float) -> bool:
+        if any(span.exempt for span in active):
+            return False
+        if len(active) > 1 and any(span.fault and span.fault["kind"] == MEMBERS for span in active):
+            return False  # the record does not say which members were needed when
+        if "max_progress_ms" in self._scenario.stated:
+            return self._has_quorum(active, at_us)
+        if len(active) > 1 and plugin_of(self._scenario.cluster):
+            return False
+        return self._has_healthy_quorum(active, at_us)
+
+    def _stretches(self) -> list[Stretch]:
+        """Return the times of cuts and faults in which writes must go on."""
+        stretches: list[Stretch] = []
+        excused_until_us = None
+        for episode in self._episodes:
+            changes = {at for span in episode.spans for at in (span.begin_us, span.end_us, span.end_us + REJOIN_US)}
+            for begin_us, end_us in pairwise(sorted(int(at) for at in changes if at <= episode.end_us and math.isfinite(at))):
+                if not self._demands_progress(episode.active(begin_us, REJOIN_US), begin_us):
+                    excused_until_us = None if "max_progress_ms" in self._scenario.stated else end_us
+                elif stretches and stretches[-1].end_us == begin_us:
+                    stretches[-1].end_us = end_us
+                else:
+                    stretches.append(Stretch(begin_us, end_us, excused_until_us))
+        return stretches
 
     def windows(self) -> list[Window]:
         """Return the window of each fault, with what is demanded during and after it."""
-        windows = windows_of(self._facts["faults"])
-        by_label = {fault["label"]: window for fault, window in zip(self._facts["faults"], windows, strict=True)}
-        for episode in self._episodes:
-            is_beyond, together = episode in self.beyond, self._demands_progress(episode)
-            # When only links were cut, nothing has to start, so the usual limit holds.
-            only_links = len(episode.spans) == 1 and episode.faults and episode.faults[0]["kind"] in ON_LINKS
-            for window in (by_label[fault["label"]] for fault in episode.faults):
-                window.despite_overlap = together
-                if is_beyond and not only_links and "max_progress_ms" not in self._scenario.stated:
-                    window.resume_us = RESUME_US
+        stretches, bound_us = self._stretches(), self._scenario.require.max_progress_ms * 1000
+        windows = []
+        for fault in self._facts["faults"]:
+            episode, span = next((episode, span) for episode in self._episodes for span in episode.spans if span.fault is fault)
+            begin_us, end_us = fault["at_us"], fault["until_us"]
+            window = Window(describe_fault(fault), begin_us, end_us)
+            if span.slow_nodes or span.slow_links:
+                window.in_time_us = self._in_time_us()
+            parts = [replace(one, begin_us=max(one.begin_us, begin_us), end_us=min(one.end_us, end_us)) for one in stretches]
+            window.due = [part for part in parts if part.end_us - part.begin_us > bound_us]
+            # When only links were cut, nothing has to start and no backlog is in flight, so the usual limit holds.
+            only_cut = len(episode.spans) == 1 and span.cut
+            if episode in self.unpromised and not only_cut and "max_progress_ms" not in self._scenario.stated:
+                window.resume_us = RESUME_US
+            windows.append(window)
         return windows
 
-    def _demands_progress(self, episode: Episode) -> bool:
-        """Return whether a quorum is certain to have been left all the time."""
-        shape = self._scenario.cluster
-        if shape.witnesses or shape.storage.get("commit_domains") or plugin_of(shape):
-            return False  # not every majority is a quorum
-        if not all(fault["progress"] and fault["kind"] != MEMBERS for fault in episode.faults):
-            return False
-        return self._keeps_quorum(episode, restart_us=REJOIN_US)
+    def _in_time_us(self) -> int:
+        """Return how long a write may take to count as progress. Whoever allows a pause also allows a write to take that long."""
+        required = self._scenario.require
+        usual_ms = required.max_progress_ms if "max_progress_ms" in self._scenario.stated else Requirements().max_write_ms
+        return int(max(usual_ms, required.max_write_ms) * 1000)
+
+    def record_progress(self) -> None:
+        """Note in the record of each fault whether writes had to go on during it."""
+        for fault, window in zip(self._facts["faults"], self.windows(), strict=True):
+            fault["progress"] = bool(window.due)
 
     def stopping_cuts(self, acks: Sequence[int], end_us: int) -> dict[int, str]:
-        """Return the cuts after which writes stopped for too long only when no quorum was left: number, from 1 on -> why."""
+        """Return the cuts after which writes stopped for too long only outside the promise: number, from 1 on -> why."""
         if "max_outage_ms" in self._scenario.stated:
             return {}
         limit_us = self._scenario.require.max_outage_ms * 1000
@@ -174,16 +240,16 @@ class Quorum:
             long = [(begin, end) for begin, end in gaps(acks, at_us, last_us) if begin < next_us and end - begin >= limit_us]
             causes = [self._beyond_during(begin, end, REJOIN_US) for begin, end in long]
             if causes and all(causes):
-                found[number] = f"no quorum was left ({_listed(causes[0])})"
+                found[number] = self._describe(causes[0])
         return found
 
     def _beyond_during(self, begin_us: int, end_us: int, after_us: int) -> list[Episode]:
-        return [episode for episode in self.beyond if begin_us < episode.end_us + after_us and episode.begin_us < end_us]
+        return [episode for episode in self.unpromised if begin_us < episode.end_us + after_us and episode.begin_us < end_us]
 
     def relaxed(self, operations: Sequence[Operation], acks: Sequence[int]) -> Scenario:
         """Return the scenario with the limits on requests and on quality that apply to this run."""
         scenario = self._scenario
-        if not self.beyond:
+        if not self.unpromised:
             return scenario
         limits: dict[str, Any] = {
             "rank_requests_may_fail": scenario.require.rank_requests_may_fail + self._failed_without_quorum(operations, acks),
@@ -199,17 +265,26 @@ class Quorum:
             failed = [one for one in queries if failure(one)]
         else:
             failed = [one for one in queries if one.consistency == "any" and one.outcome != "ok"]
-        times = [(episode.begin_us, _resumed_us(episode, acks) + RECONNECT_US) for episode in self.beyond]
+        times = [(episode.begin_us, _resumed_us(episode, acks) + RECONNECT_US) for episode in self.unpromised]
         return sum(any(one.invoke < end and begin <= (one.returned or end) for begin, end in times) for one in failed)
 
     def statement(self, of_cuts_alone: bool) -> str:
         """Return a sentence for the verdict, or an empty string. `of_cuts_alone`: whether cuts without a fault count."""
-        episodes = [episode for episode in self.beyond if episode.faults or of_cuts_alone]
+        episodes = [episode for episode in self.unpromised if episode.faults or of_cuts_alone]
         if not episodes:
             return ""
-        sentence = f"At times no quorum was left ({_listed(episodes)}); for those, only safety and a later recovery were demanded"
+        sentence = f"At times {self._describe(episodes)}; for those times, only safety and a later recovery were demanded"
         stated = [key for key in WAIVED if key in self._scenario.stated]
         return f"{sentence}, and the scenario's own {' and '.join(stated)}." if stated else f"{sentence}."
+
+    def _describe(self, episodes: Sequence[Episode]) -> str:
+        if all(episode in self.beyond for episode in episodes):
+            lack = "no quorum was left"
+        elif is_plugin(self._scenario.cluster.protocol):
+            lack = "the faults were more than the protocol declares to survive"
+        else:
+            lack = "the clients could reach no healthy quorum"
+        return f"{lack} ({', '.join(label for episode in episodes for label in episode.labels)})"
 
 
 def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:
@@ -217,24 +292,31 @@ def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:
     return math.inf if wait_us is None else episode.end_us + wait_us
 
 
-def _listed(episodes: Sequence[Episode]) -> str:
-    return ", ".join(label for episode in episodes for label in episode.labels)
+def _is_usual_delay(plan: ScenarioFault, scenario: Scenario) -> bool:
+    key = "election_ms" if scenario.cluster.committee is None else "round_ms"
+    timeout_ms: int = scenario.cluster.timing.get(key, getattr(Timing(), key))
+    return plan.delay_ms + plan.jitter_ms <= min(USUAL_DELAY_MS, timeout_ms / 3)
 
 
-def _spans(facts: Happened) -> Iterator[_Span]:
+def _spans(facts: Happened, scenario: Scenario) -> Iterator[_Span]:
     for number, cut in enumerate(facts["cuts"], 1):
         end_us = cut.get("restored_at_us") or math.inf
         yield _Span(label=f"cut {number}", begin_us=cut["at_us"], end_us=end_us, down=cut["nodes"], restarts=True)
     for fault in facts["faults"]:
-        kind = fault["kind"]
-        stops = kind in ON_NODES and kind != "throttle" and "no_target" not in fault and "slow_us" not in fault["counts"]
-        pairs = (pair.partition(">") for pair in fault["pairs"] if kind == "partition")
+        kind, plan = fault["kind"], scenario.faults[fault["number"] - 1]
+        nodes = nodes_of(fault) if kind in ON_NODES and "no_target" not in fault else []
+        slows_nodes = kind == "throttle" or "slow_us" in fault["counts"]
+        slows_links = kind == "rate" or (kind == "delay" and not _is_usual_delay(plan, scenario))
+        links = [(sender, receiver) for sender, _, receiver in (pair.partition(">") for pair in fault["pairs"])]
         yield _Span(
             label=fault["label"],
             begin_us=fault["at_us"],
             end_us=fault["until_us"],
-            down=nodes_of(fault) if stops else (),
-            cut=[(sender, receiver) for sender, _, receiver in pairs],
+            down=() if slows_nodes else nodes,
+            cut=links if kind == "partition" else (),
+            slow_nodes=nodes if slows_nodes else (),
+            slow_links=links if slows_links else (),
+            exempt=not plan.progress,
             restarts=kind in RESTARTING,
             fault=fault,
         )

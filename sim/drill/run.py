@@ -43,6 +43,7 @@ from sim.local.network.links import LinksError
 from sim.report import lanes
 from sim.report.facts import RunFacts, Violation
 from sim.report.html import render
+from sim.report.service import of_worst_period
 from sim.scenario import scenario as scenarios
 from sim.scenario.rules import check_own_nodes
 from sim.scenario.scenario import Scenario, ScenarioError, with_machine
@@ -176,7 +177,7 @@ class DrillResult(Assertable):
     passed: bool
     """No check failed, and the run is not void."""
     summary: str
-    """The verdict in a sentence."""
+    """The verdict in a sentence, and the worst period if service clearly fell."""
     checks: Mapping[str, Check] = field(repr=False)
     """By name."""
     void_reasons: tuple[str, ...]
@@ -256,7 +257,7 @@ class PreparedDrill:
         checks = {row["name"]: Check(**row) for row in verdict["checks"]}
         return DrillResult(
             passed=exit_code(verdict) == PASSED,
-            summary=sentence(verdict),
+            summary=f"{sentence(verdict)} {of_worst_period(verdict)}".strip(),
             checks=checks,
             void_reasons=tuple(verdict["void_reasons"]),
             acknowledged_writes=verdict["acked_updates"],

@@ -40,6 +40,8 @@ def why_without_effect(key: str, drill: PreparedDrill, event: PowerCut | Scenari
     table, name = key.partition(".")[0], key.rpartition(".")[2]
     if reason := why_ignored(key, {scenario.workload.machine}, drill.subject is not None):
         return reason
+    if key == "require.max_write_ms":
+        return ""  # it says which writes are in time
     if table in OF_VERDICT or name == "progress":
         return "it changes only how a run is named or judged"
     if key.startswith(("cluster.timing.", "cluster.storage.")):

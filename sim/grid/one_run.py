@@ -120,9 +120,7 @@ def read_run(task: Task, error: str = "") -> GridRun:
 
 def _read(task: Task, run: GridRun) -> GridRun:
     scenario = scenarios.load(str(task.folder / SCENARIO_FILE))
-    # Another system gets the load of [workload] whatever the scenario's machine is.
-    timeout_us = scenario.answer_timeout_us if task.options.system is None else scenario.workload.patience_ms * 1000
-    phases = read_phases(task.folder, task.cell.numbers, timeout_us)
+    phases = read_phases(task.folder, task.cell.numbers, scenario)
     verdict = read_verdict(task.folder)
     decision = decision_of(verdict, limits_of(verdict, scenario, task.cell.stated))
     failures = [f"{check.name}: {check.detail}" for check in decision.failed]

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from sim.check.history import Operation, iterate_history
 from sim.check.records import RunRecord
 from sim.check.run.availability import acknowledgements, gaps, percentiles
+from sim.drill.service import service_of
 from sim.report.run_folder import read_facts
+from sim.scenario.scenario import Scenario
 
 LOAD: Final = "load"
 """The event that stands for the whole run. It has only the phase `during`."""
@@ -31,6 +33,9 @@ class Phase:
     duration_s: float | None = None
     writes: int | None = None
     reads: int | None = None
+    write_availability: float | None = None
+    read_availability: float | None = None
+    fresh_share: float | None = None
     goodput_per_s: float | None = None
     writes_acknowledged_share: float | None = None
     write_p50_ms: float | None = None
@@ -41,7 +46,10 @@ class Phase:
     read_p99_ms: float | None = None
 
 
+SHARES: Final = ("write_availability", "read_availability", "fresh_share")
+"""The figures of service (`sim.check.run.service`), with which a grid leads."""
 FIGURES: Final = (
+    *SHARES,
     "goodput_per_s", "writes_acknowledged_share", "write_p50_ms", "write_p99_ms", "write_outage_ms", "reads_in_time_share",
     "read_p50_ms", "read_p99_ms",
 )  # fmt: skip
@@ -59,12 +67,22 @@ class Span:
     end_us: int
 
 
-def read_phases(folder: Path, numbers: Mapping[str, Sequence[int]], timeout_us: int) -> list[Phase]:
-    """Measure the run in a folder. `numbers`: see `Cell`. `timeout_us`: how long users wait for the answer to a read. Raises
-    OSError, HistoryError and RunFolderError."""
+def read_phases(folder: Path, numbers: Mapping[str, Sequence[int]], scenario: Scenario) -> list[Phase]:
+    """Measure the run in a folder. `numbers`: see `Cell`. Raises OSError, HistoryError and RunFolderError."""
     facts = read_facts(folder)
     operations = [one for one in iterate_history(folder / "history.jsonl") if one.invoke >= facts["load_begin_us"]]
-    return [measure(span, operations, timeout_us) for span in spans_of(facts, numbers)]
+    service = service_of(facts, operations, scenario)
+    phases = []
+    for span in spans_of(facts, numbers):
+        served = service.during(span.begin_us, span.end_us)
+        phase = replace(
+            measure(span, operations, service.reads.limit_us),
+            write_availability=served["write_availability"],
+            read_availability=served["read_availability"],
+            fresh_share=served["fresh_share"],
+        )
+        phases.append(phase)
+    return phases
 
 
 def spans_of(facts: RunRecord, numbers: Mapping[str, Sequence[int]]) -> Iterator[Span]:

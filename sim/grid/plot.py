@@ -13,13 +13,16 @@ from sim.drill.run import LOCAL, VIRTUAL
 from sim.grid.axes import label_of
 from sim.grid.cells import Cell
 from sim.grid.horizontal import Horizontal, horizontal_of, title_among
-from sim.grid.phases import LOAD
+from sim.grid.phases import LOAD, SHARES
 from sim.grid.results import PASSED, GridResult, Mean
 from sim.grid.single_plot import TITLES, Panel
 from sim.report import plots
 
 FORMATS: Final = ("svg", "pdf")
 PANELS: Final = {
+    "write_availability": "writes served",
+    "read_availability": "reads served",
+    "fresh_share": "fresh answers",
     "goodput_per_s": "goodput, writes/s",
     "write_p50_ms": "median latency, ms",
     "write_p99_ms": "p99 latency, ms",
@@ -57,11 +60,11 @@ def draw(result: GridResult, means: Means, event: str, to: Path) -> None:
     phases, lines = result.events[event], _lines(result, [axis.name for axis in result.axes[1:]])
     horizontal = horizontal_of(result.axes[0])
     panels = [(figure, phase) for figure in PANELS for phase in phases]
-    rows, columns = (2, 2) if event == LOAD else (len(PANELS), len(phases))
+    rows, columns = len(PANELS), len(phases)
     legend_columns = 2 if max(map(len, lines)) < 50 else 1
     height = 0.8 + 1.25 * rows + 0.17 * len(lines) / legend_columns
     with plots.plotting(to, WIDTH_INCHES, height, _caption(result)) as canvas:
-        grid = canvas.subplots(rows, columns, sharex=True, sharey=False if event == LOAD else "row")
+        grid = canvas.subplots(rows, columns, sharex=True, sharey="row", squeeze=False)
         for axes, (figure, phase) in zip(grid.flat, panels, strict=True):
             _draw_lines(axes, result, means, Panel(event, phase, figure), horizontal, lines)
             if phase == phases[0]:
@@ -70,7 +73,9 @@ def draw(result: GridResult, means: Means, event: str, to: Path) -> None:
         # Only now, because a limit that is set ends the scaling of all panels of its row.
         for axes, (figure, _) in zip(grid.flat, panels, strict=True):
             _scale(
-                axes, [one.mean for cell in means.values() for one in cell.values() if (one.event, one.figure) == (event, figure)]
+                axes,
+                figure,
+                [one.mean for cell in means.values() for one in cell.values() if (one.event, one.figure) == (event, figure)],
             )
         if event != LOAD:
             for axes, phase in zip(grid[0], phases, strict=True):
@@ -96,7 +101,7 @@ def draw_single(result: GridResult, panel: Panel, to: Path) -> None:
             axes = canvas.subplots()
             _draw_lines(axes, result, means, panel, horizontal, lines)
             # Over a linear axis, a logarithmic one would bend a straight line.
-            _scale(axes, drawn if horizontal.is_log or not horizontal.joined else ())
+            _scale(axes, panel.figure, drawn if horizontal.is_log or not horizontal.joined else ())
             horizontal.apply(axes, int(LETTERS_AN_INCH * width))
             axes.set(xlabel=title_among(result.axes[0], result.axes), ylabel=TITLES[panel.figure])
             axes.grid(axis="y")
@@ -145,12 +150,15 @@ def _left_out(result: GridResult, cell: Cell, panel: Panel) -> list[float]:
     return [value for value in values if value is not None]
 
 
-def _scale(axes: Any, means: Sequence[float | None]) -> None:
+def _scale(axes: Any, figure: str, means: Sequence[float | None]) -> None:
     """Begin at 0. But if a fault multiplies a figure, only a logarithmic axis still shows the differences without the fault."""
-    from matplotlib.ticker import LogLocator, NullLocator
+    from matplotlib.ticker import LogLocator, NullLocator, PercentFormatter
 
     known = [mean for mean in means if mean is not None]
-    if known and max(known) > WIDE_RANGE * min(known) > 0:
+    if figure in SHARES:
+        axes.set_ylim(-0.05, 1.05)
+        axes.yaxis.set_major_formatter(PercentFormatter(1))
+    elif known and max(known) > WIDE_RANGE * min(known) > 0:
         axes.set_yscale("log")
         axes.set_ylim(bottom=min(known) / 1.5)
         axes.yaxis.set_major_locator(LogLocator(subs=(1, 2, 5) if max(known) < 200 * min(known) else (1,)))
@@ -163,7 +171,7 @@ def _scale(axes: Any, means: Sequence[float | None]) -> None:
 
 def _caption(result: GridResult) -> str:
     where = WORLDS.get(result.world, f"{result.world}, {WORLDS[LOCAL]}")
-    caption = f"Writes in the scenario {result.scenario}, on {where}. "
+    caption = f"Service, and the goodput, latency and outages of writes, in the scenario {result.scenario}, on {where}. "
     seeds = str(result.seeds) if result.passed else f"up to {result.seeds}"
     caption += f"Means of {seeds} seeds with 95 % intervals." if result.seeds > 1 else "One seed, so no intervals."
     return caption + _omissions(result)

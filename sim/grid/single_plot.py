@@ -12,6 +12,9 @@ from sim.grid.phases import DURING, LOAD, PHASES
 from sim.scenario.scenario import ScenarioError
 
 TITLES: Final = {
+    "write_availability": "Share of time with writes served",
+    "read_availability": "Share of time with reads served",
+    "fresh_share": "Share of fresh answers",
     "goodput_per_s": "Goodput (writes/s)",
     "writes_acknowledged_share": "Share of writes acknowledged",
     "write_p50_ms": "Median write latency (ms)",

@@ -66,6 +66,8 @@ class RunComparison:
 _FIGURES: Final[tuple[tuple[str, str, int, int], ...]] = (
     ("failed_checks", _FAILED_CHECKS, 1, -1),
     ("acked_updates_lost", _LOST_WRITES, 1, -1),
+    ("write_availability", "time in which writes were served, %", 100, 1),
+    ("read_availability", "time in which reads were served, %", 100, 1),
     ("acked_updates", "acknowledged writes", 1, 0),
     ("writes_per_s", "acknowledged writes a second under load", 1, 0),
     ("write_p50_ms", "latency of writes, median, ms", 1, -1),
@@ -179,7 +181,7 @@ def _obstacles(
 
     worlds = ["virtual time" if fact.get("links") == "virtual" else "real processes" for fact in facts]
     differ(worlds, "they ran in different worlds")
-    if set(worlds) == {"real processes"}:
+    if all(fact.get("links") != "virtual" for fact in facts):
         machines = [", ".join(f"{key} {value}" for key, value in verdict.get("machine", {}).items()) for verdict in verdicts]
         differ(machines, "they ran on different machines")
     load = [row.name for row in settings if row.name.startswith(tuple(f"[{table}]" for table in _LOAD))]

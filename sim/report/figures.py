@@ -58,6 +58,8 @@ class RunFigures:
     alarms_false: int | None
     full_hr_at_10: float | None
     full_ndcg_at_10: float | None
+    write_availability: float | None
+    read_availability: float | None
 
 
 def figures_of(verdict: RunVerdict, facts: Mapping[str, Any] | None = None) -> RunFigures:
@@ -111,6 +113,8 @@ def figures_of(verdict: RunVerdict, facts: Mapping[str, Any] | None = None) -> R
         alarms_false=len(alarms["false"]) if alarms and "false" in alarms else None,
         full_hr_at_10=(verdict.get("full_hr_at_10") or {}).get("with_cuts"),
         full_ndcg_at_10=(verdict.get("full_ndcg_at_10") or {}).get("with_cuts"),
+        write_availability=verdict["service"]["run"]["write_availability"] if "service" in verdict else None,
+        read_availability=verdict["service"]["run"]["read_availability"] if "service" in verdict else None,
     )
 
 

@@ -18,6 +18,7 @@ from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
 from sim.check.run.decision import decision_of
 from sim.check.verdict import RunVerdict, is_empty, sentence
+from sim.report import service
 from sim.report.counterexample import counterexample
 from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
@@ -56,6 +57,8 @@ def page(run: Run) -> str:
         made=[check for check in verdict["checks"] if not is_empty(check)],
         not_made=decision.as_json()["not_made"],
         sentence=sentence(verdict),
+        worst_period=service.of_worst_period(verdict),
+        service=service.rows(verdict),
         style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),
         system=verdict.get("system"),

@@ -50,6 +50,7 @@ def with_own_requirements(scenario: Scenario) -> Scenario:
         "min_writes_per_s": _least_writes_per_s(scenario) if cuts else 0.0,
         "max_outage_ms": _allowing_for(idle, _USUAL.max_outage_ms),
         "max_progress_ms": _allowing_for(idle, _USUAL.max_progress_ms),
+        "min_writes_in_time": 1.0 if "max_write_ms" in scenario.stated else 0.0,
     }
     unstated = {key: value for key, value in own.items() if key not in scenario.stated}
     return replace(scenario, require=replace(scenario.require, **unstated))

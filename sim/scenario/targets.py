@@ -28,9 +28,8 @@ def stream(seed: int, number: int) -> random.Random:
     return random.Random(f"{seed}/fault/{number}")
 
 
-def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bool | None = None) -> OpenFaultRecord:
-    """Returns the initial record of a fault in a run's folder (the keys are in docs/reference/run-folder.md). `quorum`: whether a
-    quorum remains during the fault. If it is None, a majority counts as a quorum (`ScenarioFault.quorum`)."""
+def new_record(number: int, fault: ScenarioFault, leader: str | None) -> OpenFaultRecord:
+    """Returns the initial record of a fault in a run's folder (the keys are in docs/reference/run-folder.md)."""
     return {
         "number": number,
         "label": f"fault {number}",
@@ -39,7 +38,7 @@ def new_record(number: int, fault: ScenarioFault, leader: str | None, quorum: bo
         "leader": leader,
         "node": None,
         "pairs": [],
-        "progress": fault.progress and (fault.quorum if quorum is None else quorum),
+        "progress": fault.progress,
         "at_us": None,
         "until_us": None,
         "bit": False,

@@ -226,7 +226,7 @@ def assemble(
     reads: Check | None = None,
     faults: Sequence[FaultRecord] = (),
     stalls: Stalls | None = None,
-    stopping: Mapping[int, str] | None = None,
+    of_outages: Check | None = None,
     queries: bool = True,
     failed_updates: Sequence[Delay] = (),
 ) -> RunVerdict:
@@ -235,17 +235,19 @@ def assemble(
     `findings`: checks of the history, besides those in `replay`. `members`: the nodes whose logs must have every acknowledged
     write; None: all in `audit`. `final_digests`: None if the nodes do not hash their states.
     `more`: further results of the caller. `reads`: replaces the check on rank requests if the load had none. `faults`: network
-    and process faults with their counts. `stalls`: see `decide`. `stopping`: see `check_outages`. `queries`: whether the load was
-    meant to have any. `failed_updates`: see `check_quality`."""
+    and process faults with their counts. `stalls`: see `decide`. `of_outages`: replaces the plain check of the outages.
+    `queries`: whether the load was meant to have any. `failed_updates`: see `check_quality`."""
     required = required or Requirements()
     qualities = {"hr_at_10": hr_at_10, "ndcg_at_10": ndcg_at_10}
     logs = {name: log for name, log in audit.nodes.items() if members is None or name in members}
+    if of_outages is None and required.min_writes_per_s:
+        of_outages = check_outages(outages, required)
     checks = [
         *map(check_of, [*replay.findings, *findings]),
         check_audit(audit),
         check_replicas_complete(operations, logs),
         *([] if final_digests is None else [check_digests(final_digests, replay.digests)]),
-        *([check_outages(outages, required, stopping)] if required.min_writes_per_s else []),
+        *([] if of_outages is None else [of_outages]),
         reads if reads is not None else check_ranking(operations, availability, required),
         *(check_quality(name, quality, required, failed_updates) for name, quality in qualities.items() if quality),
     ]

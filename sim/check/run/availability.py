@@ -297,6 +297,15 @@ def check_outages(outages: Sequence[Outage], required: Requirements, stopping: M
     return Check.of_time("write_outages", delays, "; ".join([*of_cuts, *of_no_cut]) or detail, loaded)
 
 
+def check_pauses(acks: Sequence[int], begin_us: int, end_us: int, required: Requirements) -> Check:
+    """Check the limit on outages in a time that follows no cut."""
+    limit_us = int(required.max_outage_ms * 1000)
+    delays = [Delay(begin, end, limit_us) for begin, end in gaps(acks, begin_us, end_us) if end - begin >= limit_us]
+    longest_ms = longest_gap(acks, begin_us, end_us) / 1000
+    detail = f"not caused by a cut: no write was acknowledged for {longest_ms:.0f} ms, allowed below {limit_us / 1000:.0f} ms"
+    return Check.of_time("write_outages", delays, detail, 1)
+
+
 def _late_gaps(outage: Outage, limit_ms: float) -> list[Gap]:
     """Return the gaps after a cut that count as outages."""
     # The last gap is always open when the load ends. Below the limit, it is an outage only if it is also the longest.
@@ -323,29 +332,9 @@ def check_ranking(operations: Sequence[Operation], availability: Availability, r
     return check
 
 
-@dataclass(slots=True)
-class Window:
-    """The time of one fault, and whether writes had to continue."""
-
-    name: str
-    begin_us: int
-    end_us: int
-    progress: bool
-    """True if writes must continue during the fault: a majority stays connected, and the scenario does not say otherwise."""
-    despite_overlap: bool = False
-    """True if a quorum is left even with the cuts and faults that overlap it."""
-    resume_us: int = 0
-    """If this is more than the usual limit, writes may take so long to resume after the fault."""
-
-
 def describe_fault(fault: FaultRecord) -> str:
     """Name a fault. `fault`: its record, as in run.json."""
     return f"{fault['label']} ({fault['kind']} {fault['what']})"
-
-
-def windows_of(faults: Iterable[FaultRecord]) -> list[Window]:
-    """Return the window of each fault. `faults`: their records, as in run.json."""
-    return [Window(describe_fault(fault), fault["at_us"], fault["until_us"], fault["progress"]) for fault in faults]
 
 
 def acknowledgements(operations: Sequence[Operation]) -> list[int]:
@@ -367,93 +356,3 @@ def time_to_first(acks: Sequence[int], since_us: int) -> int | None:
     """Return the time from `since_us` to the next acknowledged write (us), or None if there is none."""
     place = bisect_right(acks, since_us)
     return acks[place] - since_us if place < len(acks) else None
-
-
-def watched_faults(windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]]) -> Iterator[Window]:
-    """Yield the faults during which writes must not stop for longer than `bound_us`.
-
-    These are the faults with `progress`. A fault that overlaps another fault or a power cut is skipped, unless they are known to
-    leave a quorum together. A fault that is not longer than `bound_us` is skipped, because it proves nothing. `others`:
-    (begin, end) of each power cut.
-    """
-    for place, window in enumerate(windows):
-        if not window.progress or window.end_us - window.begin_us <= bound_us:
-            continue
-        rest = [(w.begin_us, w.end_us) for at, w in enumerate(windows) if at != place]
-        if window.despite_overlap or not any(begin < window.end_us and end > window.begin_us for begin, end in [*rest, *others]):
-            yield window
-
-
-def check_progress_during(
-    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, others: Sequence[tuple[int, int]] = ()
-) -> Check:
-    """Check that writes never stop for longer than `bound_us` while a fault leaves a quorum. See `watched_faults`."""
-    acks = acknowledgements(operations)
-    problems, pauses, delays = [], [], []
-    for window in watched_faults(windows, bound_us, others):
-        gap = longest_gap(acks, window.begin_us, window.end_us)
-        pauses.append(gap)
-        if late := [
-            Delay(begin, end, bound_us) for begin, end in gaps(acks, window.begin_us, window.end_us) if end - begin > bound_us
-        ]:
-            delays += late
-            problems.append(f"{window.name}: no write was acknowledged for {gap / 1000:.0f} ms")
-    each = f" ({', '.join(f'{gap / 1000:.0f}' for gap in pauses)})" if len(pauses) > 1 else ""
-    detail = (
-        f"writes continued during all {len(pauses)} faults that left a quorum; longest pause "
-        f"{max(pauses, default=0) / 1000:.0f} ms{each}, allowed {bound_us / 1000:.0f} ms"
-    )
-    wanted = any(True for _ in watched_faults(windows, -1, others))
-    return Check.of_time("progress_during_faults", delays, "; ".join(problems) or detail, len(pauses), wanted)
-
-
-def watched_heals(
-    acks: Sequence[int], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]]
-) -> Iterator[tuple[Window, int | None]]:
-    """Yield each fault after which a write must be acknowledged within `bound_us`, and how long that took; None: for ever.
-
-    A fault is skipped if another fault or power cut is still active when it ends. It is also skipped if no write was
-    acknowledged in time, but another fault, a power cut or the end of the load (`end_us`) came within `bound_us`. `others`:
-    (begin, end) of each power cut.
-    """
-    spans = [*((w.begin_us, w.end_us) for w in windows), *others]
-    for window in _last_to_end(windows, others):
-        ended_us, limit_us = window.end_us, max(bound_us, window.resume_us)
-        took = time_to_first(acks, ended_us)
-        if took is None or took > limit_us:
-            next_disturbance = min([end_us, *(begin for begin, _ in spans if begin > ended_us)])
-            if next_disturbance - ended_us < limit_us:
-                continue
-        yield window, took
-
-
-def _last_to_end(windows: Sequence[Window], others: Sequence[tuple[int, int]]) -> list[Window]:
-    """Return the faults at whose end no other fault or power cut is active."""
-    spans = [*((w.begin_us, w.end_us) for w in windows), *others]
-    return [window for window in windows if not any(begin <= window.end_us < end for begin, end in spans)]
-
-
-def check_progress_after(
-    operations: Sequence[Operation], windows: Sequence[Window], bound_us: int, end_us: int, others: Sequence[tuple[int, int]] = ()
-) -> Check:
-    """Check that a write is acknowledged within `bound_us` after each fault ends. See `watched_heals`."""
-    problems, delays, worst, counted = [], [], 0, 0
-    for window, took in watched_heals(acknowledgements(operations), windows, bound_us, end_us, others):
-        limit_us = max(bound_us, window.resume_us)
-        if took is None or took > limit_us:
-            delays.append(
-                Delay(window.end_us, end_us if took is None else window.end_us + took, limit_us, ended=took is not None)
-            )
-            message = "ever again" if took is None else f"for {took / 1000:.0f} ms"
-            problems.append(f"{window.name}: after it ended, no write was acknowledged {message}")
-        else:
-            worst = max(worst, took)
-        counted += 1
-    detail = (
-        f"writes were acknowledged again after all {counted} faults; the longest wait was {worst / 1000:.0f} ms, allowed "
-        f"{bound_us / 1000:.0f} ms"
-    )
-    if longer_us := max((window.resume_us for window in windows), default=0):
-        detail += f", or {longer_us / 1000:.0f} ms after a time without a quorum"
-    wanted = bool(_last_to_end(windows, others)) or not windows
-    return Check.of_time("progress_after_heals", delays, "; ".join(problems) or detail, counted, wanted)

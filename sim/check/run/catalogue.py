@@ -119,6 +119,7 @@ CHECKS: Final = {
         "writes go on during a fault", "max_progress_ms", needs=Needs.WRITE, assumed=True, why_empty="no_progress_due"
     ),
     "progress_after_heals": _of_time("writes resume soon after a fault", "max_progress_ms", needs=Needs.WRITE, assumed=True),
+    "writes_in_time": _of_time("writes were quick enough", "max_write_ms", "min_writes_in_time", needs=Needs.WRITE),
     "writes_settled": _of_time("every write got an outcome"),
     "rank_requests_answered": _of_time("all rank requests were answered", "rank_requests_may_fail", needs=Needs.QUERIES),
     "reads_answered": _of_time("reads that accept any state were answered", "rank_requests_may_fail"),

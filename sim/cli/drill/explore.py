@@ -159,6 +159,8 @@ class _Display:
         usual = f"{run.acknowledged_writes:,} writes were acknowledged"
         if run.beyond_promise:
             usual += "; at times the faults were so severe that only safety was checked"
+        elif run.worst_period:
+            usual += f". {run.worst_period}"
         line = wrapped(", ".join(run.failed) or "; ".join(run.reasons) or usual, console.width, f"  {run.outcome}: ")
         line.stylize(_STYLES[run.outcome], 2, 2 + len(run.outcome))
         console.print(line, soft_wrap=True)

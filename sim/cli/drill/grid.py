@@ -6,7 +6,7 @@ import contextlib
 import json
 import shlex
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 from typing import Final
@@ -23,7 +23,7 @@ from sim.drill.run import WORLDS
 from sim.engine import EngineError, why_died
 from sim.grid import axes
 from sim.grid.cells import MAX_RUNS
-from sim.grid.phases import LOAD
+from sim.grid.phases import DURING, LOAD, SHARES
 from sim.grid.plot import PANELS
 from sim.grid.results import FAILED, FORMATS, PASSED, GridResult, GridRun, Mean
 from sim.grid.run import RESULTS, SEEDS, prepare_grid
@@ -100,7 +100,7 @@ def grid(
     out: Path | None,
     as_json: bool,
 ) -> None:
-    """Run a scenario with every combination of some values, and compare goodput, latency and outages.
+    """Run a scenario with every combination of some values, and compare availability, goodput, latency and outages.
 
     \b
     Name a key by its path:    --vary cluster.nodes=4,7 --vary cuts.1.dark_s=1,5
@@ -167,12 +167,13 @@ def _as_json(result: GridResult, exit_code: int) -> dict[str, object]:
 
 
 def _show(result: GridResult) -> None:
+    tables.show(_service_table(result))
     # The whole load mixes all phases. It matters only for a run that has no others, or whose outage is in several.
     divided = [run for run in result.runs if run.has_divided_outage]
     show_load = bool(divided) or any(len(run.phases) == 1 for run in result.runs)
     for event in result.events:
         if event != LOAD or show_load:
-            tables.show(_table(result, event))
+            tables.show(_writes_table(result, event))
     if divided:
         echo(f"In {_runs(divided)}, the longest outage spans several phases. The table `load` shows its whole length.")
     if unfinished := [run for run in result.runs if run.ends_in_outage]:
@@ -214,25 +215,44 @@ def _why_not_passed(run: GridRun) -> str:
     return f"{run.verdict.upper()}  {run.cell.label} seed {run.seed}: {run.reason}\n  {run.command}"
 
 
-def _table(result: GridResult, event: str) -> tables.Grid:
+def _service_table(result: GridResult) -> tables.Grid:
+    periods = {"whole run" if event == LOAD else event: (event, DURING) for event in result.events}
+    headings = {figure: f"{PANELS[figure]}\n({'%' if figure == 'fresh_share' else '% of time'})" for figure in SHARES}
+    return _table(result, "What users got", "period", periods, headings)
+
+
+def _writes_table(result: GridResult, event: str) -> tables.Grid:
+    phases = {phase: (event, phase) for phase in result.events[event]}
+    headings = {figure: title.replace(", ", "\n(") + ")" for figure, title in PANELS.items() if figure not in SHARES}
+    table = _table(result, f"Writes {'during the whole' if event == LOAD else 'around'} {event}", "phase", phases, headings)
+    table.spare = (headings["goodput_per_s"], headings["write_p99_ms"])
+    return table
+
+
+def _table(
+    result: GridResult, title: str, first: str, periods: Mapping[str, tuple[str, str]], headings: Mapping[str, str]
+) -> tables.Grid:
+    """`periods`: the text in the column `first` -> an event and a phase. `headings`: a figure -> the name of its column."""
     rows = []
-    for phase in result.events[event]:
+    for name, period in periods.items():
         for cell in result.cells:
             runs, means = result.runs_of(cell), result.means(cell)
-            if (event, phase, "goodput_per_s") not in means:
+            if (*period, "goodput_per_s") not in means:
                 continue  # no run of this cell had the event
             passed = sum(run.verdict == PASSED for run in runs)
-            figures = [_interval(means.get((event, phase, figure)), passed) for figure in PANELS]
-            rows.append([phase, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
-    numbers = ["passed", *(title.replace(", ", "\n(") + ")" * (", " in title) for title in PANELS.values())]
-    columns = ["phase", *("+\n".join(axis.keys) for axis in result.axes), *numbers]
-    title = f"Writes {'during the whole' if event == LOAD else 'around'} {event}: "
-    title += "means over the seeds, with 95 % intervals" if result.seeds > 1 else "one seed"
-    return tables.Grid(title, columns, rows, right=frozenset(numbers), spare=(numbers[1], numbers[3]), framed=False)
+            figures = [_interval(means.get((*period, figure)), passed) for figure in headings]
+            rows.append([name, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
+    numbers = ["passed", *headings.values()]
+    columns = [first, *("+\n".join(axis.keys) for axis in result.axes), *numbers]
+    title += ": means over the seeds, with 95 % intervals" if result.seeds > 1 else ": one seed"
+    return tables.Grid(title, columns, rows, right=frozenset(numbers), spare=numbers[-1:], framed=False)
 
 
 def _interval(mean: Mean | None, passed: int) -> str:
     if mean is None or mean.mean is None:
         return "-"
-    text = f"{mean.mean:,.1f}" if mean.high is None else f"{mean.mean:,.1f} ± {mean.high - mean.mean:,.1f}"
+    scale = 100 if mean.figure in SHARES else 1
+    text = f"{mean.mean * scale:,.1f}"
+    if mean.high is not None:
+        text += f" ± {(mean.high - mean.mean) * scale:,.1f}"
     return text if mean.runs == passed else f"{text} (of {mean.runs})"

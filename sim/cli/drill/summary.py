@@ -14,6 +14,7 @@ from sim.check.run.catalogue import UNFLUSHED
 from sim.check.run.decision import Decision, decision_of
 from sim.check.verdict import CheckJson, RunVerdict, is_empty, sentence
 from sim.drill.untested import not_checked
+from sim.report import service
 from sim.report.data import later_gaps
 from sim.report.difference import Row
 
@@ -99,6 +100,7 @@ def _described(check: CheckJson, counted: bool) -> str:
 
 
 def _figures(verdict: RunVerdict) -> Iterator[str]:
+    yield from filter(None, (service.of_whole_run(verdict), service.of_worst_period(verdict)))
     if outages_ms := [outage["gap_us"] / 1000 for outage in verdict["write_outages"]]:
         yield f"After a power cut, writes stopped for at most {max(outages_ms):,.0f} ms."
         later_ms = max((gap["gap_us"] / 1000 for gap in later_gaps(verdict)), default=0.0)

@@ -22,6 +22,7 @@ from sim.drill.explore.schedules import CUT, Values
 from sim.drill.run import DrillOptions, carry_out, make_folder
 from sim.drill.untested import made_in, never_tested, untested_in
 from sim.local.network.links import LinksError
+from sim.report.service import of_worst_period
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
 
@@ -58,6 +59,8 @@ class Outcome(Assertable):
     served_without: list[str] = field(default_factory=list)
     """As in the verdict."""
     longest_fault_s: float = 0.0
+    worst_period: str = ""
+    """A sentence, if service clearly fell."""
 
     @property
     def passed(self) -> bool:
@@ -160,4 +163,5 @@ def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
         untested_causes=untested,
         served_without=verdict.get("served_without", []),
         longest_fault_s=round(max(lengths_us, default=0) / 1e6, 1),
+        worst_period=of_worst_period(verdict),
     )

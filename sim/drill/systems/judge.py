@@ -26,6 +26,7 @@ from sim.check.verdict import Check, NotMade, Result, RunVerdict, Void, write_ve
 from sim.drill import judge as own
 from sim.drill.judge import RecordedRun
 from sim.drill.quorum import Quorum
+from sim.drill.service import check_service, service_of
 from sim.drill.systems.blinded import weigh_adapter_errors
 from sim.drill.systems.failover_check import check_failovers, served_without
 from sim.drill.systems.kept import KeptWrites
@@ -50,6 +51,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     outages = write_outages(operations, [cut.at_us for cut in cuts], effects_end_us=ends_of_effects(cuts, facts["faults"]))
     results: list[Result] = [*own.reasons_for_void(run, scenario)]
     quorum = Quorum(facts, scenario, repairs=False)
+    service = service_of(facts, operations, scenario)
     beyond = quorum.statement(of_cuts_alone=False)
     damaged = sorted(
         {node for fault in facts["faults"] if fault["kind"] == "damage" and fault["bit"] for node in nodes_of(fault)}
@@ -65,7 +67,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         results += check_reads(run, [label for episode in quorum.beyond for label in episode.labels])
         results += _check_course(run, scenario, kept.agreement)
         results += check_failovers(facts.get("failovers", []))
-        results += _check_times(run, scenario, check_outages(outages, scenario.require))
+        results += _check_times(run, scenario, quorum, check_outages(outages, scenario.require) if cuts else None)
+        results += check_service(service, scenario)
         results += _check_exposure(run, scenario, acks)
     else:
         errors = Counter(o.error for o in operations if o.error and o.client.startswith(WRITER)).most_common(1)
@@ -85,7 +88,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         stalls=read_stalls(folder),
     )
     served = own.goodput_of(run, scenario)
-    own.add_description(verdict, run, scenario, served)
+    own.add_description(verdict, run, scenario, served, service)
     passed = {check["name"]: check["passed"] for check in verdict["checks"]}
     verdict |= {
         "acked_updates": len(acked),
@@ -167,10 +170,11 @@ def _check_course(run: RecordedRun, scenario: Scenario, agreement: Agreement) ->
         yield own.check_not_stopped(run, scenario)
 
 
-def _check_times(run: RecordedRun, scenario: Scenario, outages: Check) -> Iterator[Result]:
-    checks = [outages] if run.cuts else []
+def _check_times(run: RecordedRun, scenario: Scenario, quorum: Quorum, of_cuts: Check | None) -> Iterator[Result]:
+    outages = own.with_earlier_pauses(of_cuts, run, scenario)
+    checks = [] if outages is None else [outages]
     if scenario.faults:
-        checks += own.check_progress(run, scenario)
+        checks += own.check_progress(run, scenario, quorum)
     for check in checks:
         (key,) = kind_of(check.name).keys
         yield check if key in run.facts["system"]["time_limits"] else NotMade(check.name, because("no_limit", key=key))
@@ -184,7 +188,6 @@ def _out_of_reach(run: RecordedRun, scenario: Scenario) -> Iterator[NotMade]:
         yield NotMade(UNFLUSHED, because("unflushed_kept"))
     if any(cut.trap for cut in scenario.cuts):
         yield NotMade("cut_between_write_and_fsync", because("no_trap"))
-    for name, required in (("answered_in_time", scenario.require.min_in_time), ("fresh_again", scenario.require.max_recovery_s)):
-        if required:
-            yield NotMade(name, because("no_rank_requests"))
+    if scenario.require.max_recovery_s:
+        yield NotMade("fresh_again", because("freshness_unknown"))
     yield NotMade("folders_agree", because("foreign_files"))

@@ -31,6 +31,8 @@ WRITER: Final = "writer-"
 """The beginning of the names of the clients that write unique keys."""
 OVERWRITER: Final = "overwriter-"
 """The same for the clients that overwrite keys of their own."""
+READER: Final = "reader-"
+"""The same for the clients that only read."""
 OVERLAP_S: Final = 0.1
 """A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Open and slow
 writes make it wait longer, because new connections cost CPU time that an overloaded machine lacks."""
@@ -84,7 +86,7 @@ class SystemLoad:
             for node in nodes:
                 nursery.start_soon(self._write_unique_keys, node, 2 * len(nodes) / plan.per_s)
                 nursery.start_soon(self._overwrite_keys, node, 8 * len(nodes) / plan.per_s)
-                nursery.start_soon(self._use_registers, f"reader-{node.name}", node, 8 * len(nodes) / plan.per_s, 1.0)
+                nursery.start_soon(self._use_registers, READER + node.name, node, 8 * len(nodes) / plan.per_s, 1.0)
             for number, node in zip(range(1, clients + 1), itertools.cycle(nodes)):
                 nursery.start_soon(self._use_registers, f"c{number}", node, 4 * clients / plan.per_s, plan.read)
             while not enough(trio.current_time() - began):

@@ -220,25 +220,6 @@ async def test_a_fault_during_another_does_not_wait_for_a_leader(autojump_clock)
     assert made.records[0]["at_us"] - began_us < 1_100_000
 
 
-async def test_writes_may_stop_if_a_fault_leaves_no_majority_of_the_members(autojump_clock: trio.testing.MockClock) -> None:
-    for outside, damaged, left in (
-        (set[str](), {}, True),
-        ({"n4", "n5"}, {}, True),
-        ({"n4", "n5"}, {"n3": "erase"}, False),
-        ({"n3", "n4", "n5"}, {}, False),
-    ):
-        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(outside=outside, damaged=damaged), seed=1)  # type: ignore[arg-type]
-        await made.run(1, plan("kill", node="n1"))
-        assert made.records[0]["progress"] is left
-
-
-async def test_writes_may_stop_if_a_partition_and_erased_disks_leave_no_majority(autojump_clock: trio.testing.MockClock) -> None:
-    for erased, left in (("n1", True), ("n5", False)):
-        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(damaged={erased: "erase"}), seed=1)  # type: ignore[arg-type]
-        await made.run(1, plan("partition", shape="halves"))  # n1 and n2 cannot communicate with the others
-        assert made.records[0]["progress"] is left
-
-
 @pytest.mark.parametrize("dark_s", [1, 9])
 @pytest.mark.parametrize("kind", ["throttle", "hang", "pause", "kill"])
 async def test_the_power_of_a_node_may_fail_during_a_fault_of_its_process_or_disk(
@@ -359,14 +340,6 @@ def test_only_reads_with_consistency_any_must_be_answered(tmp_path: Path) -> Non
     assert check_reads([read("linearizable", "ok")], mixed).needs_count
     strict = replace(mixed, workload=replace(mixed.workload, any=0.0, linearizable=1.0))
     assert not check_reads([read("linearizable", "ok")], strict).needs_count
-
-
-async def test_the_caller_can_decide_whether_a_fault_leaves_a_quorum(autojump_clock: trio.testing.MockClock) -> None:
-    given = plan("partition", shape="one")
-    for left in (True, False):
-        made = Faults(world=Switch({}), view=ClientView(Led()), live=Live(), seed=1, quorum=lambda fault, left=left: left)  # type: ignore[arg-type, misc]
-        await made.run(1, given)
-        assert made.records[0]["progress"] is left
 
 
 def test_a_byzantine_node_that_never_lied_makes_a_run_void() -> None:

@@ -23,6 +23,7 @@ from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALL
 from sim.check.verdict import FAILED, VOID, Check, Quality, Requirements, RunFacts, exit_code, sentence
 from sim.drill.judge import RecordedRun, check_reads, check_record, judge, reasons_for_void
 from sim.drill.program import Drill
+from sim.drill.quorum import Quorum
 from sim.report.html import render
 from sim.report.run_folder import iterate_metrics
 from sim.scenario import scenario
@@ -112,7 +113,7 @@ def operations(*silences: tuple[int, int]) -> list[Operation]:
 
 
 def fault(kind: str, at_us: int, until_us: int, **more: Any) -> dict[str, Any]:
-    times = {"at_us": at_us, "until_us": until_us}
+    times = {"number": 1, "at_us": at_us, "until_us": until_us}
     return {"label": kind, "kind": kind, "what": "", **times, "progress": True, "bit": True, "pairs": [], "counts": {}, **more}
 
 
@@ -136,7 +137,7 @@ def judged(folder: Path, history: list[Operation], *more: Check, min_cuts: int =
     served = goodput(history, plan.answer_timeout_us, 0, END_US, [(S, 2 * S)])
     checks = [
         check_outages(outages, required), check_ranking(history, availability, required), check_reads(history, plan),
-        *check_goodput(served, required), *check_record(recorded, plan, iterate_metrics(folder)), *more,
+        *check_goodput(served, required), *check_record(recorded, plan, Quorum(facts, plan), iterate_metrics(folder)), *more,
     ]  # fmt: skip
     how = RunFacts(seed=1, command="", scenario="invented", duration_s=21, versions={}, machine={}, load_us=(0, END_US))
     results = [*checks, *reasons_for_void(recorded, plan)]
@@ -196,7 +197,8 @@ def test_a_check_of_time_that_fails_has_more_delays_than_it_tolerates(tmp_path: 
             assert check.passed or len(check.delays) > check.tolerated, (check, begins)
             assert check.name in OF_TIME or not check.delays
             have_failed |= set() if check.passed else {check.name}
-    assert OF_TIME - have_failed == {"poison_alarm", "poison_gone", "quality_restored"}  # see test_poison.py
+    # For these, see test_poison.py and test_service.py.
+    assert OF_TIME - have_failed == {"poison_alarm", "poison_gone", "quality_restored", "writes_in_time"}
 
 
 @pytest.mark.parametrize(("count", "share", "misses"), [(100, 0.07, 93), (100, 0.99, 1), (99, 0.99, 0), (5, 1.0, 0), (0, 0.5, 0)])

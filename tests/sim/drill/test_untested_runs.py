@@ -129,9 +129,9 @@ def test_what_a_run_left_out_is_not_made(events: list[dict[str, Any]], more: dic
 
 
 def test_cuts_that_never_began_and_limits_without_a_subject_are_not_made() -> None:
-    facts, _ = recorded(cut(1, 2, "n1"))
-    plan = replace(scenario.load("quick"), require=Requirements(min_in_time=0.9))
-    assert [one.name for one in omissions(facts, plan)] == ["all_cuts", "answered_in_time"]
+    facts, _ = recorded()
+    plan = replace(scenario.load("quick"), require=Requirements(max_recovery_s=1))
+    assert [one.name for one in omissions(facts, plan)] == ["all_cuts", "fresh_again"]
 
 
 def test_a_quality_that_cannot_fall_is_not_counted() -> None:

@@ -9,10 +9,7 @@ from sim.check.history import Operation
 from sim.check.run.availability import (
     Gap,
     Outage,
-    Window,
     check_outages,
-    check_progress_after,
-    check_progress_during,
     ends_of_effects,
     failure,
     longest_gap,
@@ -22,6 +19,7 @@ from sim.check.run.availability import (
     time_to_first,
     write_outages,
 )
+from sim.check.run.progress import Stretch, Window, check_progress_after, check_progress_during
 from sim.check.verdict import Cut, Requirements
 
 MS = 1000
@@ -181,7 +179,7 @@ def acks(*seconds: float) -> list[Operation]:
 
 
 def window(begin: float, end: float, progress: bool = True, name: str = "fault 1") -> Window:
-    return Window(name, int(begin * S), int(end * S), progress)
+    return Window(name, int(begin * S), int(end * S), [Stretch(int(begin * S), int(end * S))] * progress)
 
 
 def test_the_longest_gap_is_measured_from_the_begin_to_the_end_of_the_fault() -> None:
@@ -194,30 +192,21 @@ def test_the_longest_gap_is_measured_from_the_begin_to_the_end_of_the_fault() ->
 
 
 def test_the_check_passes_if_writes_continue_during_a_fault_and_fails_after_a_long_pause() -> None:
-    good = check_progress_during(acks(1, 3.5, 6, 8), [window(2, 9)], BOUND)
+    good = check_progress_during(acks(1, 3.5, 6, 8), [window(2, 9)], BOUND, 20 * S)
     assert (good.passed, good.counted) == (True, 1)
     assert "longest pause 2500 ms" in good.detail
-    bad = check_progress_during(acks(1, 2.5, 8.9), [window(2, 9)], BOUND)
+    bad = check_progress_during(acks(1, 2.5, 8.9), [window(2, 9)], BOUND, 20 * S)
     assert not bad.passed
     assert "fault 1: no write was acknowledged for 6400 ms" in bad.detail
 
 
 def test_writes_may_stop_during_a_fault_that_leaves_no_quorum() -> None:
-    check = check_progress_during(acks(1), [window(2, 9, progress=False)], BOUND)
+    check = check_progress_during(acks(1), [window(2, 9, progress=False)], BOUND, 20 * S)
     assert (check.passed, check.counted, check.needs_count) == (True, 0, False)
-
-
-@pytest.mark.parametrize("other", [(3, 4), (0, 2.1), (8.9, 20)])
-def test_no_progress_is_required_during_faults_that_overlap(other: tuple[float, float]) -> None:
-    windows = [window(2, 9), window(*other, name="fault 2")]
-    check = check_progress_during([], windows, BOUND)
-    assert (check.passed, check.counted, check.needs_count) == (True, 0, False)
-    cut = check_progress_during([], windows[:1], BOUND, [(int(other[0] * S), int(other[1] * S))])
-    assert cut.counted == 0
 
 
 def test_a_fault_that_is_not_longer_than_the_allowed_pause_is_not_counted() -> None:
-    assert check_progress_during([], [window(2, 5)], BOUND).counted == 0
+    assert check_progress_during([], [window(2, 5)], BOUND, 20 * S).counted == 0
 
 
 def test_after_a_fault_a_write_must_be_acknowledged_within_the_allowed_time() -> None:
