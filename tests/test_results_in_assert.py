@@ -76,7 +76,7 @@ PASSED = [
 ]
 NOT_PASSED = [
     (history(read=2), "not linearizable"),
-    (history(read=2).failure, "colour"),
+    (history(read=2).cells[0], "colour"),
     (check_history([Op(WRITE, "colour", 0, 0, None, 1)]), "VOID"),
     (UNDECIDED, "out of time"),
     (Verdict(Outcome.UNDECIDED, [*history(read=1).cells, UNDECIDED], 4, 1.0), "out of time"),
@@ -131,6 +131,11 @@ def test_the_repr_says_why_in_one_line_that_pytest_shows_in_full(result: Any, wo
     assert re.fullmatch(rf"<{type(result).__name__} .+>", text)
     assert words in text
     assert len(text) <= 240
+
+
+def test_the_failure_of_a_history_is_true_if_there_is_one() -> None:
+    assert history(read=2).failure
+    assert not history(read=1).failure
 
 
 def dataclasses_behind(thing: Any) -> list[type]:

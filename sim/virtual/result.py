@@ -78,6 +78,8 @@ class RunResult:
     recovery_us: int = 0
     """When the scheduled faults are over, enough nodes for a majority are repaired. This is the time from that repair until every
     client had made progress, in microseconds. 0 if no progress was required."""
+    exception: str = ""
+    """For a crash: the class of the exception, and the source file if that helps to tell bugs apart: `KeyError leader.py`."""
 
     @property
     def passed(self) -> bool:
@@ -91,9 +93,6 @@ class RunResult:
         if self.passed:
             return short_repr(self, f"PASSED: no check failed in seed {self.plan.seed}{loss_clause(self.notes)}")
         return short_repr(self, f"FAILED: seed {self.plan.seed} at {self.at / 1e6:.6f} s: {self.oracle}: {self.text}")
-
-    exception: str = ""
-    """For a crash: the class of the exception, and the source file if that helps to tell bugs apart: `KeyError leader.py`."""
 
 
 def trace_hash(ledger: array[int], history: Iterable[Operation]) -> str:

@@ -7,7 +7,7 @@ A *cell* is one register or one key. It contains one value, initially `None`. Li
 from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from enum import Enum
 from typing import Any, Final
 
@@ -146,6 +146,15 @@ class CellVerdict(Assertable):
         return f"PASSED: {subject} is linearizable"
 
 
+class Counterexample(CellVerdict):
+    """The cell that `Verdict.failure` names. It is true, because `assert not verdict.failure` must not hold if there is one."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        return True
+
+
 @dataclass(slots=True, repr=False)
 class Verdict(Assertable):
     """Result for a history."""
@@ -159,9 +168,11 @@ class Verdict(Assertable):
 
     @property
     def failure(self) -> CellVerdict | None:
-        """The cell that is not linearizable, or None. If there are several, the one whose failed operation returned first.
-        Compare it with None, because a cell that has failed is false, too."""
-        return next((cell for cell in self.cells if cell.outcome is Outcome.NOT), None)
+        """The cell that is not linearizable, or None. If there are several, the one whose failed operation returned first."""
+        for cell in self.cells:
+            if cell.outcome is Outcome.NOT:
+                return Counterexample(**{key.name: getattr(cell, key.name) for key in fields(cell)})
+        return None
 
     @property
     def passed(self) -> bool:

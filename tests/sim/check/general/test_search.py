@@ -86,7 +86,7 @@ def test_the_reported_operation_is_the_first_to_return_that_no_order_explains(
         failed = each.cells[0].failed
         assert each.outcome is Outcome.NOT
         assert failed is not None
-        assert each.failure is each.cells[0]
+        assert each.failure.failed == each.cells[0].failed
         assert not by_wing_gong(upto(ops, failed))
         assert by_wing_gong(upto(ops, failed, including=False))
         for partial in each.cells[0].partials:
