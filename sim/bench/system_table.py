@@ -11,8 +11,8 @@ from typing import Final
 from node.admin.errors import ClusterError
 from sim.bench import page
 from sim.bench.machine import Environment
+from sim.check.catalogue import FAILED_OVER, LINEARIZABLE, UNFLUSHED, UNSYNCED
 from sim.check.reasons import because
-from sim.check.run.catalogue import FAILED_OVER, LINEARIZABLE, UNFLUSHED, UNSYNCED
 from sim.check.run.decision import decision_of
 from sim.check.verdict import RunVerdict
 from sim.drill.run import run_drill

@@ -20,6 +20,12 @@ OUTCOMES: Final = ("ok", "refused", "unknown", "failed")
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
 SYSTEM: Final = "system"
 """The `source` of the writes and answers of another program. They have no sessions and no positions in a log."""
+WRITER: Final = "writer-"
+"""With another program, the beginning of the names of the clients that write unique keys."""
+OVERWRITER: Final = "overwriter-"
+"""The same for the clients that overwrite keys of their own."""
+READER: Final = "reader-"
+"""The same for the clients that only read."""
 
 
 class HistoryError(ValueError):

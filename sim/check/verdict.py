@@ -17,11 +17,11 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
 from sim.check.assertable import Assertable
+from sim.check.catalogue import FAILED_OVER, UNFLUSHED
 from sim.check.delay import Delay
 from sim.check.reasons import Reason
 from sim.check.records import AdapterErrorRecord, FaultRecord
 from sim.check.records import SystemJson as SystemJson
-from sim.check.run.catalogue import FAILED_OVER, UNFLUSHED
 
 PASSED: Final = 0
 FAILED: Final = 1

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from node.io.config.abilities import abilities_of
+from sim.check.catalogue import LINEARIZABLE, Needs, needing
 from sim.check.reasons import because
 from sim.check.records import RunRecord
-from sim.check.run.catalogue import LINEARIZABLE, Needs, needing
 from sim.check.run.under_attack import BUSY, HOSTILE
 from sim.check.verdict import NotMade
 from sim.scenario.scenario import Scenario

@@ -6,12 +6,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from sim.check.delay import is_in_time
-from sim.check.history import Operation
+from sim.check.history import READER, WRITER, Operation
 from sim.check.records import RunRecord
 from sim.check.run.availability import RANK_LIMIT_US
 from sim.check.run.service import GOOD_SHARE, Requests, Service, Span, late_waits
 from sim.check.verdict import Check
-from sim.drill.systems.load import READER, WRITER
 from sim.scenario.tables import Ranking, Scenario, Workload, WriteLoad
 
 HEAVY: Final = 2

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
+from sim.check.catalogue import CHECKS, kind_of
 from sim.check.reasons import Reason, because, in_words
-from sim.check.run.catalogue import CHECKS, kind_of
 from sim.check.run.decision import Decision
 
 

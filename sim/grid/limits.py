@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from sim.check.catalogue import RECOVERY, STOP, kind_of
 from sim.check.reasons import in_words
-from sim.check.run.catalogue import RECOVERY, STOP, kind_of
 from sim.check.verdict import REQUIRE_KEYS, Check, RunVerdict, Void
 from sim.scenario.scenario import Scenario
 

@@ -10,13 +10,13 @@ from typing import Final
 
 from sim.check.audit.audit import ArchivedLog, AuditReport, NodeLog
 from sim.check.audit.folders import Source
+from sim.check.catalogue import Needs, kind_of
 from sim.check.delay import Delay
 from sim.check.history import Operation
 from sim.check.reasons import because
 from sim.check.records import FaultRecord
 from sim.check.run.acknowledged_writes import Replay, ReplayState, replay_history
 from sim.check.run.availability import Availability, Outage, check_outages, check_ranking
-from sim.check.run.catalogue import Needs, kind_of
 from sim.check.run.claims import check_ages_true, check_bounded, check_sessions, check_tiers
 from sim.check.run.decision import decide
 from sim.check.run.linear import Finding, Positions, check_chains_agree, check_real_time, check_unique_places

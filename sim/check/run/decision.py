@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 
+from sim.check.catalogue import kind_of
 from sim.check.reasons import STALLED, Reason, because, in_words
-from sim.check.run.catalogue import kind_of
 from sim.check.run.stalls import Stalls, longest_span
 from sim.check.verdict import REQUIRE_KEYS, Check, DecisionJson, NotMade, NotMadeJson, Result, RunVerdict, Void
 

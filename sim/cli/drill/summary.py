@@ -9,8 +9,8 @@ from typing import Final
 
 from rich.text import Text
 
+from sim.check.catalogue import UNFLUSHED
 from sim.check.reasons import STALLED, in_words
-from sim.check.run.catalogue import UNFLUSHED
 from sim.check.run.decision import Decision, decision_of
 from sim.check.verdict import CheckJson, RunVerdict, is_empty, sentence
 from sim.drill.untested import not_checked

@@ -14,7 +14,7 @@ from typing import Final
 
 from node.admin.errors import ClusterError
 from sim import invocation
-from sim.check.run.catalogue import kind_of
+from sim.check.catalogue import kind_of
 from sim.drill.explore.exploration import Exploration, Finding
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs
 from sim.drill.explore.schedules import Event, Values, events_of, with_events

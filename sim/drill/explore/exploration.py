@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.check.assertable import Assertable
-from sim.check.run.catalogue import UNSYNCED
+from sim.check.catalogue import UNSYNCED
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
 from sim.drill.explore.schedules import CUT

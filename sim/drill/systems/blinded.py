@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from sim.check.catalogue import Needs, kind_of, needing
 from sim.check.reasons import Reason, because
 from sim.check.records import AdapterErrorRecord
-from sim.check.run.catalogue import Needs, kind_of, needing
 from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.systems.adapter_errors import ReturnedFalse
 

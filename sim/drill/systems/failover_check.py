@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from sim.check.catalogue import FAILED_OVER
 from sim.check.reasons import because
 from sim.check.records import FailoverRecord
-from sim.check.run.catalogue import FAILED_OVER
 from sim.check.verdict import Check, NotMade, Result, Void
 
 

@@ -9,6 +9,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from sim.check.catalogue import LINEARIZABLE, UNFLUSHED, UNSYNCED, Needs, kind_of, needing
+from sim.check.history import WRITER
 from sim.check.reasons import because, in_words
 from sim.check.records import nodes_of
 from sim.check.run.all_checks import bare_verdict
@@ -20,7 +22,6 @@ from sim.check.run.availability import (
     time_to_first,
     write_outages,
 )
-from sim.check.run.catalogue import LINEARIZABLE, UNFLUSHED, UNSYNCED, Needs, kind_of, needing
 from sim.check.run.stalls import read_stalls
 from sim.check.verdict import Check, NotMade, Result, RunVerdict, Void, write_verdict
 from sim.drill import judge as own
@@ -30,7 +31,6 @@ from sim.drill.service import check_service, service_of
 from sim.drill.systems.blinded import weigh_adapter_errors
 from sim.drill.systems.failover_check import check_failovers, served_without
 from sim.drill.systems.kept import KeptWrites
-from sim.drill.systems.load import WRITER
 from sim.drill.systems.observer import RECOVERY_S
 from sim.drill.systems.read_back import Agreement
 from sim.drill.systems.reads import check_reads, check_values_alone

@@ -8,10 +8,11 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from sim.check.formats.own import as_texts
 from sim.check.general import CAS, READ, Op
+from sim.check.history import WRITER
 from sim.check.reasons import Reason, because
 from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import RecordedRun
-from sim.drill.systems.load import WRITER, key_of
+from sim.drill.systems.load import key_of
 from sim.drill.systems.read_back import Agreement, ReadBack
 
 TRADE_OFF = ". This is a documented trade-off of these settings"

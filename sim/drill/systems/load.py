@@ -18,7 +18,7 @@ import msgpack
 import trio
 
 from node.kv import machine as kv
-from sim.check.history import SYSTEM, Operation
+from sim.check.history import OVERWRITER, READER, SYSTEM, WRITER, Operation
 from sim.check.records import LoadRecord
 from sim.drill.load import OperationRecorder
 from sim.drill.systems.connection import CallFailed, NodeConnection
@@ -27,12 +27,6 @@ from sim.drill.systems.read_back import Agreement, FinalReader, ReadBack, value_
 from sim.scenario.scenario import Workload
 from sim.systems.system import Node, offers
 
-WRITER: Final = "writer-"
-"""The beginning of the names of the clients that write unique keys."""
-OVERWRITER: Final = "overwriter-"
-"""The same for the clients that overwrite keys of their own."""
-READER: Final = "reader-"
-"""The same for the clients that only read."""
 OVERLAP_S: Final = 0.1
 """A writer whose write takes longer begins another one. Otherwise a measured outage would be the client's timeout. Open and slow
 writes make it wait longer, because new connections cost CPU time that an overloaded machine lacks."""

@@ -7,17 +7,17 @@ from bisect import bisect_right
 from collections.abc import Collection, Container, Iterator, Sequence
 from typing import Final
 
+from sim.check.catalogue import LINEARIZABLE
 from sim.check.formats.own import as_texts
 from sim.check.general import READ, Op, Outcome, check_history, describe
 from sim.check.general.operations import without_unseen
-from sim.check.history import Operation
+from sim.check.history import OVERWRITER, WRITER, Operation
 from sim.check.reasons import Reason, because
 from sim.check.records import nodes_of
-from sim.check.run.catalogue import LINEARIZABLE
 from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import GENERAL_S, RecordedRun
 from sim.drill.systems.kept import TRADE_OFF
-from sim.drill.systems.load import OVERWRITER, WRITER, key_of
+from sim.drill.systems.load import key_of
 
 _STOPPING: Final = ("kill", "pause", "damage")
 

@@ -12,12 +12,12 @@ import pytest
 from virtual_drills import KV, explained, failed, made, run
 
 from node.admin.errors import ClusterError
+from sim.check.catalogue import CHECKS
 from sim.check.delay import Delay, allowed_misses
 from sim.check.history import HistoryError, Operation
 from sim.check.reasons import BUSY_MACHINE, STALLED
 from sim.check.run.all_checks import bare_verdict, check_quality
 from sim.check.run.availability import check_outages, check_ranking, rank_availability, write_outages
-from sim.check.run.catalogue import CHECKS
 from sim.check.run.goodput import check_goodput, goodput
 from sim.check.run.stalls import OTHER_PROGRAMS, OWN_PROCESSES, SAMPLE_US, STALLS_FILE, Sample, Stalls, read_stalls
 from sim.check.verdict import FAILED, VOID, Check, Quality, Requirements, RunFacts, exit_code, sentence

@@ -12,9 +12,9 @@ import pytest
 
 import sim
 from sim.check import reasons
+from sim.check.catalogue import CHECKS, RECOVERY, STOP
 from sim.check.delay import Delay
 from sim.check.reasons import SENTENCES, because
-from sim.check.run.catalogue import CHECKS, RECOVERY, STOP
 from sim.check.run.decision import decide, decision_of
 from sim.check.run.stalls import Sample, Stalls
 from sim.check.verdict import REQUIRE_KEYS, Check, Void
