@@ -36,7 +36,7 @@ SENTENCES: Final = {
     "empty": "it had nothing to check ({detail})",
     "nothing_to_look_at": "the run gave this check nothing to look at",
     "few_writes_around_cuts": "too few writes were sent around the cuts",
-    "no_quality_limit": "this run has no limit on the change ([require] max_quality_change)",
+    "no_quality_limit": "the run went beyond the promise, or its [require] max_quality_change allows any change",
     "no_progress_due": "the faults were too short, left no healthy quorum, or did not require it",
     "damaged_nodes_left": "the damaged nodes were no longer members at the end",
     # A cut or fault has tested nothing.

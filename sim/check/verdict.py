@@ -225,6 +225,8 @@ class PeriodJson(TypedDict):
     read_availability: float | None
     """The shares of the time in which writes, and reads, succeeded in time."""
     fresh_share: float | None
+    slow_share: float | None
+    """The share of the time in which writes did not succeed within `SLOW_MS`, or that of reads if it is higher."""
     write_p50_ms: float | None
     read_p50_ms: float | None
 

@@ -17,6 +17,7 @@ from consensus.quorum import majority
 from node.io.config.abilities import abilities_of
 from node.io.config.config import Timing
 from node.io.config.plugins import is_plugin
+from sim.check.catalogue import CHECKS
 from sim.check.history import Operation
 from sim.check.records import CutRecord, FaultRecord, nodes_of
 from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps, time_to_first
@@ -28,8 +29,6 @@ from sim.scenario.targets import stopped_by_partition
 
 USUAL_DELAY_MS: Final = 40
 """A link is healthy if it delays data by at most this, and by at most a third of the timeout for elections or rounds."""
-WAIVED: Final = ("max_outage_ms", "max_progress_ms", "rank_requests_may_fail", "max_quality_change")
-"""The keys of [require] whose defaults do not apply without a healthy quorum."""
 RECONNECT_US: Final = 1_000_000
 """When writes have resumed, every client has found a node again within this time."""
 
@@ -274,8 +273,8 @@ class Quorum:
         if not episodes:
             return ""
         sentence = f"At times {self._describe(episodes)}; for those times, only safety and a later recovery were demanded"
-        stated = [key for key in WAIVED if key in self._scenario.stated]
-        return f"{sentence}, and the scenario's own {' and '.join(stated)}." if stated else f"{sentence}."
+        stated = any(key in self._scenario.stated for kind in CHECKS.values() for key in kind.keys)
+        return f"{sentence}, besides the scenario's own limits." if stated else f"{sentence}."
 
     def _describe(self, episodes: Sequence[Episode]) -> str:
         if all(episode in self.beyond for episode in episodes):
@@ -283,7 +282,7 @@ class Quorum:
         elif is_plugin(self._scenario.cluster.protocol):
             lack = "the faults were more than the protocol declares to survive"
         else:
-            lack = "the clients could reach no healthy quorum"
+            lack = "every quorum was slowed down or out of the clients' reach"
         return f"{lack} ({', '.join(label for episode in episodes for label in episode.labels)})"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from sim.check.run.service import GOOD_SHARE, MS_SLOWER
+from sim.check.run.service import GOOD_SHARE, SLOW_MS
 from sim.check.verdict import PeriodJson, RunVerdict
 
 
@@ -31,13 +31,15 @@ def of_worst_period(verdict: RunVerdict) -> str:
         return ""
     service = verdict["service"]
     shares = {
-        f"writes succeeded within {service['write_limit_ms']:g} ms for {{}} of that time": worst["write_availability"],
-        f"reads were answered within {service['read_limit_ms']:g} ms for {{}} of that time": worst["read_availability"],
+        f"writes were served within {service['write_limit_ms']:g} ms for {{}} of that time": worst["write_availability"],
+        f"reads were served within {service['read_limit_ms']:g} ms for {{}} of that time": worst["read_availability"],
         "{} of the answers were fresh": worst["fresh_share"],
     }
     parts = [text.format(percent(share)) for text, share in shares.items() if share is not None and share < GOOD_SHARE]
+    if not parts and worst["slow_share"]:
+        parts.append(f"requests took more than {SLOW_MS} ms for {percent(worst['slow_share'])} of that time")
     medians = {"write": worst["write_p50_ms"], "read": worst["read_p50_ms"]}
-    parts += [f"the median {what} took {ms:,.0f} ms" for what, ms in medians.items() if ms and ms >= MS_SLOWER]
+    parts += [f"the median successful {what} took {ms:,.0f} ms" for what, ms in medians.items() if ms and ms >= SLOW_MS]
     events = f" ({', '.join(worst['events'])})" if worst["events"] else ""
     return f"Service was worst from {_when(worst, verdict)}{events}: {'; '.join(parts) or 'some answers were stale'}."
 

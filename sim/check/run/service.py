@@ -26,9 +26,9 @@ NOTICEABLE_US: Final = 500_000
 """Service has clearly fallen in a period if its share is below `GOOD_SHARE`, and at least this much time was not served."""
 RESPITE_US: Final = 1_000_000
 """Two bad times belong to one period if less than this lies between them."""
-TIMES_SLOWER: Final = 5
-MS_SLOWER: Final = 50
-"""Requests that are in time have become clearly slower if their median latency has risen by this factor and by this amount."""
+SLOW_MS: Final = 150
+LONG_SLOW_US: Final = 3_000_000
+"""Users also notice requests that are in time, but take more than `SLOW_MS`, if that adds up to much more than a failover."""
 
 Span = tuple[int, int]
 """A beginning and an end, in microseconds."""
@@ -98,12 +98,18 @@ class Requests:
     limit_us: int
     """A request is in time if it succeeds within this time."""
     served: Curve
+    quick: Curve
+    """Whether they succeeded within `SLOW_MS`."""
 
     @classmethod
     def of(cls, groups: Sequence[Sequence[Operation]], limit_us: int, waits: Sequence[Span] = (), clients: int = 1) -> Requests:
         """Users are served while any of the `groups` of requests is. For `waits` and `clients`, see `Curve.without`."""
-        curves = [Curve.of_requests(group, lambda one: is_in_time(one, limit_us)) for group in groups]
-        return cls([one for group in groups for one in group], limit_us, Curve.best_of(curves).without(waits, clients))
+
+        def within(allowed_us: int) -> Curve:
+            return Curve.best_of([Curve.of_requests(group, lambda one: is_in_time(one, allowed_us)) for group in groups])
+
+        sent = [one for group in groups for one in group]
+        return cls(sent, limit_us, served=within(limit_us).without(waits, clients), quick=within(SLOW_MS * 1000))
 
     def median_ms(self, is_wanted: Callable[[int], bool]) -> float | None:
         """Return the median latency of those that succeeded. `is_wanted` selects by the time of sending."""
@@ -158,6 +164,7 @@ class Service:
         begin_us, end_us = min(begin_us, self.load[1]), min(end_us, self.load[1])
         is_within = range(begin_us, end_us).__contains__
         fresh = [_is_fresh(answer) for answer in self.answers if is_within(answer.invoke)]
+        quick = [requests.quick.share(begin_us, end_us) for requests in (self.writes, self.reads)]
         return PeriodJson(
             events=list(events),
             begin_us=begin_us,
@@ -165,6 +172,7 @@ class Service:
             write_availability=self.writes.served.share(begin_us, end_us),
             read_availability=self.reads.served.share(begin_us, end_us),
             fresh_share=round(sum(fresh) / len(fresh), 5) if fresh else None,
+            slow_share=max((round(1 - share, 5) for share in quick if share is not None), default=None),
             write_p50_ms=self.writes.median_ms(is_within),
             read_p50_ms=self.reads.median_ms(is_within),
         )
@@ -177,32 +185,19 @@ class Service:
             read_limit_ms=self.reads.limit_us / 1000,
             run=self.during(*self.load),
             events=periods,
-            worst=self._deepest_fall(events) or self._slowest(periods),
+            worst=self._worst(events),
         )
 
-    def _deepest_fall(self, events: dict[str, Span]) -> PeriodJson | None:
+    def _worst(self, events: dict[str, Span]) -> PeriodJson | None:
         curves = self.writes.served, self.reads.served, Curve.of_requests(self.answers, _is_fresh)
         falls = [fall for curve in curves for fall in curve.falls(*self.load)]
+        if not falls:
+            slow = [fall for requests in (self.writes, self.reads) for fall in requests.quick.falls(*self.load)]
+            falls = [(lost_us, span) for lost_us, span in slow if lost_us >= LONG_SLOW_US]
         if not falls:
             return None
         _, (begin_us, end_us) = max(falls)
         return self.during(begin_us, end_us, [label for label, span in events.items() if span[0] < end_us and begin_us < span[1]])
-
-    def _slowest(self, periods: Sequence[PeriodJson]) -> PeriodJson | None:
-        """Return the cut or fault that made requests slowest, if any made them clearly slower than they were otherwise."""
-
-        def is_calm(at_us: int) -> bool:
-            return not any(period["begin_us"] <= at_us < period["end_us"] for period in periods)
-
-        calm_ms = self.writes.median_ms(is_calm), self.reads.median_ms(is_calm)
-        slow = [
-            (median_ms, period)
-            for period in periods
-            if period["end_us"] - period["begin_us"] >= RESPITE_US
-            for median_ms, usual_ms in zip((period["write_p50_ms"], period["read_p50_ms"]), calm_ms, strict=True)
-            if median_ms and usual_ms and median_ms >= max(TIMES_SLOWER * usual_ms, usual_ms + MS_SLOWER)
-        ]
-        return max(slow, key=lambda pair: pair[0])[1] if slow else None
 
 
 def _is_fresh(answer: Operation) -> bool:

@@ -89,6 +89,18 @@ def test_any_kind_of_bad_service_is_the_worst_period(tmp_path, history, figure, 
     assert (worst["events"], worst["begin_us"], worst["end_us"], worst[figure]) == (["fault 1"], 2 * S, 7 * S, value)
 
 
+@pytest.mark.parametrize(("stalls", "is_named"), [(1, False), (10, True)])
+def test_stalls_within_the_limit_are_named_if_they_are_more_than_a_failover(tmp_path, stalls, is_named):
+    history = requests("write", stalls, 10)
+    for second in range(stalls):
+        history += [*requests("write", second, second + 0.1, took_ms=400), *requests("write", second + 0.4, second + 1)]
+
+    found = figures(tmp_path, history, ONE_CLIENT)
+
+    assert found["run"]["write_availability"] == 1
+    assert (found["worst"] is not None) is is_named
+
+
 @pytest.mark.parametrize(("every", "is_named"), [(100, False), (12, True)])
 def test_short_failures_are_named_only_if_they_are_frequent(tmp_path, every, is_named):
     history = [one if number % every else replace(one, outcome="refused") for number, one in enumerate(requests("write", 0, 10))]
