@@ -246,7 +246,7 @@ class ScenarioFault:
     share: Annotated[float, Number(0, 0.95)] = 0.0
     """Throttling only: the share of CPU time that the process loses."""
     progress: bool = True
-    """Whether the run fails if writes stop during the fault. Only checked for faults that leave a connected majority."""
+    """Whether the run fails if writes stop during the fault. `sim.drill.quorum` says when that is checked."""
     users: Annotated[int, Whole(0, 100_000)] = 0
     """Poison only: the number of fake users."""
     rollback: str = ""
