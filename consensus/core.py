@@ -205,6 +205,8 @@ class CoreView:
     """On a Raft leader: voter -> its power domain."""
     commit_domains: int = 1
     """On a Raft leader: in how many of these domains an entry must be on disk to be committed."""
+    round_trips: dict[NodeId, int] = field(default_factory=dict)
+    """Peer that answers -> the shortest recent round trip to it, in microseconds. Empty if the core does not measure them."""
 
 
 class Out:

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 import msgpack
 
-VERSION: Final = 7
+VERSION: Final = 8
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
 OLDEST: Final = 4
 """The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Later versions only add

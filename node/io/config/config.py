@@ -148,6 +148,8 @@ class Timing:
     """With Raft, a client's session expires after this time without a request."""
     settle_s: Annotated[int, Whole(0, 86_400)] = 10
     """A Raft leader hands over to a member with a higher priority after that member has been available for this long."""
+    slow_ms: Annotated[int, Whole(0, 600_000)] = 8
+    """A member stops leading if it takes twice as long as its peers would, and at least this much longer. 0: it goes on."""
     round_ms: Annotated[int, Whole(10, 600_000)] = 300
     """How long the leader of a BFT round may take while commands wait to be ordered."""
     idle_ms: Annotated[int, Whole(1, 600_000)] = 150
