@@ -72,6 +72,9 @@ _NAMES: Final = tuple(role.name.lower() for role in Role)
 HOLD_BACK_TIMEOUTS: Final = 20
 """A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
 first, and make way in turn."""
+BARRIER_TIMEOUTS: Final = 4
+"""A follower waits for a read barrier for this many election timeouts, each of which covers a round trip. A barrier needs up to
+three: one to the leader, one for the round that is already under way, and one for its own round."""
 
 
 class RaftCore:
@@ -234,7 +237,7 @@ class RaftCore:
             out.refused_reads.append((token, self._not_leader()))
         else:
             # The leader may delay a lazy barrier, for which no client waits, until its next heartbeat.
-            timeout_us = self.timing.election + (self.timing.heartbeat if lazy else 0)
+            timeout_us = BARRIER_TIMEOUTS * self.timing.election + (self.timing.heartbeat if lazy else 0)
             self._requested_barriers.ask(token, now + timeout_us)
             out.now.append((leader, ReadRequest(self.state.term, token, lazy)))
         self._set_deadline(now)
