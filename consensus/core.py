@@ -13,7 +13,7 @@ Ordering rules. Comments, tests and documents refer to them by number.
 1. A message that asserts the sender's own term, vote or log goes to `Out.wait`: it is sent only when everything that it asserts
    is durable. In the BFT protocol these are all messages that the sender signs. In Raft, only these go to `Out.now`: a leader's
    appends, heartbeats, snapshot offers and requests to take over; pre-votes ("would you vote for me?") and the answers to them;
-   lent entries (`consensus.raft.lending`); and the messages of read barriers (`Core.read`). A candidate's vote request waits,
+   lent entries; pings, pulses and their answers; and the messages of read barriers. A candidate's vote request waits,
    too. Suppose that it did not, and the candidate lost power just after sending it. The new term and the last log entry would be
    lost, because they were not synced yet. After the restart, the candidate would ask for votes in the same term again. A late
    vote for its first request would then count, and could elect a leader that lacks a committed entry.
@@ -370,6 +370,22 @@ class HasPriority(Protocol):
         else the configured one."""
 
 
+class MovesLeadership(Protocol):
+    """With this, an operator can choose the leader. Otherwise the node refuses such requests."""
+
+    def move_leadership(self, successor: NodeId, now: int, /) -> Refusal | None:
+        """Begin to hand over to `successor`, which may be this node. Returns None if this node leads and will try. Raises
+        ValueError if that member cannot lead."""
+
+
+class WeighsLoad(Protocol):
+    """With this, a core can tell a busy node from a slow one. Simulated nodes need no CPU time, so only real ones call it."""
+
+    def set_load(self, busy: int, pace: int, /) -> None:
+        """Called several times a second. `busy`: for how many microseconds the node typically works without a break. `pace`: how
+        many nanoseconds it takes for a fixed piece of work, including its waits for a processor."""
+
+
 class HasTimeouts(Protocol):
     """With this, a core gets the times of a node's configuration, or of a benchmark. Otherwise it keeps its own."""
 
@@ -409,7 +425,7 @@ class TakesAttendance(Protocol):
 
 
 class FindsSlowMembers(Protocol):
-    """With this and `TakesAttendance`, a node reports slow members. Otherwise it reports none."""
+    """With this, a node reports slow members. Otherwise it reports none."""
 
     def slow_members(self, now: int, /) -> list[NodeId]:
         """Return the members that take part, but are much slower than the others. They do not count as failed."""
@@ -437,6 +453,8 @@ class CoreAbilities:
         self.member_changes: ChangesMembers | None = offering(core, "change_members")
         self.past_members: KnowsPastMembers | None = offering(core, "members_at")
         self.priority: HasPriority | None = offering(core, "set_priority")
+        self.leadership: MovesLeadership | None = offering(core, "move_leadership")
+        self.load: WeighsLoad | None = offering(core, "set_load")
         self.timeouts: HasTimeouts | None = offering(core, "set_timeouts")
         self.transfers: TracksTransfers | None = offering(core, "snapshots_in_transfer")
         self.offers: ChecksOffers | None = offering(core, "snapshot_offered")

@@ -13,6 +13,7 @@ persistent   term, vote, log and snapshot, and how much of them is on disk
 election     role, known leader, election timeout, votes
 leader       replication, commits and read barriers, while this server leads
 handover     planned changes of leadership
+health       which voters are slow, from the figures of `pulses`
 reach        which other server could lead
 membership   the members of the cluster; `member_change` is the leader's part in changing them
 follower     entries and snapshots from the leader
@@ -40,7 +41,8 @@ from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, Refusa
 from consensus.marks import sometimes
 from consensus.raft import follower
 from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, Election
-from consensus.raft.handover import Backoff
+from consensus.raft.handover import Backoff, Handover
+from consensus.raft.health import Health
 from consensus.raft.leader import LeaderState
 from consensus.raft.lending import borrow
 from consensus.raft.membership import Membership, read_texts
@@ -49,12 +51,14 @@ from consensus.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
     Confirmed,
+    Echo,
     InstallSnapshot,
     LentEntries,
     Ping,
     Pong,
     PreVote,
     PreVoteReply,
+    Pulse,
     ReadReply,
     ReadRequest,
     RequestVote,
@@ -65,6 +69,7 @@ from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
 from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
+from consensus.raft.rehearsal import MESSAGE_BYTES
 from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
 from consensus.raft.timing import SafetyViolation, Timing
 
@@ -104,6 +109,8 @@ class RaftCore:
         self.reach = Reach(self.state, self.election, self.timing, self._domains)
         self.acknowledgements = Acknowledgements(self.state)
         self.backoff = Backoff(self.timing)
+        self.health = Health(self.state, self.election, self.timing, self._domains, rng)
+        self._pinned_term = 0  # the term for which an operator has chosen this server
         self._in_transfer: Collection[int] = ()
         self._offered = (0, 0)  # (term, index): the newest snapshot that the leader of that term has offered
         self._priority = self.state.priority
@@ -126,6 +133,8 @@ class RaftCore:
             Pong: self._on_pong,
             Able: self._on_able,
             Confirmed: self._on_confirmed,
+            Pulse: self._on_pulse,
+            Echo: self._on_echo,
         }
 
     @property
@@ -153,6 +162,7 @@ class RaftCore:
 
     def start(self, now: int, out: Out) -> None:
         self.state.start(now, out)
+        self.health.start(now)
         self.election.started_at = now
         self.election.announce(out)
         self.election.reset(now)
@@ -195,6 +205,8 @@ class RaftCore:
         elif now >= self.election.deadline:
             self.acknowledgements.remind_all(out)
             self._campaign(self.election.campaign, now, out)
+        if now >= self.health.deadline and self.health.tick(now, out):
+            self._campaign(self.election.succeed, now, out)
         for token in self._requested_barriers.late(now):
             sometimes("a read barrier is given up: the leader does not answer")
             reason = "the leader did not answer a read barrier"
@@ -217,6 +229,25 @@ class RaftCore:
         refusal = self.leading.change_members(wanted, now, out)
         self._set_deadline(now)
         return refusal
+
+    def move_leadership(self, successor: NodeId, now: int) -> Refusal | None:
+        """See `consensus.core.MovesLeadership`."""
+        if self.leading is None:
+            return self._not_leader()
+        handover, voters = self.leading.handover, self.state.log.membership.successors
+        if successor not in voters:
+            raise ValueError(f"{successor[:100]!r} is not a voter; choose one of {', '.join(voters)}")
+        if successor in self.health.slow and self.timing.slow:
+            raise ValueError(f"{successor} is slow, and would be replaced at once; choose another node, or set slow_ms = 0")
+        if successor == self.node:
+            handover.pinned = True
+        elif successor in handover.ready_peers(self.leading.progress, 0, now):
+            handover.choose(successor, now, by_operator=True)
+        elif successor in handover.ready_peers(self.leading.progress, -1, now):
+            raise ValueError(f"{successor} is on battery, a witness, in quarantine or shutting down; choose another node")
+        else:
+            return Refusal(RefusalCode.BUSY, f"{successor} does not answer, lags behind, or has a full disk", self.node)
+        return None
 
     @property
     def is_removed(self) -> bool:
@@ -243,6 +274,7 @@ class RaftCore:
         self._set_deadline(now)
 
     def persisted(self, ticket: int, now: int, out: Out) -> None:
+        self.state.time_sync(now)
         if not self.state.persisted(ticket, out):
             return
         if self.election.persisted(now):
@@ -313,6 +345,13 @@ class RaftCore:
         if not self.election.resigned:
             self.state.priority = priority
 
+    def set_load(self, busy: int, pace: int) -> None:
+        self.health.busy, self.health.pace = busy, pace
+
+    def slow_members(self, now: int) -> list[NodeId]:
+        """Return this server if its peers call it slow. It names no other, so that the alarm is raised where the fault is."""
+        return [self.node] if self.node in self.health.slow else []
+
     def state_records(self) -> list[Record]:
         return self.state.state_records()
 
@@ -353,6 +392,7 @@ class RaftCore:
             conflict_index=state.conflict_index,
             domains=leading.domains.of if leading else {},
             commit_domains=leading.domains.needed if leading else 1,
+            round_trips=self.health.round_trips(),
         )
 
     # ------------------------------------------------------------------------------------------------ roles
@@ -367,7 +407,9 @@ class RaftCore:
     def _become_leader(self, now: int, out: Out) -> None:
         self.state.bound_term = self.state.term
         self.election.become_leader(out)
-        self.leading = LeaderState(self.node, self.state, self.timing, now, self._domains, self.backoff)
+        handover = Handover(self.state, self.timing, self.backoff, self.health)
+        handover.pinned = self._pinned_term == self.state.term
+        self.leading = LeaderState(self.node, self.state, self.timing, now, self._domains, handover)
         self.leading.begin(now, out)
 
     def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
@@ -427,6 +469,17 @@ class RaftCore:
             sometimes("a request to take over is ignored: the last entries have not arrived yet")
         else:
             self._campaign(self.election.succeed, now, out)
+            if message.pinned:
+                self._pinned_term = self.state.term
+
+    def _on_pulse(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
+        self.health.on_pulse(sender, message, out)
+        if self.leading is not None and message.replaces == self.node and message.term == self.state.term:
+            self.leading.handover.choose(sender, now, by_operator=False)
+            self.leading.handover.able(sender, now, out)  # a quorum has just answered its rehearsal
+
+    def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
+        self.health.on_echo(sender, message, now)
 
     def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         self.reach.on_ping(sender, message, now, out)
@@ -463,6 +516,7 @@ class RaftCore:
 
     def _on_append_entries(self, sender: NodeId, message: AppendEntries, now: int, out: Out) -> None:
         if self._follow(sender, message.term, now, out):
+            self.health.rehearsal.received_bytes += sum(map(len, message.entries), MESSAGE_BYTES)
             reply = follower.append_entries(self.state, message, now, out)
             if reply is not None:
                 out.wait.append((sender, reply))
@@ -541,5 +595,7 @@ class RaftCore:
     def _set_deadline(self, now: int) -> None:
         self._now = now
         due = self.election.deadline if self.leading is None else self.leading.deadline
+        if self.health.deadline < due:
+            due = self.health.deadline
         barrier_due = self._requested_barriers.deadline
         self.deadline = due if due < barrier_due else barrier_due

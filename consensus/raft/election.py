@@ -44,6 +44,7 @@ class Election:
         "deadline",
         "heard_leader_at",
         "holds_back_until",
+        "is_slow",
         "leader",
         "resigned",
         "role",
@@ -61,6 +62,8 @@ class Election:
         self.started_at = 0
         self.holds_back_until = 0
         """Until then this server does not ask for votes, because it has made way for another."""
+        self.is_slow = False
+        """Whether its peers call this server slow. It then lets them ask for votes first."""
         self.resigned = False
         """Whether this server must not ask for votes, because of `resign`."""
         self.role = FOLLOWER
@@ -111,9 +114,11 @@ class Election:
         election = self._timing.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
         self.deadline = now + election + int(self._rng.random() * election)
+        if self.is_slow:
+            self._let_others_first()
 
     def _let_others_first(self) -> None:
-        """Postpone the next `campaign` of this server, whose disk is full. So servers with disk space can ask for votes first."""
+        """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others can ask for votes first."""
         self.deadline += 2 * self._timing.election
 
     def _retry_soon(self, now: int) -> None:
@@ -187,12 +192,16 @@ class Election:
     def succeed(self, now: int, out: Out) -> None:
         """Become a candidate at once, because the leader has asked this server to take over. It skips the pre-votes,
         because servers refuse them while they hear the leader. Does nothing if this server cannot lead now."""
-        state = self._state
-        able = not (self.resigned or state.full or state.stalled(now, self._timing.stall)) and state.vote_durable
-        if not able or not state.priority or not state.may_lead():
+        if not self.can_succeed(now):
             sometimes("a server does not take over: it cannot lead now")
             return
         self._request_votes(True, now, out)
+
+    def can_succeed(self, now: int) -> bool:
+        """Return whether this server may take over from a leader that has not failed."""
+        state = self._state
+        able = not (self.resigned or state.full or state.stalled(now, self._timing.stall)) and state.vote_durable
+        return able and state.priority > 0 and state.may_lead()
 
     def _request_votes(self, planned: bool, now: int, out: Out) -> None:
         """Become a candidate: enter the next term and request votes. `planned`: the leader has asked for it."""

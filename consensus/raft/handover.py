@@ -5,6 +5,9 @@ Each node has a configured priority. While it runs on battery power, its priorit
 hands over before its battery is empty. Writes then pause for a few milliseconds instead of an election timeout. A leader that is
 shut down hands over even to a member with a lower priority, but not to one with priority 0.
 
+A leader also hands over to a follower that calls it slow (`consensus.raft.health`), and to one that an operator has chosen. The
+reasons rank in this order: battery, slowness, the operator's choice, priority.
+
 The leader first finds out who could lead (`consensus.raft.reach`). Then it stops accepting proposals, and asks its successor to
 request votes immediately. If no later term begins within an election timeout, the leader accepts proposals again. Only elections
 decide who leads, so a lost or late message does no harm.
@@ -17,6 +20,7 @@ from typing import Final
 
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
+from consensus.raft.health import Health
 from consensus.raft.messages import Ping, Succeed
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
@@ -25,6 +29,8 @@ from consensus.raft.timing import Timing
 LONGEST_PAUSE: Final = 20
 """The pause between attempts grows to this many times `Timing.stall`, or to `Timing.settle` if that is longer. A failed attempt
 can cost several election timeouts, and each server that is elected makes its own."""
+CHOICE_TIMEOUTS: Final = 6
+"""A leader tries for this many election timeouts to hand over to a chosen peer. That is enough for a survey and a request."""
 
 
 class Backoff:
@@ -60,11 +66,12 @@ class Handover:
     """A leader's search for a better leader. `successor` is the member that it has asked to take over, else None."""
 
     __slots__ = (
-        "_able", "_answered", "_backoff", "_better_since", "_due", "_state", "_survey_at", "_surveys", "_timing", "_until",
-        "successor",
+        "_able", "_answered", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due", "_health",
+        "_state", "_survey_at", "_surveys", "_timing", "_until", "pinned", "successor",
     )  # fmt: skip
 
-    def __init__(self, state: PersistentState, timing: Timing, backoff: Backoff) -> None:
+    def __init__(self, state: PersistentState, timing: Timing, backoff: Backoff, health: Health) -> None:
+        self._health = health
         self._state = state
         self._timing = timing
         self._backoff = backoff
@@ -80,7 +87,17 @@ class Handover:
         self._survey_at = 0
         self._until = 0
         """When the leader gives up waiting for its successor."""
+        self._chosen: NodeId | None = None
+        self._chosen_until = 0
+        self._by_operator = False
+        self.pinned = False
+        """Whether an operator has chosen this leader, so that a higher priority is no reason to hand over."""
         self.successor: NodeId | None = None
+
+    def choose(self, peer: NodeId, now: int, *, by_operator: bool) -> None:
+        """Hand over to this peer as soon as it is ready and able, whatever its priority."""
+        self._chosen, self._by_operator = peer, by_operator
+        self._chosen_until = now + CHOICE_TIMEOUTS * self._timing.election
 
     def tick(self, peers: Mapping[NodeId, Progress], lacks_domains: bool, now: int, out: Out) -> None:
         """Ask the best peer that is able to take over, if it is better than this leader. Called at regular intervals.
@@ -89,7 +106,7 @@ class Handover:
         if self.successor is not None:
             if now < self._until:
                 # The first message may have been lost, or may have arrived before the last entries.
-                out.now.append((self.successor, Succeed(state.term, state.log.last_index)))
+                out.now.append((self.successor, self._request(self.successor)))
                 return
             sometimes("a leader goes on: its successor was not elected in time")
             self.successor = None
@@ -97,6 +114,12 @@ class Handover:
         stays = state.node in state.log.membership.successors and not lacks_domains
         better = self.ready_peers(peers, state.priority if stays else 0, now)
         settle = self._timing.settle if state.priority and stays else 0
+        if state.priority and stays:
+            better = [peer for peer in better if not (self.pinned or self._health.is_shunned(peer))]
+        if now >= self._chosen_until:
+            self._chosen = None
+        if self._chosen is not None and self._chosen in self.ready_peers(peers, 0, now):
+            better, settle = [self._chosen], 0
         self._better_since = {peer: self._better_since.get(peer, now) for peer in better}
         self._due = [peer for peer in better if now - self._better_since[peer] >= settle]
         if now < self._backoff.until or not (self._due or lacks_domains):
@@ -147,9 +170,9 @@ class Handover:
 
     def ready_peers(self, peers: Mapping[NodeId, Progress], above: int, now: int) -> Sequence[NodeId]:
         """Return the voters with a priority above `above` that could take over immediately: they answer, have disk space, and
-        lack only a few entries. The highest priority comes first, then the longest log."""
+        lack only a few entries. Healthy ones come first, then the highest priority, then the longest log."""
         log = self._state.log
-        found: list[tuple[int, int, int, NodeId]] = []
+        found: list[tuple[bool, bool, int, int, int, NodeId]] = []
         for peer in log.membership.successors:
             progress = peers.get(peer)
             if (
@@ -157,8 +180,10 @@ class Handover:
                 and progress.priority > above
                 and progress.is_near(log, log.last_index, now - self._timing.election)
             ):
-                found.append((-progress.priority, -progress.match_index, len(found), peer))
-        return [ranked[3] for ranked in sorted(found)]
+                is_shunned = self._health.is_shunned(peer)
+                is_slow = is_shunned and peer in self._health.slow
+                found.append((is_slow, is_shunned, -progress.priority, -progress.match_index, len(found), peer))
+        return [ranked[-1] for ranked in sorted(found)]
 
     def _is_able(self, node: NodeId, now: int) -> bool:
         return now - self._able.get(node, -NEVER) <= 2 * self._timing.election
@@ -168,4 +193,7 @@ class Handover:
         self.successor, self._due = peer, []
         self._until = now + self._timing.election
         self._backoff.attempt(peer, now)
-        out.now.append((peer, Succeed(self._state.term, self._state.log.last_index)))
+        out.now.append((peer, self._request(peer)))
+
+    def _request(self, peer: NodeId) -> Succeed:
+        return Succeed(self._state.term, self._state.log.last_index, pinned=self._by_operator and peer == self._chosen)

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from consensus import quorum
 from consensus.core import UNLIMITED_SPACE, EntryKind, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
-from consensus.raft.handover import Backoff, Handover
+from consensus.raft.handover import Handover
 from consensus.raft.member_change import MemberChange
 from consensus.raft.membership import Membership
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, Confirmed, InstallSnapshot, ReadReply
@@ -51,7 +51,7 @@ class LeaderState:
     )
 
     def __init__(
-        self, node: NodeId, state: PersistentState, timing: Timing, now: int, placement: Mapping[NodeId, str], backoff: Backoff
+        self, node: NodeId, state: PersistentState, timing: Timing, now: int, placement: Mapping[NodeId, str], handover: Handover
     ) -> None:
         """`placement`: server -> its power domain. It has precedence over the domain in the log."""
         self._node = node
@@ -69,7 +69,7 @@ class LeaderState:
         self._full = 0  # number of peers whose disks are full
         self._domains = Domains(members, placement, timing.commit_domains)
         self.reads = ReadRounds()
-        self.handover = Handover(state, timing, backoff)
+        self.handover = handover
         self.makes_way = False
         """Whether `tick` has ended this leadership so that another server can be elected."""
         self._change = MemberChange(state, timing, self.handover)

@@ -124,14 +124,16 @@ class ReadReply:
     index: int
 
 
-@register(10)
+@register(10, added={"pinned": 8})
 @dataclass(slots=True)
 class Succeed:
     """The leader of `term` asks a follower to take over (thesis 3.10). `last_index` is that of the leader's last log entry. A
-    follower that lacks this entry could not win, so it ignores the message."""
+    follower that lacks this entry could not win, so it ignores the message. `pinned`: an operator has chosen the follower, so it
+    keeps the leadership although another member has a higher priority."""
 
     term: int
     last_index: int
+    pinned: bool = False
 
 
 @register(11)
@@ -184,3 +186,35 @@ class Confirmed:
     index: int
     index_term: int
     committed: bool
+
+
+@register(16, since=8)
+@dataclass(slots=True)
+class Pulse:
+    """Asks another voter for an `Echo`, and tells it what the sender has measured (`consensus.raft.pulses`) and concluded
+    (`consensus.raft.health`). Times are in microseconds."""
+
+    term: int
+    sent_at: int
+    peers: list[str]
+    round_trips: list[int]
+    """The typical round trip to each of `peers`."""
+    sync: int
+    """How long a write to the sender's disk typically takes."""
+    busy: int
+    pace: int
+    """This field and the one before are those of `consensus.core.WeighsLoad`."""
+    slow: list[str]
+    """The voters that the sender calls slow."""
+    replaces: str
+    """The leader of `term`, if the sender offers to take over from it. Otherwise empty."""
+    padding: bytes
+    """See `consensus.raft.rehearsal`."""
+
+
+@register(17, since=8)
+@dataclass(slots=True)
+class Echo:
+    """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""
+
+    sent_at: int

@@ -43,6 +43,8 @@ class PersistentState:
         "_durable_ticket",
         "_pending",
         "_recorded_commit",
+        "_sync_took",
+        "_synced_at",
         "_unwritten",
         "_vote_ticket",
         "bound_term",
@@ -93,6 +95,7 @@ class PersistentState:
         """This server's priority as a leader (`consensus.raft.handover`)."""
         self._pending: deque[list[int]] = deque()
         """Unfinished writes: [ticket, index up to which the write makes the log durable, start time]."""
+        self._synced_at = self._sync_took = 0  # of the latest write that has finished
         self._durable_ticket = 0
         self._vote_ticket = 0
         self._recorded_commit = 0  # commit index in the latest COMMIT record
@@ -402,6 +405,16 @@ class PersistentState:
             self.durable_index = max(self.durable_index, pending.popleft()[1])
         self.deliver(out)
         return True
+
+    def time_sync(self, now: int) -> None:
+        """Note that the oldest write in progress has finished. Call it before `persisted`."""
+        if self._pending:
+            self._synced_at, self._sync_took = now, now - self._pending[0][2]
+
+    def sync_time(self, since: int, now: int) -> int:
+        """Return how long the latest write took if it finished after `since`, or the one in progress if that is longer."""
+        finished = self._sync_took if self._synced_at > since else 0
+        return max(finished, now - self._pending[0][2]) if self._pending else finished
 
     def stalled(self, now: int, limit: int) -> bool:
         """Return whether a write has taken more than `limit` microseconds and is still not finished."""

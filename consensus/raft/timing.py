@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+SLOW_US: Final = 8_000
+"""The default of `Timing.slow`."""
 
 
 class SafetyViolation(Exception):
@@ -32,6 +36,11 @@ class Timing:
     commit_domains: int = 1
     """An entry is committed only when a majority has it on disk, and when it is on disks in at least this many power domains. If
     the voters are in fewer domains, it must be in all of these."""
+    pulse: int = 0
+    """How often the voters measure their links, to find a slow one (`consensus.raft.health`). 0: they do not."""
+    slow: int = SLOW_US
+    """A leader is replaced if it takes twice as long for a write as a follower would, and at least this much longer. 0: a slow
+    leader is only reported."""
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat < self.election:
@@ -43,3 +52,5 @@ class Timing:
             raise ValueError(f"stall and uncommitted_bytes must be above 0, retain_bytes and settle must not be negative: {self}")
         if self.commit_domains < 1:
             raise ValueError(f"commit_domains must be at least 1, not {self.commit_domains}")
+        if min(self.pulse, self.slow) < 0:
+            raise ValueError(f"pulse and slow must not be negative: {self}")

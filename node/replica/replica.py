@@ -532,9 +532,9 @@ class Replica:
 
     def _tolerance(self, view: CoreView, now: int) -> tolerance.Tolerance:
         attendance = self.abilities.attendance
-        if attendance is None:
-            return tolerance.with_leader(view, now)
         slow = [] if self.abilities.slowness is None else self.abilities.slowness.slow_members(now)
+        if attendance is None:
+            return replace(tolerance.with_leader(view, now), slow=slow)
         return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains, slow)
 
     @property

@@ -25,13 +25,13 @@ _PACKAGES: Final = {
         "reads records rejoining rotation rules signing slowness sources switch sync tree voter votes withheld"
     ),
     "consensus.raft": (
-        "core election follower handover leader lending log member_change membership messages persistent progress reach reads "
-        "records rollback timing"
+        "core election follower handover health leader lending log member_change membership messages persistent progress pulses "
+        "reach reads records rehearsal replacements rollback timing"
     ),
     "node": "disk effects hash_tree limits machine protocol settings shares",
     "node.io.client": "bft_pacing bft_writes commands link raft_writes",
     "node.io.disk": "file_disk",
-    "node.io.net": "client_connection frames intake listen memory outbox reactor",
+    "node.io.net": "client_connection frames intake listen load memory outbox reactor",
     "node.io.security": "direct",
     "node.io.server": "lanes peers server",
     "node.kv": "machine",

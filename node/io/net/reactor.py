@@ -20,6 +20,7 @@ from typing import Any, Final
 
 import trio
 
+from node.io.net.load import SHORTEST_BREAK_S, LoadMeter
 from node.io.net.outbox import Outbox
 
 NEVER: Final = float("inf")
@@ -107,6 +108,8 @@ class Reactor:
         self._clock: Callable[[], float] = lambda: 0.0
         self.timers = Timers()
         """Advanced only while `host` runs the loop. See `run_timer`."""
+        self.load = LoadMeter()
+        """Told of the waits only while `host` runs the loop."""
         self.now = 0.0
         """When the last wait for sockets has ended, by trio's clock."""
 
@@ -191,8 +194,12 @@ class Reactor:
         self._use_trio_clock()
         timers = self.timers
         while not outcomes:
-            seconds = min(self._take_turn(), timers.due - self._clock())
-            self._serve(0.0 if self._soon or seconds < 0 else seconds)
+            seconds = self._take_turn()
+            done_at = self._clock()
+            seconds = 0.0 if self._soon else min(seconds, timers.due - done_at)
+            self._serve(seconds if seconds > 0 else 0.0)
+            if seconds > 0 and self.now - done_at > SHORTEST_BREAK_S:
+                self.load.waited(done_at, self.now)
             # Timers come after the sockets, so that one that looks for silence has seen what has arrived.
             if timers.due <= self.now and not outcomes:
                 timers.advance(self.now)

@@ -45,6 +45,9 @@ def raft_times(timing: Timing, limits: Limits, storage: Storage) -> dict[str, in
         "settle": timing.settle_s * 1_000_000,
         "uncommitted_bytes": limits.max_inflight_bytes,
         "commit_domains": storage.commit_domains,
+        # Rare heartbeats ask for little traffic. Frequent ones must not make the rule for slow leaders hasty.
+        "pulse": 3 * max(timing.heartbeat_ms * 1000, RaftTiming().heartbeat),
+        "slow": timing.slow_ms * 1000,
     }
 
 

@@ -49,7 +49,7 @@ from node.io.net import frames as framing
 from node.io.net.client_connection import ClientConnection
 from node.io.net.intake import Intake, Pace
 from node.io.net.memory import Memory
-from node.io.net.reactor import Reactor
+from node.io.net.reactor import Reactor, run_timer
 from node.io.security.certificates import Identity as Owner
 from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED
@@ -60,7 +60,7 @@ from node.io.server.peers import PeerLink, Peers
 from node.io.server.ports import HTTP_BACKLOG, bind, client_limits
 from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
-from node.io.server.watches import RemovalWatch, watch_battery, watch_certificates, watch_members
+from node.io.server.watches import RemovalWatch, report_load, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
 from node.protocol import Answer, SharedSettings
 from node.replica.finality import Proof
@@ -327,6 +327,8 @@ class Node:
         nursery.start_soon(self._incoming.run, listeners)
         nursery.start_soon(self._tls.watch)
         nursery.start_soon(watch_certificates, self.replica.process_status, self._tls, self.http_tls)
+        if self.replica.abilities.load is not None:
+            nursery.start_soon(run_timer, report_load(self.reactor.load, self.replica.abilities.load))
         if config.battery is not None:
             nursery.start_soon(watch_battery, self.replica.set_battery, config.battery)
         if http:

@@ -1,10 +1,10 @@
-"""The background tasks of a node, which watch its certificates, its power supply, the members of its cluster, and whether it
-is one of them."""
+"""The background tasks of a node, which watch its certificates, its power supply, its load, the members of its cluster, and
+whether it is one of them."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,12 +12,14 @@ import structlog
 import trio
 
 from consensus import wire
+from consensus.core import WeighsLoad
 from consensus.raft import RaftCore
 from consensus.raft.membership import read_texts
 from node.io.config.config import RAFT, Member, NodeConfig
 from node.io.net.frames import FrameError, FrameStream, HandshakeError
+from node.io.net.load import LoadMeter
 from node.io.security.credentials import POLL_S, Credentials, ExpiryWatch, revoked_text
-from node.io.server.peers import Peers
+from node.io.server.peers import PING_S, Peers
 from node.protocol import Goodbye, Hello, Status, StatusRequest
 from node.replica.replica import Replica
 from node.replica.status import OptionalFields
@@ -59,6 +61,14 @@ async def watch_battery(set_battery: Callable[[bool], None], flag: Path) -> None
         with contextlib.suppress(OSError):  # if the folder cannot be read, the last value stays
             set_battery(flag.exists())
         await trio.sleep(BATTERY_S)
+
+
+def report_load(meter: LoadMeter, core: WeighsLoad) -> Iterator[float]:
+    """Tell the core regularly how busy this node is. Yields when to continue (`node.io.net.reactor.run_timer`)."""
+    while True:
+        now = trio.current_time()
+        core.set_load(*meter.sample(now))
+        yield (round(now / PING_S) + 1) * PING_S  # the node wakes up for its pings then anyway
 
 
 async def watch_members(config: NodeConfig, replica: Replica, peers: Peers, tls: Credentials, leave: Callable[[], None]) -> None:
