@@ -289,6 +289,15 @@ class ChangeMembers:
     seen: list[str]
 
 
+@register(99, since=8)
+@dataclass(slots=True)
+class MoveLeadership:
+    """Ask the leader to hand over to `successor` (Raft only). Only the operator may send this."""
+
+    request: int
+    successor: str
+
+
 @register(69)
 @dataclass(slots=True)
 class HistoryRequest:
@@ -390,7 +399,8 @@ class Status:
 @register(77)
 @dataclass(slots=True)
 class MembersAnswer:
-    """Answer to `ChangeMembers`. `code` is 0 if the change has begun, and otherwise a `Code`. `Status` shows how far it is."""
+    """Answer to `ChangeMembers` and `MoveLeadership`. `code` is 0 if the change has begun, and otherwise a `Code`. `Status` shows
+    how far it is."""
 
     request: int
     code: int

@@ -118,7 +118,7 @@ class Election:
             self._let_others_first()
 
     def _let_others_first(self) -> None:
-        """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others can ask for votes first."""
+        """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others ask for votes first."""
         self.deadline += 2 * self._timing.election
 
     def _retry_soon(self, now: int) -> None:

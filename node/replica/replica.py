@@ -43,6 +43,7 @@ from node.protocol import (
     DigestReport,
     HistoryRequest,
     MembersAnswer,
+    MoveLeadership,
     StateOffer,
     StateWanted,
     Status,
@@ -263,11 +264,13 @@ class Replica:
         kind = type(message)
         if kind is StateWanted or kind is ChunkRequest or kind is HistoryRequest:
             self._effects.clients.append((connection, self._backups.answer(message, owner, now, self._effects)))
-        elif kind is not StatusRequest and kind is not ChangeMembers:
+        elif kind is not StatusRequest and kind is not ChangeMembers and kind is not MoveLeadership:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
             if kind is StatusRequest:
                 answer: Status | MembersAnswer = Status(message.request, dict(self.status(now)))
+            elif kind is MoveLeadership:
+                answer = self._move_leadership(message, owner, now)
             else:
                 answer = self._change_members(message, owner, now)
                 self._carry_out(now)
@@ -300,6 +303,22 @@ class Replica:
         if refusal is not None:
             return MembersAnswer(number, CODES[refusal.code], refusal.reason, refusal.leader)
         return MembersAnswer(number, 0, "", view.leader)
+
+    def _move_leadership(self, message: MoveLeadership, owner: str, now: int) -> MembersAnswer:
+        """Ask the core to hand over, and return the answer for the client `owner`."""
+        number = message.request
+        if owner != self.settings.operator:
+            reason = "only the operator may move the leadership; `operator` in the node's configuration names the certificate"
+            return MembersAnswer(number, Code.BAD_COMMAND, reason, None)
+        if self.abilities.leadership is None:
+            return MembersAnswer(number, Code.BAD_COMMAND, "only the leader of a Raft cluster can be chosen", None)
+        try:
+            refusal = self.abilities.leadership.move_leadership(message.successor, now)
+        except ValueError as error:
+            return MembersAnswer(number, Code.BAD_COMMAND, str(error), self.node)
+        if refusal is not None:
+            return MembersAnswer(number, CODES[refusal.code], refusal.reason, refusal.leader)
+        return MembersAnswer(number, 0, "", self.node)
 
     def job_done(self, lane: int, number: int, now: int) -> None:
         """Handle the end of disk job `number`. All earlier jobs of the same lane (queue) must also be done."""

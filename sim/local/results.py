@@ -247,6 +247,15 @@ class NodeStarted(JsonResult):
 
 
 @dataclass(frozen=True)
+class LeaderMoved(JsonResult):
+    """The leader that an operator has chosen."""
+
+    leader: str
+    term: int
+    """The choice holds until this term ends."""
+
+
+@dataclass(frozen=True)
 class Members(JsonResult):
     """The members of a Raft cluster."""
 

@@ -29,9 +29,9 @@ from node.io.config import config
 from node.io.config.config import BFT, RAFT
 from sim.drill.world import World
 from sim.linux import require_linux
-from sim.local import blocking, janitor, members, operate, results
+from sim.local import blocking, janitor, leadership, members, operate, results
 from sim.local.cluster import DrillCluster
-from sim.local.folder import layout
+from sim.local.folder import access, layout
 from sim.local.folder.layout import Cluster
 from sim.local.member_changes import Progress
 from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
@@ -537,6 +537,13 @@ class LocalCluster(ScriptedCluster):
         key instead: it sets its files aside and fetches the state. The call returns when it signs again."""
         require_seconds("wait", wait)
         return results.MemberReplaced(**members.replace(self.folder, node, domain, wait, progress))
+
+    def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
+        """Make a node the leader of a Raft cluster. It stays so whatever the priorities, until it fails, is slow, or runs on
+        battery."""
+        require_seconds("wait", wait)
+        cluster = access.load(self.folder)
+        return blocking.run(leadership.move, operate.connected(cluster), cluster.protocol, str(node), wait)
 
     def promote(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.Members:
         """Let a learner vote."""

@@ -22,7 +22,7 @@ from sim.check.audit.sources import source_of
 from sim.check.history import HistoryWriter
 from sim.check.verdict import Check
 from sim.drill.drawing import draw_messages
-from sim.local import operate, results
+from sim.local import leadership, operate, results
 from sim.local.folder.layout import CLUSTER_FILE
 from sim.local.member_changes import Progress
 from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
@@ -483,6 +483,11 @@ class VirtualCluster(ScriptedCluster):
     ) -> results.MemberReplaced:
         """Replace a node by a new one. A BFT member sets its files aside and rejoins instead."""
         return results.MemberReplaced(**self._act(lambda _: self._change(wait, progress).replace(self._known(node), domain)))
+
+    def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
+        """Make a node the leader of a Raft cluster."""
+        require_seconds("wait", wait)
+        return self._act(lambda world: leadership.move(world.open_operator(), world.shape.protocol, str(node), wait))
 
     def promote(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.Members:
         """Let a learner vote."""

@@ -61,9 +61,11 @@ from node.protocol import (
     SPEAKS_FOR,
     Answer,
     ChangeMembers,
+    Code,
     Consistency,
     Leader,
     MembersAnswer,
+    MoveLeadership,
     Outcome,
     QueryRefused,
     Refused,
@@ -312,6 +314,19 @@ class Client:
         )
         if answer.code:
             raise NotDone(answer.reason)
+
+    async def move_leadership(self, successor: str, *, timeout_s: float = 5.0) -> None:
+        """Ask the leader of a Raft cluster to hand over to `successor`; `leader` shows when it has. Only the operator's
+        certificate may do this. Raises BadCommand if that is not possible, NotDone if it may be possible later, and
+        NodeUnavailable if the leader is not known or does not answer."""
+        if not isinstance(successor, str):
+            raise WrongWriteArgument(f"successor must be the name of a node, not {arguments.shown(successor)}")
+        await self.wait_connected(1, leader=True, timeout_s=timeout_s)
+        answer: MembersAnswer = await self._request(
+            self.leader or "", lambda number: MoveLeadership(number, successor), timeout_s
+        )
+        if answer.code:
+            raise BadCommand(answer.reason) if answer.code == Code.BAD_COMMAND else NotDone(answer.reason)
 
     async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float) -> Any:
         """Send a request to one node and return the answer. `message` makes the request from its number."""

@@ -22,6 +22,8 @@ class ProtocolAbilities:
     name: str
     changes_members: bool = False
     """Nodes can be added, removed and replaced."""
+    moves_leadership: bool = False
+    """The operator can choose the leader."""
     rejoins: bool = False
     """A member that has lost its disk can come back under its own name."""
     repairs_damage: bool = False
@@ -48,7 +50,9 @@ class ProtocolAbilities:
 
 
 _BUILT_IN: Final = {
-    RAFT: ProtocolAbilities(name=RAFT, changes_members=True, repairs_damage=True, has_backups=True, can_be_deployed=True),
+    RAFT: ProtocolAbilities(
+        name=RAFT, changes_members=True, moves_leadership=True, repairs_damage=True, has_backups=True, can_be_deployed=True
+    ),
     BFT: ProtocolAbilities(
         name=BFT,
         rejoins=True,

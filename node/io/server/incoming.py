@@ -43,6 +43,7 @@ from node.protocol import (
     Hello,
     HistoryRequest,
     Introduce,
+    MoveLeadership,
     OpenSession,
     Ping,
     Pong,
@@ -79,9 +80,9 @@ _PEER_FRAMES: Final = wire.PEER_KINDS | {40, 41, 42, 43, 44}
 """Message types that are decoded for a peer of a BFT cluster: those for the replica, and Hello, SharedSettings, Ping, Pong,
 Goodbye."""
 _REQUESTS: Final = frozenset({OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers})
-_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, StateWanted, ChunkRequest, HistoryRequest})
+_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, MoveLeadership, StateWanted, ChunkRequest, HistoryRequest})
 """Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
-_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70)})
+_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 99})
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""
 
 log = structlog.get_logger()

@@ -52,6 +52,7 @@ SECTIONS: Final = {
         Entry("keys", "sim.cli.cluster.operators", "Create your keys for a BFT cluster with several operators."),
         Entry("committee", "sim.cli.cluster.operators", "Make or show the list of members of such a cluster."),
         Entry("certificates", "sim.cli.cluster.admin", "List, renew or revoke certificates."),
+        Entry("move-leader", "sim.cli.cluster.leaders", "Make a node the leader of a Raft cluster."),
         Entry("switch-leaders", "sim.cli.cluster.leaders", "Switch an older BFT cluster to the new order of leaders."),
         Entry("backup", "sim.cli.cluster.admin", "Write the cluster's state to a new folder."),
         Entry("recover", "sim.cli.cluster.admin", "Create a cluster from a backup or the remaining disks."),

@@ -57,15 +57,16 @@ def test_a_leader_does_nothing_at_an_early_timeout() -> None:
     assert solo.said(Ping)
 
 
-@pytest.mark.parametrize(("lazy", "patience"), [(False, TIMING.election), (True, TIMING.election + TIMING.heartbeat)])
-def test_a_follower_waits_an_election_timeout_for_a_barrier_and_a_heartbeat_more_for_a_lazy_one(
+@pytest.mark.parametrize(("lazy", "patience"), [(False, 4 * TIMING.election), (True, 4 * TIMING.election + TIMING.heartbeat)])
+def test_a_follower_waits_four_election_timeouts_for_a_barrier_and_a_heartbeat_more_for_a_lazy_one(
     lazy: bool, patience: int
 ) -> None:
     solo = follower()
     solo.read(7, lazy)
-    solo.later(patience // 2)
-    solo.append("n2", 1, 1, 1)
-    solo.later(patience // 2 - 1)
+    for _ in range(9):  # the leader is not silent
+        solo.later(patience // 10)
+        solo.append("n2", 1, 1, 1)
+    solo.later(patience // 10 - 1)
     assert solo.refused == []
     solo.later(1)
     assert [token for token, _ in solo.refused] == [7]

@@ -166,7 +166,7 @@ class Search:
         state = PersistentState("n1", read_texts([f"n1 {stage}", "n2", "n3"]))
         state.priority = 2
         self.priorities = dict(zip(("n2", "n3"), priorities, strict=True))
-        self.handover = Handover(state, DEFAULTS, Backoff(DEFAULTS))
+        self.handover = Handover(state, DEFAULTS, Backoff(DEFAULTS), Solo().core.health)
 
     def asked(self, now: int) -> list[str]:
         """Returns the peers that are asked to take over at this time."""

@@ -244,7 +244,7 @@ class Leader:
         self.append(*members)
         self.state.commit_to(commit, Out())
         self.backoff = Backoff(TIMING)
-        self.handover = Handover(self.state, TIMING, self.backoff)
+        self.handover = Handover(self.state, TIMING, self.backoff, Solo().core.health)
         self.change = MemberChange(self.state, TIMING, self.handover)
         names = self.state.log.membership.names
         self.peers = {name: Progress(2, NOW, match_index=1, mode=REPLICATE, priority=1) for name in names if name != "n1"}

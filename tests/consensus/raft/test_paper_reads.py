@@ -189,7 +189,7 @@ def test_a_follower_marks_a_lazy_read_and_waits_one_heartbeat_longer_for_the_rep
     solo.follow(3)
     solo.read(7, lazy=True)
     assert solo.said(ReadRequest, "now") == [("n2", ReadRequest(3, 7, True))]
-    for _ in range(4):  # the leader is not silent
+    for _ in range(16):  # the leader is not silent
         solo.later(ELECTION // 4)
         solo.append("n2", 3, 0, 0)
     assert solo.refused == []

@@ -223,3 +223,17 @@ def test_a_class_of_ones_own_survives_a_replacement_and_a_restart(kind):
         assert cluster.domains == {"A": ["n2", "n4"], "B": ["n3"]}
         assert cluster.client().call("add", 3) == 5
         assert cluster.verify().checks["writes_in_log"].counted == 2
+
+
+def test_a_script_chooses_the_leader_of_a_raft_cluster_and_of_no_other(cluster, client):
+    follower = next(node for node in cluster.nodes if node != cluster.leader())
+
+    if len(cluster.nodes) == PROTOCOLS["raft"][1]:
+        # A fault of an earlier test may not be forgotten yet.
+        before = cluster.wait_for(lambda status: "MemberSlow" not in status.alarms)
+        moved = cluster.move_leader(follower)
+        assert moved.leader == follower
+        assert moved.term > before.nodes[follower].term or before.leader == follower
+    else:
+        with pytest.raises(ClusterError, match="Raft"):
+            cluster.move_leader(follower)

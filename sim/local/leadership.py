@@ -1,0 +1,53 @@
+"""Moves the leadership of a Raft cluster. The steps are the same for local, deployed and virtual clusters."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from node.admin.errors import FAILED, ClusterError
+from node.io.client.client import Client
+from node.io.client.types import BadCommand, ClientError
+from node.io.config.abilities import abilities_of
+from sim.local.member_changes import Connection
+from sim.local.results import LeaderMoved
+
+WAIT_SECONDS: Final = 15.0
+"""The default time limit. After failed attempts, a leader waits for up to 10 s before it makes the next."""
+_POLL_SECONDS: Final = 0.05
+_RELEASES_WITHOUT: Final = (None, "0.4.0", "0.5.0")
+
+
+async def move(connection: Connection, protocol: str, node: str, wait: float) -> LeaderMoved:
+    """Make `node` the leader, and return when it is. Raises ClusterError."""
+    if not abilities_of(protocol).moves_leadership:
+        raise ClusterError(f"only the leader of a Raft cluster can be chosen; the protocol here is {protocol}")
+    obstacle = "no leader has answered"
+    async with connection as client:
+        with trio.move_on_after(wait):
+            while True:
+                try:
+                    if (term := await _ask(client, node)) is not None:
+                        return LeaderMoved(leader=node, term=term)
+                    obstacle = "the leader has tried to hand over; see whether the node reaches a majority"
+                except BadCommand as error:
+                    raise ClusterError(f"the leadership stays where it is: {error}") from None
+                except ClientError as error:
+                    obstacle = str(error)
+                await trio.sleep(_POLL_SECONDS)
+    raise ClusterError(f"{node} does not lead after {wait:g} s: {obstacle}", FAILED)
+
+
+async def _ask(client: Client, node: str) -> int | None:
+    """Ask the leader once. Returns the term if `node` leads already. Raises ClientError."""
+    await client.wait_connected(1, leader=True)
+    status = await client.status(client.leader or "")
+    # Simulated nodes have neither certificates nor a version.
+    is_older = "certificates" in status and status.get("version") in _RELEASES_WITHOUT
+    has_arrived = status["node"] == node and status["role"] == "leader"
+    if not is_older:
+        await client.move_leadership(node)  # a node that leads already must still learn that it was chosen
+    elif not has_arrived:
+        raise BadCommand(f"the leader {status['node']} runs a release before 0.6.0; upgrade it, which also ends its leadership")
+    return status["term"] if has_arrived else None

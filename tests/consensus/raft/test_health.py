@@ -1,0 +1,248 @@
+"""The rule for slow leaders, on cores that are joined by links with a delay and a rate, and have disks that take time."""
+
+import heapq
+import itertools
+import random
+from collections import defaultdict
+
+import pytest
+
+from consensus import wire
+from consensus.core import EntryKind, Out
+from consensus.raft import RaftCore, Timing
+from consensus.raft.messages import Echo, Pulse
+
+MS, SECOND = 1000, 1_000_000
+
+
+class Cluster:
+    """Has a node for each letter of `domains`. n1 is elected first, and whoever leads appends 20 entries a second."""
+
+    def __init__(self, domains="ABC", *, far=None, old=None, **timing):
+        self.domains = {f"n{number}": domain for number, domain in enumerate(domains, 1)}
+        timing = Timing(pulse=150 * MS, settle=SECOND, **timing)
+        self.cores = {
+            name: RaftCore(name, list(self.domains), random.Random(name), timing, self.domains) for name in self.domains
+        }
+        self.delay = defaultdict(int, {far: 20 * MS})
+        self.sync = defaultdict(lambda: MS)
+        self.us_a_byte = defaultdict(int)
+        self.leaders, self.elected_at = [], []
+        self.now = 0
+        self._old = old
+        self._outs, self._free_at, self._events, self._order = defaultdict(Out), defaultdict(int), [], itertools.count()
+        for name, core in self.cores.items():
+            core.recover([], None)
+            self._call(name, "start")
+        self.cores["n1"].election.deadline = 0
+        self.run(2)
+
+    def run(self, seconds):
+        for _ in range(round(20 * seconds)):
+            self._run_until(self.now + 50 * MS)
+            if self.leaders:
+                self._call(self.leaders[-1], "propose", [(EntryKind.BLOCK, bytes(1000))])
+
+    def slow(self):
+        return [name for core in self.cores.values() for name in core.slow_members(self.now)]
+
+    def _run_until(self, end):
+        while True:
+            due, name = min((core.deadline, name) for name, core in self.cores.items())
+            if self._events and self._events[0][0] <= min(due, end):
+                self.now, _, action, *arguments = heapq.heappop(self._events)
+                action(*arguments)
+            elif due <= end:
+                self.now = max(self.now, due)
+                self._call(name, "timeout")
+            else:
+                self.now = end
+                return
+
+    def _at(self, time, *action):
+        heapq.heappush(self._events, (time, next(self._order), *action))
+
+    def _call(self, name, method, *arguments):
+        core, out = self.cores[name], self._outs[name]
+        led = core.leading
+        getattr(core, method)(*arguments, self.now, out)
+        if core.leading and not led:
+            self.leaders.append(name)
+            self.elected_at.append(self.now)
+        if out.records:
+            self._free_at[name] = max(self._free_at[name], self.now + self.sync[name])
+            self._at(self._free_at[name], self._call, name, "persisted", out.ticket)
+        for dest, message in out.now:
+            self._send(name, dest, message)
+        for dest, message in out.wait:
+            self._at(max(self.now, self._free_at[name]), self._send, name, dest, message)
+        out.clear()
+
+    def _send(self, source, dest, message):
+        if self._old in (source, dest) and type(message) in (Pulse, Echo):
+            return
+        body = wire.encode(message)
+        sent = self._free_at[source, dest] = max(self._free_at[source, dest], self.now) + len(body) * self.us_a_byte[source]
+        self._at(sent + 200 + max(self.delay[source], self.delay[dest]), self._call, dest, "receive", source, wire.decode(body))
+
+
+# The narrow link carries half of what the leader sends.
+SICKNESSES = pytest.mark.parametrize(("sickness", "value"), [("delay", 30 * MS), ("sync", 30 * MS), ("us_a_byte", 90)])
+
+
+@SICKNESSES
+def test_a_sick_leader_is_replaced_within_four_seconds_and_is_the_only_one_to_report_itself(sickness, value):
+    cluster = Cluster()
+
+    getattr(cluster, sickness)["n1"] = value
+    cluster.run(4)
+
+    assert cluster.leaders in (["n1", "n2"], ["n1", "n3"])
+    assert cluster.slow() == ["n1"]
+
+
+@SICKNESSES
+def test_nothing_moves_and_nobody_is_reported_if_all_are_equally_sick(sickness, value):
+    cluster = Cluster()
+
+    getattr(cluster, sickness).update(dict.fromkeys(cluster.cores, value))
+    cluster.run(30)
+
+    assert cluster.leaders == ["n1"]
+    assert cluster.slow() == []
+
+
+def test_a_leader_that_has_always_been_far_away_is_not_slow():
+    cluster = Cluster(far="n1")
+
+    cluster.run(10)
+
+    assert (cluster.leaders, cluster.slow()) == (["n1"], [])
+
+
+def test_a_second_of_slowness_is_forgiven():
+    cluster = Cluster()
+
+    cluster.sync["n1"] = 100 * MS
+    cluster.run(1)
+    cluster.sync.clear()
+    cluster.run(5)
+
+    assert cluster.leaders == ["n1"]
+
+
+@pytest.mark.parametrize(("pace", "elections"), [(1000, 1), (10_000, 2)], ids=["busy", "slow processor"])
+def test_long_turns_count_against_a_leader_only_if_a_follower_would_do_the_work_faster(pace, elections):
+    cluster = Cluster()
+    for core in cluster.cores.values():
+        core.set_load(100, 1000)
+
+    cluster.cores["n1"].set_load(40 * MS, pace)
+    cluster.delay["n1"] = 20 * MS
+    cluster.run(6)
+
+    assert len(cluster.leaders) == elections
+
+
+@pytest.mark.parametrize("domains", ["AABBC", "ABABC", "ABBAC", "ABBCA"])
+def test_the_successor_is_in_another_power_domain(domains):
+    cluster = Cluster(domains)
+
+    cluster.sync["n1"] = 30 * MS
+    cluster.run(4)
+
+    assert cluster.domains[cluster.leaders[-1]] != "A"
+
+
+def test_a_sick_leader_does_not_hand_over_to_nodes_on_battery():
+    cluster = Cluster()
+    cluster.cores["n2"].set_priority(0)
+    cluster.cores["n3"].set_priority(0)
+
+    cluster.sync["n1"] = 30 * MS
+    cluster.run(8)
+
+    assert (cluster.leaders, cluster.slow()) == (["n1"], ["n1"])
+
+
+@pytest.mark.parametrize(("on_battery", "successor"), [(["n1"], "n3"), (["n3", "n1"], "n2")])
+def test_a_leader_on_battery_hands_over_to_a_sick_node_only_if_no_healthy_one_has_power(on_battery, successor):
+    cluster = Cluster()
+    cluster.sync["n2"] = 30 * MS
+    cluster.run(4)
+    cluster.cores["n2"].set_priority(9)
+
+    for name in on_battery:
+        cluster.run(0.2)
+        cluster.cores[name].set_priority(0)
+    cluster.run(6)
+
+    assert cluster.leaders == ["n1", successor]
+
+
+def test_priority_brings_the_leadership_back_after_a_minute_and_after_two_for_a_relapse():
+    cluster = Cluster()
+    cluster.cores["n1"].set_priority(9)
+
+    cluster.us_a_byte["n1"] = 60  # enough for a follower
+    cluster.run(200)
+
+    assert cluster.leaders[0:5:2] == ["n1"] * 3
+    assert cluster.elected_at[2] - cluster.elected_at[1] == pytest.approx(60 * SECOND, rel=0.1)
+    assert cluster.elected_at[4] - cluster.elected_at[3] == pytest.approx(120 * SECOND, rel=0.1)
+
+
+def test_each_replacement_that_has_not_helped_makes_the_next_wait_longer():
+    cluster = Cluster()
+
+    for _ in range(1200):
+        cluster.sync.clear()
+        cluster.sync[cluster.leaders[-1]] = 30 * MS
+        cluster.run(0.1)
+
+    waits = [(later - earlier) / SECOND for earlier, later in itertools.pairwise(cluster.elected_at[1:])]
+    assert waits == pytest.approx([5, 20, 80], rel=0.2)
+
+
+def test_with_the_rule_off_a_sick_leader_stays_and_reports_itself_until_it_has_recovered():
+    cluster = Cluster(slow=0)
+
+    cluster.sync["n1"] = 30 * MS
+    cluster.run(6)
+    while_sick = cluster.slow()
+    cluster.sync.clear()
+    cluster.run(4)
+
+    assert (cluster.leaders, while_sick, cluster.slow()) == (["n1"], ["n1"], [])
+
+
+def test_a_leader_of_a_release_without_pulses_is_left_alone():
+    cluster = Cluster(old="n1")
+
+    cluster.run(10)
+
+    assert (cluster.leaders, cluster.slow()) == (["n1"], [])
+
+
+def test_the_operators_choice_outranks_priority_but_not_sickness():
+    cluster = Cluster()
+    cluster.cores["n1"].set_priority(9)
+
+    assert cluster.cores["n1"].move_leadership("n3", cluster.now) is None
+    cluster.run(10)
+    assert cluster.leaders == ["n1", "n3"]
+
+    cluster.sync["n3"] = 30 * MS
+    cluster.run(6)
+    assert cluster.leaders[-1] == "n1"
+
+
+@pytest.mark.parametrize(("successor", "reason"), [("n2", "battery"), ("n3", "slow_ms"), ("n9", "n1, n2, n3")])
+def test_the_operator_is_told_why_a_node_cannot_lead(successor, reason):
+    cluster = Cluster()
+    cluster.cores["n2"].set_priority(0)
+    cluster.sync["n3"] = 30 * MS
+    cluster.run(4)
+
+    with pytest.raises(ValueError, match=reason):
+        cluster.cores["n1"].move_leadership(successor, cluster.now)
