@@ -198,6 +198,7 @@ def _reset(core: RaftCore, ticket: int) -> None:
         write[0] -= ticket
     core.acknowledgements.of.clear()  # no disk is rolled back in a search
     core.reach.answered.clear()
+    state._synced_at = state._sync_took = core.health.rehearsal.received_bytes = 0  # no pulse is sent in a search
     core.election.announcements.heard.clear()  # they only refuse votes, so no run is left out without them
     core.election.announcements.sent_at.clear()
     if core._offered[0] < state.term:
