@@ -26,6 +26,10 @@ PRECANDIDATE: Final = Role.PRECANDIDATE
 CANDIDATE: Final = Role.CANDIDATE
 LEADER: Final = Role.LEADER
 
+RETRY_ROUND_TRIPS: Final = 4
+"""Two candidates split the votes if they begin within half a round trip of each other. So distant ones spread their next attempts
+over this many round trips, and collide again in only a quarter of the cases."""
+
 
 class Election:
     """A server's role, known leader and election timeout. Requests votes and pre-votes, and answers the requests of others.
@@ -48,6 +52,7 @@ class Election:
         "leader",
         "resigned",
         "role",
+        "round_trip",
         "started_at",
     )
 
@@ -64,6 +69,8 @@ class Election:
         """Until then this server does not ask for votes, because it has made way for another."""
         self.is_slow = False
         """Whether its peers call this server slow. It then lets them ask for votes first."""
+        self.round_trip = 0
+        """The round trip to a quorum, or 0 if it is not known."""
         self.resigned = False
         """Whether this server must not ask for votes, because of `resign`."""
         self.role = FOLLOWER
@@ -125,7 +132,9 @@ class Election:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
         rival candidates. The random delay makes it unlikely that they collide again. An attempt that comes too early does no
         harm, because it begins with pre-votes, which do not disturb other servers."""
-        self.deadline = now + self._timing.heartbeat + self._rng.randrange(self._timing.election)
+        election = self._timing.election
+        spread = max(election, RETRY_ROUND_TRIPS * min(self.round_trip, election))
+        self.deadline = now + self._timing.heartbeat + self._rng.randrange(spread)
 
     # -------------------------------------------------------------------------------------------- campaigns
 

@@ -88,6 +88,7 @@ class Health:
         self._syncs: list[int] = []
         self._replacements = Replacements()
         self._term = 0
+        self._last_leader: NodeId | None = None  # it may still lead, even if its heartbeats are overdue
         self._ready_for = 0  # for how many pulses this server could have offered to take over
         self._offers = 0
         self.rehearsal = Rehearsal()
@@ -140,10 +141,14 @@ class Health:
         self._compare(own, estimates, now)
         padding = self._rehearse(estimates, interval, now)
 
-        own.slow = [name for name, peer in self._peers.items() if peer.is_slow and (name != leader or self.rehearsal.passed)]
+        self._last_leader = leader or self._last_leader
+        unproven = None if self.rehearsal.passed else self._last_leader
+        own.slow = [name for name, peer in self._peers.items() if peer.is_slow and name != unproven]
         self.slow = {name for pulse in pulses.values() for name in pulse.slow}
         self._replacements.tick(leader_is_well=leader is not None and leader not in self.slow)
         self._election.is_slow = state.node in self.slow and self._timing.slow > 0
+        round_trip = estimates.quorum_time(state.node, self.round_trips())
+        self._election.round_trip = 0 if round_trip == NEVER else round_trip
         self._offer(own, now)
 
         padded = replace(own, padding=padding) if padding else own

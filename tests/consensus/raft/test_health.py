@@ -246,3 +246,18 @@ def test_the_operator_is_told_why_a_node_cannot_lead(successor, reason):
 
     with pytest.raises(ValueError, match=reason):
         cluster.cores["n1"].move_leadership(successor, cluster.now)
+
+
+@pytest.mark.parametrize(("delay_ms", "spread_ms"), [(0, 120), (50, 400)])
+def test_distant_candidates_spread_their_attempts_further_so_that_they_seldom_split_the_votes(delay_ms, spread_ms):
+    cluster = Cluster(election=120 * MS)
+    cluster.delay.update(dict.fromkeys(cluster.cores, delay_ms * MS))
+    cluster.run(3)
+    election = cluster.cores["n2"].election
+
+    deadlines = []
+    for _ in range(100):
+        election.campaign(cluster.now, Out())
+        deadlines.append(election.deadline)
+
+    assert max(deadlines) - min(deadlines) == pytest.approx(spread_ms * MS, rel=0.1)
