@@ -349,8 +349,8 @@ class RaftCore:
         self.health.busy, self.health.pace = busy, pace
 
     def slow_members(self, now: int) -> list[NodeId]:
-        """Return this server if its peers call it slow. It names no other, so that the alarm is raised where the fault is."""
-        return [self.node] if self.node in self.health.slow else []
+        """Return the voters that some voter calls slow."""
+        return sorted(self.health.slow)
 
     def state_records(self) -> list[Record]:
         return self.state.state_records()
