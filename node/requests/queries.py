@@ -31,6 +31,10 @@ from node.state.state import ReplicatedState
 
 RETRY_US: Final = 20_000
 """Microseconds to wait after a refused barrier before asking for the next one."""
+OVERLAP_US: Final = 50_000
+"""When a barrier has been in progress for this many microseconds, the next one no longer waits for it."""
+MAX_ASKED: Final = 16
+"""Maximum number of barriers in progress."""
 MAX_TIMEOUT_US: Final = 60_000_000
 """Maximum microseconds that a query may wait, even if its client allows more."""
 MAX_QUERY_BYTES: Final = 128 << 10
@@ -174,10 +178,10 @@ class QueryScheduler:
     during an outage, queries that wait for a quorum take no places from those that any node can answer. When a queue is full, the
     client with the most queries in it loses one (`node.shares`).
 
-    Queries that arrive while a barrier is in progress wait for the next one, which they share. Barriers are also requested at
+    Queries that arrive while a barrier is in progress wait for the next one, which they share. Between distant nodes, barriers
+    overlap (`OVERLAP_US`), because a query would otherwise wait for the round trips of two. Barriers are also requested at
     regular intervals without any query, so that the node knows how old its state is. The core may delay such a *lazy* barrier
-    (`consensus.core.Core.read`). So if a query arrives meanwhile, another barrier is requested for it immediately, and the lazy
-    one is forgotten.
+    (`consensus.core.Core.read`). So if a query arrives meanwhile, another barrier is requested for it immediately.
 
     `fresh_at` is the time at which the last successful barrier was *requested*, counting only barriers whose index the state has
     reached. Every write acknowledged before then is in the state."""
@@ -224,7 +228,7 @@ class QueryScheduler:
         """Whether a barrier must be requested because a query has begun to wait for an entry. The query does not need the barrier
         itself. But when a Raft leader is asked for a barrier, it immediately sends a heartbeat, which tells this node which
         entries are committed."""
-        self._asked: Barrier | None = None  # the barrier in progress
+        self._asked: dict[Token, Barrier] = {}  # the barriers in progress, oldest first
         self._token = first_token
         self.due: int | None = None
         """Cached result of `deadline`; None if it must be computed again."""
@@ -299,20 +303,27 @@ class QueryScheduler:
     def wants_barrier(self, now: int) -> Token | None:
         """Return the token of a barrier that the caller must now request from the core, or None. The property `lazy` tells which
         kind of barrier it is."""
-        if now < self._not_before:
+        if now < self._barrier_due():
             return None
-        if self._asked is not None:
-            if not self._asked.lazy or not self._is_wanted():
-                return None
+        if self.lazy:
             sometimes("a query does not wait for a lazy barrier but has its own")
-        if not self._is_wanted() and now < self._next_pace:
-            return None
         self._token += 1
         self._next_pace = now + self.pace
-        self._asked = Barrier(now, self._waiting, lazy=not self._is_wanted())
+        self._asked[self._token] = Barrier(now, self._waiting, lazy=not self._is_wanted())
         self._waiting, self._lacks_entry = [], False
         self.due = None
         return self._token
+
+    def _barrier_due(self) -> int:
+        """Return when the next barrier must be requested, or NEVER if one in progress must end first."""
+        if not self._is_wanted():
+            return NEVER if self._asked else max(self._not_before, self._next_pace)
+        if len(self._asked) >= MAX_ASKED:
+            return NEVER
+        latest = self._asked.get(self._token)
+        if latest is None or latest.lazy:
+            return self._not_before
+        return max(self._not_before, latest.asked_at + OVERLAP_US)
 
     def _is_wanted(self) -> bool:
         """Whether a query waits for a barrier to be requested."""
@@ -321,26 +332,30 @@ class QueryScheduler:
     @property
     def lazy(self) -> bool:
         """Whether the barrier that was requested last is lazy: no query waits for it."""
-        return self._asked is not None and self._asked.lazy
+        return self._token in self._asked and self._asked[self._token].lazy
 
     def passed(self, token: Token, index: int) -> None:
         """Note that barrier `token` has succeeded. Its queries can be answered once the state has reached `index`."""
-        if self._asked is not None and token == self._token:
-            self._asked.index = index
-            self.returned.append(self._asked)
+        barrier = self._asked.pop(token, None)
+        if barrier is not None:
+            # It was requested after the queries of all earlier barriers had arrived, so it serves them, too.
+            for earlier in sorted(self._asked, reverse=True):
+                if earlier < token:
+                    barrier.queries = self._asked.pop(earlier).queries + barrier.queries
+            barrier.index = index
+            self.returned.append(barrier)
             if len(self.returned) > MAX_RETURNED:
                 self.returned[1:] = [barrier for barrier in self.returned[1:] if barrier.queries]
-            self._asked = None
             self.due = None
 
     def refused(self, token: Token, refusal: Refusal, now: int) -> None:
         """Note that barrier `token` was refused. Its queries wait for the next one, until their time limit."""
-        if self._asked is not None and token == self._token:
-            if self._asked.queries:
+        barrier = self._asked.pop(token, None)
+        if barrier is not None:
+            if barrier.queries:
                 sometimes("a barrier with queries behind it is refused and asked for again")
             self.due = None
-            self._waiting = self._asked.queries + self._waiting
-            self._asked = None
+            self._waiting = barrier.queries + self._waiting
             self._not_before = now + RETRY_US
             self._refusal = refusal
 
@@ -366,7 +381,7 @@ class QueryScheduler:
     def _release_young(self, now: int) -> None:
         """Let the bounded queries be answered for which the state has become fresh enough, although their barrier has not
         returned. If the quorum is lost now, it never will."""
-        for items in (self._waiting, self._asked.queries if self._asked is not None else []):
+        for items in [self._waiting, *[barrier.queries for barrier in self._asked.values()]]:
             young = [item for item in items if item.query.consistency == Consistency.BOUNDED and self._young_enough(item, now)]
             if young:
                 sometimes("a bounded query need not wait for its own barrier")
@@ -587,7 +602,7 @@ class QueryScheduler:
 
     def _queues(self) -> list[list[PendingQuery]]:
         """Return the lists of queries that wait for a barrier or an entry."""
-        asked = [self._asked.queries] if self._asked else []
+        asked = [barrier.queries for barrier in self._asked.values()]
         return [self._waiting, self._early, *asked, *(barrier.queries for barrier in self.returned)]
 
     def refuse_all(self, code: Code, reason: str) -> Iterable[tuple[Connection, QueryRefused]]:
@@ -630,12 +645,8 @@ class QueryScheduler:
         ends."""
         if self.due is not None:
             return self.due
-        due = NEVER
-        if self._is_wanted() and (self._asked is None or self._asked.lazy):
-            due = self._not_before
-        elif self._asked is None:
-            due = max(self._not_before, self._next_pace)
-        if self._waiting or self._early or self._asked is not None or self.returned:
+        due = self._barrier_due()
+        if self._waiting or self._early or self._asked or self.returned:
             for items in self._queues():
                 for item in items:
                     if item.until < due:

@@ -11,9 +11,11 @@ from consensus.core import NEVER, Refusal, RefusalCode
 from node.protocol import Code
 from node.requests.pinned_queries import HOLD_US
 from node.requests.queries import (
+    MAX_ASKED,
     MAX_QUERY_BYTES,
     MAX_RETURNED,
     MAX_TIMEOUT_US,
+    OVERLAP_US,
     QUERIES_A_TURN,
     RETRY_US,
     PendingQuery,
@@ -65,7 +67,7 @@ def test_a_query_does_not_wait_for_a_lazy_barrier_because_its_own_is_requested_a
     assert own is not None
     one.passed(lazy, 3)
     one.caught_up(3, 13)
-    assert (ready(one, 13), one.age(13)) == ([], None), "the query's own barrier has replaced it"
+    assert (ready(one, 13), one.age(13)) == ([], 3), "it counts for the age, but is too early for the query"
     one.passed(own, 3)
     one.caught_up(3, 14)
     assert (ready(one, 14), one.age(14)) == ([1], 2)
@@ -508,8 +510,35 @@ def test_while_a_barrier_is_in_progress_only_the_time_limits_of_queries_are_due(
     one.add("a", query(1, LINEARIZABLE, timeout_us=3 * PACE), 0)
     ask(one, 0)
     assert one.deadline() == 3 * PACE
-    one.add("a", query(2, LINEARIZABLE, timeout_us=2 * PACE), 0)
-    assert one.deadline() == 2 * PACE
+    one.add("a", query(2, LINEARIZABLE, timeout_us=OVERLAP_US - 1), 0)
+    assert one.deadline() == OVERLAP_US - 1
+
+
+def overlapping(count: int) -> tuple[QueryScheduler, list[int]]:
+    """Return a scheduler with barriers in progress, one for each of the queries 0, 1..., and their tokens."""
+    one, tokens = QueryScheduler(2 * MAX_ASKED, PACE, FRESH, 0), []
+    for number in range(count):
+        one.add("a", query(number, LINEARIZABLE, timeout_us=MAX_TIMEOUT_US), number * OVERLAP_US)
+        assert one.deadline() == number * OVERLAP_US
+        tokens.append(ask(one, number * OVERLAP_US))
+    return one, tokens
+
+
+def test_a_barrier_serves_the_queries_of_earlier_barriers_but_not_of_later_ones() -> None:
+    one, tokens = overlapping(3)
+
+    one.passed(tokens[1], 3)
+    one.caught_up(3, 3 * OVERLAP_US)
+
+    assert ready(one, 3 * OVERLAP_US) == [0, 1]
+
+
+def test_the_number_of_barriers_in_progress_is_limited() -> None:
+    one, _ = overlapping(MAX_ASKED)
+
+    one.add("a", query(99, LINEARIZABLE), MAX_ASKED * OVERLAP_US)
+
+    assert one.wants_barrier(MAX_ASKED * OVERLAP_US) is None
 
 
 def test_the_time_limit_of_a_query_that_waits_for_an_entry_is_a_deadline() -> None:
