@@ -49,6 +49,8 @@ _SWITCH_AT_ONCE: Final = (Code.STOPPING, Code.QUARANTINED)
 """After one such refusal by the preferred node, to which new commands go, the client prefers another node."""
 _CHECK_INTERVAL_S: Final = 0.02
 """How often to look for bundles without an answer, and for a preferred node that is silent."""
+_WRITE_ROUND_TRIPS: Final = 4
+"""A write takes about this many round trips, which do not count towards `Settings.answer_ms`."""
 _MAX_REFUSALS: Final = 3
 _SWITCH_INTERVAL_S: Final = 1.0
 """After `_MAX_REFUSALS` other refusals by the preferred node, the client prefers another node. It does so at most once in this
@@ -681,7 +683,9 @@ class BftWrites(Commands):
 
     def _retry_bundles(self, preferred: Channel, now: float) -> None:
         """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
-        timeout = self._settings.answer_ms / 1000
+        # An outcome needs the replies of several nodes. The nearest ones count, so Byzantine nodes cannot prolong the wait.
+        nearest = sorted([channel.link.round_trip for channel in self._links.channels()])[: self._need]
+        timeout = self._settings.answer_ms / 1000 + _WRITE_ROUND_TRIPS * max(nearest)
         for bundle in self.bundles:
             unanswered = bundle.retry_at is None
             if bundle.retry_at is not None:

@@ -112,6 +112,10 @@ class Channel:
         return self.outbox.put(wire.encode(message))
 
 
+def _smoothed(average: float, sample: float) -> float:
+    return sample if average == 0.0 else average + 0.2 * (sample - average)
+
+
 class Link:
     """Keeps a connection to one node. `channel` is None while the node is not connected.
 
@@ -142,7 +146,9 @@ class Link:
         self.slow = False
         """Whether a long message is on its way to this node, so that heartbeats and their answers wait behind it."""
         self.latency = 0.0
-        """Recent round-trip time in seconds, smoothed."""
+        """Recent time for an answer to a query or heartbeat, in seconds, smoothed."""
+        self.round_trip = 0.0
+        """The same for heartbeats alone, which wait for no quorum."""
         self.last_error = "not connected yet"
         self.highest_term = -1
         """The highest term that this node has announced, over any connection."""
@@ -164,7 +170,9 @@ class Link:
     def suspect(self, now: float) -> bool:
         """Whether the node is not connected or has not answered the last heartbeat. The client then prefers other nodes. It keeps
         the connection until `Settings.silence_ms` has passed."""
-        return self.channel is None or now - self.heard > self._settings.ping_ms * 1.6e-3
+        ping = self._settings.ping_ms / 1000
+        jitter = min(self.round_trip, ping)  # answers from far away come less evenly
+        return self.channel is None or now - self.heard > 1.6 * ping + jitter
 
     @property
     def lacks_trust(self) -> bool:
@@ -173,13 +181,14 @@ class Link:
 
     def note_latency(self, seconds: float) -> None:
         """Add a measured round-trip time to the average."""
-        self.latency = seconds if self.latency == 0.0 else self.latency + 0.2 * (seconds - self.latency)
+        self.latency = _smoothed(self.latency, seconds)
 
     async def run(self) -> None:
         """Connect, and use the connection until it ends. Then wait and connect again. The wait is random, and its upper limit
         doubles with each failure. Runs until cancelled."""
         attempt = 0
         while True:
+            began = trio.current_time()
             try:
                 with trio.fail_after(self._settings.dial_ms / 1000):
                     frames = await self._dial(self.member)
@@ -190,7 +199,7 @@ class Link:
                 if isinstance(error, OtherNode):
                     self._other(Member(error.name, self.member.domain, self.member.address))
             else:
-                if await self._serve(frames):
+                if await self._serve(frames, trio.current_time() - began):
                     attempt = 0
             await trio.sleep(backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, attempt))
             attempt += 1
@@ -200,9 +209,9 @@ class Link:
         self._lacks_trust = lacks_trust
         self._events(Event(trio.current_time(), kind, self.member.id, detail))
 
-    async def _serve(self, frames: Frames) -> bool:
+    async def _serve(self, frames: Frames, dial_s: float) -> bool:
         """Use one connection until it ends. Returns whether the node has sent a valid `Hello` and no invalid message after it. If
-        so, the wait before the next connection is short."""
+        so, the wait before the next connection is short. `dial_s`: how long it took to open the connection."""
         outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon, flush_bytes=LONG_FLUSH_BYTES)
         channel = Channel(self, outbox)
         channel.put(Hello(self._version, self._cluster, self._role))
@@ -211,7 +220,7 @@ class Link:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(outbox.run)
-                nursery.start_soon(run_timer, self._heartbeat(channel, frames, nursery.cancel_scope))
+                nursery.start_soon(run_timer, self._heartbeat(channel, frames, nursery.cancel_scope, dial_s))
                 try:
                     await self._read(channel, frames)
                     channel.end_reason = channel.end_reason or frames.ended or ""
@@ -257,7 +266,9 @@ class Link:
         if handler is not None and self.channel is channel:
             handler(channel, message)
         elif kind is Pong:
-            self.note_latency(max(1e-6, trio.current_time() - message.stamp / 1e6))
+            took = max(1e-6, trio.current_time() - message.stamp / 1e6)
+            self.round_trip = _smoothed(self.round_trip, took)
+            self.note_latency(took)
         elif kind is Ping:
             channel.put(Pong(message.stamp))
         elif kind is Goodbye:
@@ -278,11 +289,11 @@ class Link:
             # A `Leader` message that arrives before the node's `Hello` is ignored. The node sends another one after its `Hello`.
             raise ProtocolViolation(f"unexpected {kind.__name__}")
 
-    def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope) -> Iterator[float]:
+    def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope, dial_s: float) -> Iterator[float]:
         """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `Settings.silence_ms`, although the link
         is not `slow`, cancel `scope`, which ends the connection."""
         ping, silence = self._settings.ping_ms / 1000, self._settings.silence_ms / 1000
-        alive = self.heard
+        alive = self.heard + dial_s  # the first answer needs a whole round trip, as the handshake did
         while True:
             now = trio.current_time()
             channel.put(Ping(int(now * 1e6)))

@@ -9,27 +9,34 @@ a position that is claimed by more nodes than may be Byzantine, so a Byzantine n
 
 When a client chooses a node, it considers how many of its requests that node has yet to answer. The latency alone shows an
 overload too late, so all requests would go to one node until it is the slowest, and then to the next.
+
+Nodes that lag behind the others are asked last (`node.io.client.laggards`). A query that gets a stale answer all the same keeps
+it, and briefly looks for a fresh one. It does not if all other nodes are known to lag, too.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import trio
 
+from node.io.client.laggards import Laggards
 from node.io.client.link import Channel, Link, outdated_members
 from node.io.client.query_state import Ask, BftQuery, Fail, QueryOptions, QueryState, QueryStep, RaftQuery
-from node.io.client.types import Budget, EventHook, QueryFailed, QueryResult, Settings
+from node.io.client.types import BadQuery, Budget, EventHook, QueryFailed, QueryResult, Settings
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.requests.pinned_queries import Lead
 
 _LATENCY_MARGIN_S: Final = 0.01
 """Added to the latency of every node when they are compared, so that small differences do not matter and nodes take turns."""
+_FRESHER_S: Final = 0.05
+"""A query with a stale answer waits for a fresh one for this long, plus two round trips."""
 _UNRESPONSIVE_AFTER: Final = 2
 _UNRESPONSIVE_S: Final = 1.0
 """In a BFT cluster, a node that has left `_UNRESPONSIVE_AFTER` requests in a row unanswered counts as silent for this many
@@ -47,14 +54,16 @@ class SentRequest:
     channel: Channel
     at: float
     """When it was sent."""
+    consistency: Consistency
 
 
 class RunningQuery:
     """A query in progress: its state machine, its requests in flight (`sent`), and the replies that are not processed yet."""
 
-    __slots__ = ("event", "prefer", "replies", "sent", "state")
+    __slots__ = ("asked", "event", "prefer", "replies", "sent", "state")
 
-    def __init__(self, state: QueryState, prefer: str | None) -> None:
+    def __init__(self, state: QueryState, prefer: str | None, asked: set[str]) -> None:
+        self.asked = asked
         self.state = state
         self.prefer = prefer
         self.sent: dict[int, SentRequest] = {}
@@ -97,6 +106,7 @@ class Queries:
         """Increases with each choice of a node, so that equal nodes take turns."""
         self._unanswered: dict[str, tuple[int, float]] = {}
         """Node -> (number of requests in a row that it left unanswered, time until which it counts as silent)."""
+        self._laggards = Laggards()
         self._leads = {level: Lead() for level in Consistency}
         """For a BFT cluster; see the parameter `leads` of `BftQuery`."""
         self.hedged = 0
@@ -130,14 +140,49 @@ class Queries:
 
     async def query(self, options: QueryOptions, prefer: str | None) -> QueryResult:
         """See `Client.query`."""
+        deadline = trio.current_time() + options.timeout_ms / 1000
+        asked: set[str] = set()
+        self.budget.earn(1)
+        result = await self._run(options, prefer, asked)
+        if result.tier == "stale" and result.consistency != Consistency.LINEARIZABLE:
+            return await self._fresher(result, options, prefer, asked, deadline)
+        return result
+
+    async def _fresher(
+        self, best: QueryResult, options: QueryOptions, prefer: str | None, asked: set[str], deadline: float
+    ) -> QueryResult:
+        """Repeat a query whose answer `best` is stale, while another node may be fresh. Returns the best answer."""
+        level = best.consistency
+        for _ in range(len(self._links)):
+            now = trio.current_time()
+            promising = self._promising(level, prefer, now)
+            round_trips = [link.round_trip for link in promising if link.member.id not in asked]
+            if not round_trips:
+                break
+            again = replace(options, consistency=level, fallback=None, timeout_ms=int((deadline - now) * 1000))
+            asked_before = set(asked)
+            # Half of the remaining time at most, because the stale answer must still be in time.
+            wait_s = min(_FRESHER_S + 2 * max(round_trips), (deadline - now) / 2)
+            with trio.move_on_at(now + wait_s), contextlib.suppress(QueryFailed, BadQuery):
+                other = await self._run(again, prefer, asked)
+                if other.tier != "stale":
+                    return other
+                best = other if other.index > best.index else best
+                continue
+            for node in sorted(asked - asked_before):
+                self._laggards.lagged(node, level, trio.current_time())
+            break
+        return best
+
+    async def _run(self, options: QueryOptions, prefer: str | None, asked: set[str]) -> QueryResult:
+        """Ask nodes until there is an answer, whether fresh or stale. Adds their names to `asked`."""
         state: QueryState
         if self._need is None:
             state = RaftQuery(options, trio.current_time(), self.budget, self._rng, self._events)
         else:
             state = BftQuery(self._need, options, trio.current_time(), self.budget, self._rng, self._events, self._leads)
-        query = RunningQuery(state, prefer)
+        query = RunningQuery(state, prefer, asked)
         self._running[query] = None
-        self.budget.earn(1)
         try:
             while True:
                 now = trio.current_time()
@@ -149,6 +194,7 @@ class Queries:
                 while isinstance(step, Ask):
                     step = self._ask(step, query, now)
                 if isinstance(step, Fail):
+                    self._note_overtaken(query, now, now)
                     raise self._failure(query, step.reasons, options.timeout_ms, now)
                 query.event = trio.Event()
                 with trio.move_on_at(step.until):
@@ -173,7 +219,14 @@ class Queries:
             self._unanswered.pop(sent.channel.node, None)
         if type(message) is Answer:
             sent.channel.link.note_latency(now - sent.at)
-            return query.state.on_answer(request, message)
+            if message.tier == "stale":
+                self._laggards.lagged(sent.channel.node, sent.consistency, now)
+            else:
+                self._laggards.kept_up(sent.channel.node, sent.consistency)
+            result = query.state.on_answer(request, message)
+            if result is not None and query.sent:
+                self._note_overtaken(query, sent.at, now)
+            return result
         if type(message) is QueryRefused:
             if message.code in _CANNOT_ANSWER:
                 self._unanswered[sent.channel.node] = (_UNRESPONSIVE_AFTER, now + _UNRESPONSIVE_S)
@@ -182,16 +235,26 @@ class Queries:
             query.state.on_lost(request, message)
         return None
 
+    def _note_overtaken(self, query: RunningQuery, sent_before: float, now: float) -> None:
+        """At the end of a query: note the nodes that were asked before this time, and still wait for a quorum."""
+        for sent in query.sent.values():
+            # Without a quorum to wait for, a late node is busy or far away. `_expected_wait` deals with that more gently.
+            if sent.at < sent_before and sent.consistency != Consistency.ANY:
+                self._laggards.lagged(sent.channel.node, sent.consistency, now)
+
     def _ask(self, ask: Ask, query: RunningQuery, now: float) -> QueryStep:
         """Send a request to the best node, and report this to the query's state machine. Returns the next step."""
         state = query.state
-        channel = self._pick(ask.tried, query, now)
+        consistency = Consistency(ask.message.consistency)
+        channel = self._pick(ask.tried, query, consistency, now)
         if channel is None:
             return state.on_all_tried(now, self._silent_nodes(now))
         request = ask.message.request = self._next_request()
         if not channel.put(ask.message):
             return state.on_full(channel.node, now)
-        query.sent[request] = SentRequest(channel, now)
+        query.sent[request] = SentRequest(channel, now, consistency)
+        query.asked.add(channel.node)
+        self._laggards.asked(channel.node, consistency, now)
         self._by_request[request] = query
         self._in_flight[channel.node] += 1
         self.hedged += ask.hedge
@@ -220,6 +283,15 @@ class Queries:
         """Returns the nodes that are unlikely to answer."""
         return [link.member.id for link in self._links if self._silent(link, now)]
 
+    def _promising(self, consistency: Consistency, prefer: str | None, now: float) -> list[Link]:
+        """Returns the nodes that may give a fresh answer. Returns none if they are too few, or the caller prefers others."""
+        answering = [link for link in self._links if not self._silent(link, now)]
+        keeping_up = [link for link in answering if not self._laggards.lags(link.member.id, consistency, now)]
+        if len(keeping_up) < (self._need or 1):
+            return []
+        preferred = [link for link in answering if prefer in (link.member.id, link.member.domain)]
+        return [link for link in preferred or answering if link in keeping_up]
+
     def _count_unanswered(self, state: BftQuery, now: float) -> None:
         """At the end of a query: count the requests that nodes have left unanswered for too long."""
         for node in state.unanswered(now):
@@ -233,12 +305,13 @@ class Queries:
         latency alone, all clients would move to the fastest node, overload it, and then move to the next one."""
         return round(math.log2((link.latency + _LATENCY_MARGIN_S) * (1 + self._in_flight[link.member.id])))
 
-    def _pick(self, tried: dict[str, None], query: RunningQuery, now: float) -> Channel | None:
+    def _pick(self, tried: dict[str, None], query: RunningQuery, consistency: Consistency, now: float) -> Channel | None:
         """Returns the connection to the best node that is not in `tried`, or None if there is none.
 
-        The criteria, most important first: the node is not silent; the query has no request in flight to the node's power domain;
-        the caller prefers it; a request to it is expected to take the shortest time. Equal nodes take turns."""
-        best: tuple[bool, bool, bool, int, int] | None = None
+        The criteria, most important first: the node is not silent; it does not lag, unless the caller prefers it; the query has
+        no request in flight to its power domain; the caller prefers it; it does not lag; a request to it is expected to take the
+        shortest time. Equal nodes take turns."""
+        best: tuple[bool, bool, bool, bool, bool, int, int] | None = None
         chosen: Channel | None = None
         links, prefer = self._links, query.prefer
         domains_in_use = [sent.channel.link.member.domain for sent in query.sent.values()]
@@ -248,10 +321,14 @@ class Queries:
             member = link.member
             if channel is None or member.id in tried:
                 continue
+            is_preferred = prefer in (member.id, member.domain)
+            lags = self._laggards.lags(member.id, consistency, now)
             rank = (
                 self._silent(link, now),
+                lags and not is_preferred,
                 member.domain in domains_in_use,
-                prefer is not None and prefer not in (member.id, member.domain),
+                not is_preferred,
+                lags,
                 self._expected_wait(link),
                 (position - self._turn) % len(links),
             )

@@ -122,13 +122,14 @@ class PeerLink:
         rate_limited = RateLimitedLog(trio.current_time)
         while True:
             stable, offered = False, self.version
+            dialled_at = trio.current_time()
             try:
                 frames = await self._dial(self.member)
             except (HandshakeError, OSError) as error:
                 event, reason = "peer_unreachable", str(error)
             else:
                 began = trio.current_time()
-                was_up, reason = await self._serve(frames)
+                was_up, reason = await self._serve(frames, began - dialled_at)
                 event = "peer_lost" if was_up else "peer_unreachable"
                 stable = was_up and trio.current_time() - began > STABLE_S
             if self.version == offered != wire.VERSION:
@@ -145,14 +146,15 @@ class PeerLink:
             longest = min(FIRST_BACKOFF_S * 2.0 ** min(failures, 8), LONGEST_BACKOFF_S)
             await trio.sleep(self._rng.uniform(0, longest))
 
-    async def _serve(self, frames: FrameStream) -> tuple[bool, str]:
-        """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended)."""
+    async def _serve(self, frames: FrameStream, dial_s: float) -> tuple[bool, str]:
+        """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended).
+        `dial_s`: how long it took to open the connection."""
         flush_bytes = LONG_FLUSH_BYTES if self.role == "peer" else WRITE_SIZE
         outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon, flush_bytes)
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
             outbox.put(wire.encode_for(self._agreed(), self.version))
-        self._heard = trio.current_time()
+        self._heard = trio.current_time() + dial_s  # the first answer needs a whole round trip, as the handshake did
         why = ["closed"]  # a list, so that the tasks can replace the text
         try:
             async with trio.open_nursery() as nursery:
@@ -190,7 +192,7 @@ class PeerLink:
                 # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
                 self._heard = max(self._heard, trio.current_time() + 2 * PING_S - SILENCE_S)
             if frames.is_slow():
-                self._heard = trio.current_time()
+                self._heard = max(self._heard, trio.current_time())
             if trio.current_time() - self._heard > SILENCE_S:
                 why[0] = f"silent for {SILENCE_S:g} s"
                 return

@@ -5,16 +5,25 @@ Exit codes: 0 no problem found, 1 a problem, 2 the probe is unknown or could not
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import sys
 
 import trio
 
 from sim.local.system_calls import adopt_orphans
-from sim.selfcheck.probes.catalogue import PROBES, find
-from sim.selfcheck.probes.probe import ProbeError, carry_out
+from sim.selfcheck.mutants.catalogue import MutantError, pick
+from sim.selfcheck.mutants.import_hook import activate
 
 NO_PROBLEM, PROBLEM, COULD_NOT_RUN = 0, 1, 2
+
+
+def _mutate_client(names: list[str]) -> None:
+    """Apply the mutants of the client to this process. The others are for the nodes only."""
+    mutants = []
+    with contextlib.suppress(MutantError):  # the nodes report an unknown name
+        mutants = list(pick(names)) if names else []
+    activate(*[mutant.name for mutant in mutants if all(edit.file.startswith("node/io/client/") for edit in mutant.edits)])
 
 
 def main() -> None:
@@ -29,6 +38,11 @@ def main() -> None:
         help="print a JSON object: `objection` is the problem found, `error` is why the probe could not run",
     )
     args = parser.parse_args()
+    _mutate_client(args.mutant)
+    # Only now, because these import the client.
+    from sim.selfcheck.probes.catalogue import PROBES, find
+    from sim.selfcheck.probes.probe import ProbeError, carry_out
+
     if args.name is None:
         for probe in PROBES.values():
             print(f"{probe.name:32}  {probe.demands}")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from node.io.schema import suggest
-from sim.selfcheck.probes import connections, load, trust
+from sim.selfcheck.probes import clients, connections, load, trust
 from sim.selfcheck.probes.probe import Probe, ProbeError
 
-PROBES: Final[dict[str, Probe]] = {probe.name: probe for module in (connections, trust, load) for probe in module.PROBES}
+PROBES: Final[dict[str, Probe]] = {probe.name: probe for module in (connections, trust, load, clients) for probe in module.PROBES}
 
 
 def find(name: str) -> Probe:

@@ -1,0 +1,34 @@
+"""Probes of the client that users get. Campaigns have simpler clients of their own, so they cannot catch its mutants."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from node.io.client.client import open_client
+from node.kv import get
+from node.protocol import Consistency
+from sim.selfcheck.probes.probe import Probe, Target
+
+QUERIES: Final = 60
+TOLERATED: Final = QUERIES // 6
+"""A client that takes turns asks the stale node twice as often. A correct one tries it once a second."""
+
+
+async def node_without_peers(target: Target) -> str:
+    """A client prefers fresh nodes to one that has lost its peers."""
+    async with open_client(target.members, target.tls, cluster=target.cluster.cluster) as client:
+        await client.wait_connected(leader=True)
+        alone = next(node for node in client.members if node != client.leader)
+        others = [node for node in client.members if node != alone]
+        await target.supervisor.faults.partition("alone", [pair for node in others for pair in ((alone, node), (node, alone))])
+        for node, tier in {alone: "stale", **dict.fromkeys(others, "fresh")}.items():
+            while (await client.status(node, timeout_s=10))["tier"] != tier:
+                await trio.sleep(0.1)
+        answers = [await client.query(get(b"key"), Consistency.ANY, patience_ms=10_000, hedge_ms=None) for _ in range(QUERIES)]
+    stale = sum(answer.node == alone for answer in answers)
+    return f"{stale} of {QUERIES} answers are stale, beside two fresh nodes" if stale > TOLERATED else ""
+
+
+PROBES: Final = (Probe(node_without_peers, nodes=3),)
