@@ -24,6 +24,9 @@ class Settings:
     """Interval of the read barriers that a node requests to find out how old its state is (`node.requests.queries`)."""
     fresh: int = 1_000_000
     """Answers from a state up to this age are marked `fresh`."""
+    election: int = 0
+    round: int = 0
+    """The configured time-outs of a Raft election and of a BFT round. The replica needs them only for its status. 0: unknown."""
     digest: int = 1_000_000
     """Interval at which all replicas compare hashes of their states while there are writes (Raft only; with BFT, see
     `consensus.bft.timing.Timing.mark_heights`)."""

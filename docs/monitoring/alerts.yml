@@ -22,31 +22,31 @@ groups:
           summary: "A node runs on battery power. It will stop when the battery is empty."
           description: "Check whether the generator has started. If not, move services that must not stop to another power domain."
       - alert: MemberSilent
-        expr: "ridethrough_server_silent_members > 0"
+        expr: "ridethrough_server_member_silent or (ridethrough_server_silent_members > 0 unless ignoring (member) ridethrough_server_member_silent)"
         for: 0ms
         keep_firing_for: 1m
         labels:
           severity: page
         annotations:
-          summary: "This node no longer gets messages (with BFT: votes) from some other member."
+          summary: "A node no longer gets messages (with BFT: votes) from some other member.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "If other nodes still receive messages from the member, check the network between the two. If not, check the member."
       - alert: MemberSlow
-        expr: "ridethrough_server_slow_members > 0"
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_slow) or (ridethrough_server_slow_members > 0 unless ignoring (member) ridethrough_server_member_slow)"
         for: 5000ms
         keep_firing_for: 1m
         labels:
           severity: ticket
         annotations:
-          summary: "A BFT member is much slower as a leader than the others, and writes wait for it. The node's status names it."
-          description: "If several nodes name the same member under `slow`, check its disk, its CPU and its network."
+          summary: "A member is much slower than the others. Writes wait for it whenever it leads, or a quorum needs it.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
+          description: "Check its disk, its CPU and its network."
       - alert: ClientsMissMember
-        expr: "ridethrough_server_members_missed_by_clients > 0"
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_missed_by_clients) or (ridethrough_server_members_missed_by_clients > 0 unless ignoring (member) ridethrough_server_member_missed_by_clients)"
         for: 5000ms
         keep_firing_for: 1m
         labels:
           severity: page
         annotations:
-          summary: "Clients cannot reach a member, although other nodes can."
+          summary: "Clients cannot reach a member, although other nodes can.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "Check the network between the clients and that member, and its certificate."
       - alert: NoSpareMember
         expr: "ridethrough_server_spare_members < 1"
@@ -76,7 +76,7 @@ groups:
           summary: "A node knows no leader. Nothing can be written. Queries are still answered, from a state that is no longer updated."
           description: "Repair failed members until a majority runs."
       - alert: StateGrowsOld
-        expr: "ridethrough_server_state_age_seconds > 0.75"
+        expr: "ridethrough_server_state_age_ratio > 0.75 or (ridethrough_server_state_age_seconds > 0.75 unless ridethrough_server_state_age_ratio)"
         for: 0ms
         keep_firing_for: 1m
         labels:
@@ -86,13 +86,22 @@ groups:
           description: "Look for a slow leader, an overloaded node or a faulty network."
       - alert: StateIsStale
         expr: "ridethrough_server_fresh < 1"
-        for: 2000ms
+        for: 4000ms
         keep_firing_for: 1m
         labels:
           severity: page
         annotations:
           summary: "For some seconds, a node could not confirm that its state is up to date. Its answers are marked as stale."
           description: "Look for failed members and network faults. If all nodes raise this alarm, nothing can be written."
+      - alert: TimeoutsTooShort
+        expr: "ridethrough_server_timeouts_too_short > 0"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The members are too far apart for their time-outs. Answers may be stale, and elections may fail."
+          description: "If the distance is intended, set the values that `ridethrough cluster status` and the node's log name."
       - alert: DiskHangs
         expr: "ridethrough_server_storage_stalled > 0 or (increase((ridethrough_disk_wal_fsync_duration_seconds_count - ignoring (le) ridethrough_disk_wal_fsync_duration_seconds_bucket{le=\"0.512\"})[1m:1s]) > 0)"
         for: 0ms

@@ -54,6 +54,7 @@ from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
+from node.replica.distance import DistanceWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
@@ -190,6 +191,7 @@ class Replica:
         clients.set_leader(view, self._effects)
         self._marks = MarkSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
+        self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
         self._limits = settings.proposed_limits()
         self._tell_writes(view)
         self.set_battery(False)
@@ -466,6 +468,8 @@ class Replica:
                 self.space.ask(now, self._effects)
         if now >= self._repair.deadline:
             self._repair.seek(now, self._clients.other_leader, self._effects)
+        if now >= self._distance.due:  # not part of `deadline`, because read barriers cause enough turns
+            self._distance.look(self.core.observe(), self.node in self._slow_members(now), now, self._effects)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
             for session, last_index in idle if self._leads else ():
@@ -506,6 +510,9 @@ class Replica:
             "digest_agreed_index": digests.agreed_index,
             "age_us": queries.age(now),
             "tier": queries.tier(now),
+            "fresh_us": queries.fresh,
+            "round_trip_us": self._distance.round_trip_us,
+            "timing_advice": dict(self._distance.advice),
             "quarantined": self.quarantined or None,
             "witness": state.witness,
             "sessions": len(state.sessions),
@@ -549,11 +556,14 @@ class Replica:
             fields["facts"] = core.facts
         return fields
 
+    def _slow_members(self, now: int) -> list[NodeId]:
+        return [] if self.abilities.slowness is None else self.abilities.slowness.slow_members(now)
+
     def _tolerance(self, view: CoreView, now: int) -> tolerance.Tolerance:
         attendance = self.abilities.attendance
-        slow = [] if self.abilities.slowness is None else self.abilities.slowness.slow_members(now)
+        slow = self._slow_members(now)
         if attendance is None:
-            return replace(tolerance.with_leader(view, now), slow=slow)
+            return tolerance.with_leader(view, now, slow, self.settings.election)
         return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains, slow)
 
     @property

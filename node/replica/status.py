@@ -7,7 +7,9 @@ from typing import Any, Final, TypedDict
 
 SILENT_US: Final = 200_000
 """A member counts as silent if it has sent nothing for this many microseconds, although it should send regularly. (Four
-heartbeats.)"""
+heartbeats.) With a longer election time-out, it has that long."""
+SLOW_SILENT_US: Final = 3_000_000
+"""The same if either of the two members is slow. Gaps are to be expected then, and the slow one has an alarm already."""
 MISSED_US: Final = 3_000_000
 """A client's report that it cannot reach a member is valid for this many microseconds. Clients repeat it once a second."""
 
@@ -61,6 +63,12 @@ class StatusFields(OptionalFields):
     """How old the state is; None if that is not known."""
     tier: str
     """Whether the state counts as `fresh` or `stale`."""
+    fresh_us: int
+    """Up to which age it counts as fresh."""
+    round_trip_us: int | None
+    """The shortest recent round trip to a quorum; None if that is not known."""
+    timing_advice: dict[str, int]
+    """Key of [timing] that is too low for this round trip -> the value to set (`node.replica.distance`)."""
     quarantined: str | None
     witness: bool
     """Whether this node votes and stores the log, but does not apply it. `applied_index` is then the last entry that is committed
@@ -79,7 +87,7 @@ class StatusFields(OptionalFields):
     silent: list[str]
     """Other members that should send regularly and do not. With BFT only votes and timeouts count."""
     slow: list[str]
-    """BFT only: members that are much slower as leaders than the others."""
+    """Members that are much slower than the others. This node may be among them."""
     missed: list[str]
     """Members that clients cannot reach although this node hears them."""
     members: list[str]

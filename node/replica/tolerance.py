@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from consensus import quorum
 from consensus.core import CoreView, NodeId
-from node.replica.status import SILENT_US
+from node.replica.status import SILENT_US, SLOW_SILENT_US
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -24,12 +24,16 @@ class Tolerance:
     newly_critical_domains: list[str] | None = None
 
 
-def with_leader(view: CoreView, now: int) -> Tolerance:
+def with_leader(view: CoreView, now: int, slow: Sequence[NodeId] = (), election_us: int = 0) -> Tolerance:
     """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures."""
-    silent = [peer for peer, at in view.heard.items() if now - at > SILENT_US]
+    silent = []
+    for peer, heard_at in view.heard.items():
+        allowed_us = SLOW_SILENT_US if peer in slow or view.node in slow else SILENT_US
+        if now - heard_at > max(allowed_us, election_us):
+            silent.append(peer)
     heard = [peer for peer in view.heard if peer not in silent]
     if not view.match_index:
-        return Tolerance(heard=heard, silent=silent)
+        return Tolerance(heard=heard, silent=silent, slow=slow)
     groups = view.quorums or (view.members,)
 
     def can_write(running: Sequence[NodeId]) -> bool:
@@ -40,6 +44,7 @@ def with_leader(view: CoreView, now: int) -> Tolerance:
     return Tolerance(
         heard=heard,
         silent=silent,
+        slow=slow,
         failed=silent,
         spare=quorum.spare(groups, silent),
         critical_domains=critical,

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from node.io.monitoring.alarms import BY_NAME
 from sim.local.process import ended
 
 STEP_US: Final = 250_000
@@ -215,7 +216,12 @@ def _exit(event: Event) -> str:
 
 
 def _alarm(event: Event) -> str:
-    return f"alarm {event['alarm']} ({event['node']})" if event.get("raised") else ""
+    if not event.get("raised"):
+        return ""
+    alarm = BY_NAME.get(event["alarm"])
+    if alarm is not None and alarm.is_observation:
+        return f"alarm {alarm.headline([event['node']], event.get('silent', ()))}"
+    return f"alarm {event['alarm']} ({event['node']})"
 
 
 def _links(pairs: Sequence[Sequence[str]]) -> str:

@@ -12,7 +12,8 @@ from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
 from node.io.config.abilities import abilities_of
-from node.io.monitoring.alarms import Watch
+from node.io.monitoring.alarms import Alarm, Watch
+from node.replica.distance import advice_text
 from node.replica.status import is_rejoining
 from sim.check.records import StateRecord
 from sim.drill.failovers import Failovers, OwnFailovers
@@ -43,6 +44,7 @@ class ClusterDrill(Drill[Cluster]):
         self._ranking_load: RankingLoad | None = None
         self._alarms = Watch()
         self._shown_alarms = ShownAlarms()
+        self._has_advised = False
         self._statuses: dict[str, dict[str, Any]] = {}
         self._evidence: dict[str, list[dict[str, Any]]] = {}
         """BFT: node -> the evidence that it has ever reported, which is pairs of contradicting messages signed by one node. Nodes
@@ -88,8 +90,9 @@ class ClusterDrill(Drill[Cluster]):
         while True:
             began = trio.current_time()
             status = None
+            round_trip_s = sum(link.round_trip for link in self._client.links if link.member.id == member.id)
             with contextlib.suppress(NodeUnavailable):
-                status = dict(await self._client.status(member.id, timeout_s=SAMPLE_S))
+                status = dict(await self._client.status(member.id, timeout_s=SAMPLE_S + round_trip_s))
             self._record_alarms(member, status, write_row)
             if status is None or rounds % POLLS_PER_SAMPLE == 0:
                 self._record_sample(member, status, write_row)
@@ -99,20 +102,31 @@ class ClusterDrill(Drill[Cluster]):
     def _record_alarms(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         if member.lies or self.live.phase != UNDER_LOAD:
             return
+        now, before = self.cluster.now(), self._alarms.by_named_node()
         if member.id in self.live.outside:  # nobody monitors a node that has not joined yet, or was removed
-            changes = self._alarms.forget(member.id)
+            self._alarms.forget(member.id)
         else:
-            changes = self._alarms.look(member.id, status, self.cluster.now())
-        for alarm, raised in changes:
-            write_row({"t": self.cluster.now(), "event": "alarm", "node": member.id, "alarm": alarm.name, "raised": raised})
-        if shown := self._shown_alarms.choose(member.id, changes, len(self._alarms.raised), self.cluster.now()):
-            self._note(f"alarm: {shown.name} on {member.id}. {shown.means}")
+            self._alarms.look(member.id, status, now)
+        after = self._alarms.by_named_node()
+        changes: dict[str, list[tuple[Alarm, bool]]] = {}
+        for (node, name), alarm in (before | after).items():
+            raised = (node, name) in after
+            if raised != ((node, name) in before):
+                changes.setdefault(node, []).append((alarm, raised))
+                row = {"t": now, "event": "alarm", "node": node, "alarm": name, "raised": raised}
+                write_row(row | {"silent": ends} if (ends := alarm.other_ends(status)) else row)
+        for node, of_node in changes.items():
+            if shown := self._shown_alarms.choose(node, of_node, len(after), now):
+                self._note(f"alarm: {shown.headline([node], shown.other_ends(status))}. {shown.means}")
 
     def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         write_row(self._sample(member, status))
         if status is None:
             return
         self._remember_status(member.id, status)
+        if status.get("timing_advice") and not (self._has_advised or member.lies):
+            self._has_advised = True
+            self._note(f"{member.id}: {advice_text(status['round_trip_us'], status['timing_advice'])}")
         if (mistake := status.get("machine_mistake")) and mistake not in self.surprises:
             self.surprises.append(mistake)
             self._note(f"{member.id}: {mistake}")

@@ -1,4 +1,5 @@
-"""Chooses the alarms that a drill prints: the first of each incident. All alarms are in metrics.jsonl and in the report."""
+"""Chooses the alarms that a drill prints: the first of each incident, and those that name the member at fault.
+All alarms are in metrics.jsonl and in the report."""
 
 from __future__ import annotations
 
@@ -21,11 +22,13 @@ class ShownAlarms:
         self._returned_us: dict[str, int] = {}
 
     def choose(self, node: str, changes: Sequence[tuple[Alarm, bool]], active: int, now_us: int) -> Alarm | None:
-        """Return the alarm to print, if any. `changes`: what `Watch.look` has returned for this node. `active`: how many alarms
+        """Return the alarm to print, if any. `changes`: its alarms that were raised or cleared. `active`: how many alarms
         are raised now, on all nodes."""
         if any(alarm.name == UNREACHABLE and not raised for alarm, raised in changes):
             self._returned_us[node] = now_us
         new = [alarm for alarm, raised in changes if raised]
+        if culprit := next((alarm for alarm in new if alarm.blames_members), None):
+            return culprit
         if len(new) < active:  # an older one is still active
             return None
         if node in self._returned_us and now_us - self._returned_us[node] < CATCH_UP_US:

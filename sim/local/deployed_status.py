@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -136,6 +136,9 @@ def is_readable(status: StatusFields) -> bool:
         numbers += [status.get("spare") or 0, status["disk_free_bytes"]]
         texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
         texts += [*(status.get("failed") or ()), *(status.get("critical_domains") or ())]
+        texts += [*(status.get("silent") or ()), *(status.get("slow") or ()), *(status.get("missed") or ())]
+        if advice := status.get("timing_advice"):
+            numbers += [cast(int, status["round_trip_us"]), *advice.values()]
         for piece in facts.get("evidence", ()):
             numbers.append(piece["round"])
             texts += [piece["node"], piece["kind"]]

@@ -63,6 +63,8 @@ def plan_with(tables: NodeTables, scenario: Scenario, seed: int, clients: int) -
         settings={
             "barrier": timing.barrier_ms * 1000,
             "fresh": timing.fresh_ms * 1000,
+            "election": timing.election_ms * 1000,
+            "round": timing.round_ms * 1000,
             "digest": timing.digest_ms * 1000,
             "session_ttl": timing.session_ttl_s * 1_000_000,
             "max_command_bytes": limits.max_command_bytes,

@@ -37,6 +37,23 @@ class Alarm:
     """What is wrong, for the operator."""
     todo: str
     """What the operator should do."""
+    members: str = ""
+    """The key of the status that lists the members which the metric counts, if any."""
+    blames_members: bool = False
+    """Whether the alarm is raised on those members, instead of the node that reports them."""
+    is_observation: bool = False
+    """Whether the node has only noticed a problem, whose cause may be elsewhere."""
+
+    def headline(self, nodes: Sequence[str], silent: Sequence[str] = ()) -> str:
+        """Return the alarm's name and its nodes, in words that blame no mere observer. `silent`: whom these do not hear."""
+        names = ", ".join(nodes)
+        if silent:
+            return f"{self.name} between {names} and {', '.join(silent)}"
+        return f"{self.name} seen by {names}" if self.is_observation else f"{self.name} on {names}"
+
+    def other_ends(self, status: Mapping[str, Any] | None) -> list[str]:
+        """For an alarm about links, return the members at their other ends. One node cannot tell which end is at fault."""
+        return list(status.get(self.members) or ()) if status and self.is_observation else []
 
     def holds(self, values: Sequence[float]) -> bool:
         """Whether any of the metric's values is beyond the bound."""
@@ -77,9 +94,11 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=0,
         urgent=True,
-        means="This node no longer gets messages (with BFT: votes) from some other member.",
+        means="A node no longer gets messages (with BFT: votes) from some other member.",
         todo="If other nodes still receive messages from the member, check the network between the two. If "
         "not, check the member.",
+        members="silent",
+        is_observation=True,
     ),
     Alarm(
         name="MemberSlow",
@@ -88,8 +107,10 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=5_000,
         urgent=False,
-        means="A BFT member is much slower as a leader than the others, and writes wait for it. The node's status names it.",
-        todo="If several nodes name the same member under `slow`, check its disk, its CPU and its network.",
+        means="A member is much slower than the others. Writes wait for it whenever it leads, or a quorum needs it.",
+        todo="Check its disk, its CPU and its network.",
+        members="slow",
+        blames_members=True,
     ),
     Alarm(
         name="ClientsMissMember",
@@ -100,6 +121,8 @@ ALARMS: Final = (
         urgent=True,
         means="Clients cannot reach a member, although other nodes can.",
         todo="Check the network between the clients and that member, and its certificate.",
+        members="missed",
+        blames_members=True,
     ),
     Alarm(
         name="NoSpareMember",
@@ -110,6 +133,7 @@ ALARMS: Final = (
         urgent=True,
         means="If one more member fails, nothing can be written.",
         todo="Before you do any maintenance, repair a failed member or add a new one.",
+        is_observation=True,
     ),
     Alarm(
         name="NoSpareDomain",
@@ -120,6 +144,7 @@ ALARMS: Final = (
         urgent=True,
         means="Because members have failed, the loss of one more power domain can stop all writes.",
         todo="Repair a failed member. Until then, do no maintenance in a domain whose loss would stop writes.",
+        is_observation=True,
     ),
     Alarm(
         name="NoLeader",
@@ -131,26 +156,40 @@ ALARMS: Final = (
         means="A node knows no leader. Nothing can be written. Queries are still answered, from a state that "
         "is no longer updated.",
         todo="Repair failed members until a majority runs.",
+        is_observation=True,
     ),
     Alarm(
         name="StateGrowsOld",
-        metric="server_state_age_seconds",
+        metric="server_state_age_ratio",
         comparison=">",
         bound=0.75,
         lasts_ms=0,
         urgent=False,
         means="A node could not confirm for a while that its state is up to date. Its answers will soon be marked as stale.",
         todo="Look for a slow leader, an overloaded node or a faulty network.",
+        is_observation=True,
     ),
     Alarm(
         name="StateIsStale",
         metric="server_fresh",
         comparison="<",
         bound=1,
-        lasts_ms=2_000,
+        lasts_ms=4_000,  # a slow leader is replaced sooner, so its healthy followers wake nobody up
         urgent=True,
         means="For some seconds, a node could not confirm that its state is up to date. Its answers are marked as stale.",
         todo="Look for failed members and network faults. If all nodes raise this alarm, nothing can be written.",
+        is_observation=True,
+    ),
+    Alarm(
+        name="TimeoutsTooShort",
+        metric="server_timeouts_too_short",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=False,
+        means="The members are too far apart for their time-outs. Answers may be stale, and elections may fail.",
+        todo="If the distance is intended, set the values that `ridethrough cluster status` and the node's log name.",
+        is_observation=True,
     ),
     Alarm(
         name="DiskHangs",
@@ -223,6 +262,7 @@ ALARMS: Final = (
         todo="Run `ridethrough cluster certificates renew`.",
     ),
 )
+BY_NAME: Final = {alarm.name: alarm for alarm in ALARMS}
 
 
 class Watch:
@@ -230,13 +270,19 @@ class Watch:
 
     def __init__(self, alarms: Sequence[Alarm] = ALARMS) -> None:
         self._alarms = alarms
-        self._since: dict[tuple[str, str], int] = {}
+        self._since: dict[tuple[str, str], dict[str, int]] = {}
+        """(reporting node, alarm's name) -> node that the alarm would name -> since when."""
+        self._named: dict[tuple[str, str], list[str]] = {}
         self.raised: dict[tuple[str, str], Alarm] = {}
-        """The alarms that are raised now: (node, alarm's name) -> alarm."""
+        """The alarms that are raised now: (reporting node, alarm's name) -> alarm."""
 
     def is_raised(self, name: str) -> bool:
         """Whether any node has raised the alarm with this name."""
         return any(alarm.name == name for alarm in self.raised.values())
+
+    def by_named_node(self) -> dict[tuple[str, str], Alarm]:
+        """Like `raised`, but by the node that each alarm names. Several reports about one member are one alarm."""
+        return {(node, alarm.name): alarm for key, alarm in self.raised.items() for node in self._named[key]}
 
     def look(self, node: str, status: Mapping[str, Any] | None, now: int) -> list[tuple[Alarm, bool]]:
         """Evaluate the alarms with a node's latest status (None: it does not answer). Returns the changes since the last call, as
@@ -246,13 +292,17 @@ class Watch:
         changes = []
         for alarm in self._alarms:
             key = node, alarm.name
-            if not alarm.holds(values.get(alarm.full_metric, ())):
-                self._since.pop(key, None)
-                if self.raised.pop(key, None):
-                    changes.append((alarm, False))
-            elif now - self._since.setdefault(key, now) >= alarm.lasts_ms * 1000 and key not in self.raised:
+            named = []
+            before = self._since.pop(key, {})
+            if alarm.holds(values.get(alarm.full_metric, ())):
+                suspects = status[alarm.members] if status and alarm.blames_members else [node]
+                since = self._since[key] = {suspect: before.get(suspect, now) for suspect in suspects}
+                named = self._named[key] = [suspect for suspect in since if now - since[suspect] >= alarm.lasts_ms * 1000]
+            if named and key not in self.raised:
                 self.raised[key] = alarm
                 changes.append((alarm, True))
+            elif not named and self.raised.pop(key, None):
+                changes.append((alarm, False))
         return changes
 
     def forget(self, node: str) -> list[tuple[Alarm, bool]]:
@@ -274,6 +324,6 @@ def raised_by(statuses: Mapping[str, Mapping[str, Any] | None]) -> dict[str, lis
         for now in (0, 1 << 60):
             watch.look(node, status, now)
     found: dict[str, list[str]] = {}
-    for node, alarm in watch.raised:
+    for node, alarm in watch.by_named_node():
         found.setdefault(alarm, []).append(node)
     return found

@@ -59,13 +59,23 @@ _GAUGES: Final = (
     ("on_battery", "server_on_battery", "1 while this node runs on battery power"),
     ("missed", "server_members_missed_by_clients", "Members that this node can reach, but clients cannot"),
     ("silent", "server_silent_members", "Members from which this node should receive messages, but does not"),
-    ("slow", "server_slow_members", "BFT members that are much slower as leaders than the others"),
+    ("slow", "server_slow_members", "Members that are much slower than the others"),
+    ("round_trip_us", "network_quorum_round_trip_seconds", "Shortest recent round trip to a quorum"),
+    ("timing_advice", "server_timeouts_too_short", "Keys of [timing] that are too low for the distance between the members"),
     ("spare", "server_spare_members", "On a Raft leader or BFT member: how many more members may fail before writes stop"),
     ("critical_domains", "server_critical_domains", "Power domains without which nothing can be written"),
     ("newly_critical_domains", "server_newly_critical_domains", "Power domains that are critical because members have failed"),
     ("surge_percent", "model_surge_percent", "Share of interactions that went to surging items, highest in five minutes"),
     ("uptime_us", "server_uptime_seconds", "Time since the replica started"),
 )
+BY_MEMBER: Final = {
+    "missed": ("server_member_missed_by_clients", "1 for each member that this node can reach, but clients cannot"),
+    "silent": ("server_member_silent", "1 for each member from which this node should receive messages, but does not"),
+    "slow": ("server_member_slow", "1 for each member that is much slower than the others"),
+}
+"""Status key that lists members -> the metric that has them in its label `member`, and its help text."""
+_DEFAULT_FRESH_US: Final = 1_000_000
+"""Assumed for nodes before 0.6.0, which do not report `fresh_us`."""
 _BOOLEANS: Final = frozenset(
     {"quarantined", "storage_stalled", "disk_full", "disk_scarce", "writes_refused_for_space", "on_battery"}
 )
@@ -292,6 +302,11 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
         value = _number(key, status)
         if value is not None:
             yield name, text, "", {"": value}
+    for key, (name, text) in BY_MEMBER.items():
+        yield name, text, "member", dict.fromkeys(status.get(key) or (), 1.0)
+    if status.get("age_us") is not None:
+        ratio = status["age_us"] / (status.get("fresh_us") or _DEFAULT_FRESH_US)
+        yield "server_state_age_ratio", "Age of the state divided by fresh_ms; above 1, answers are stale", "", {"": ratio}
     yield _FAILED, "Commands refused instead of being proposed", "reason", _by_name(status.get("commands_refused"))
     if status.get("last_index") is not None and status.get("applied_index") is not None:
         pending = max(0, status["last_index"] - status["applied_index"])
@@ -308,13 +323,13 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
 
 def _number(key: str, status: Mapping[str, Any]) -> float | None:
     """Returns a value of the status as a number, or None if it is missing. Converts microseconds to seconds, booleans to 0 or 1,
-    and lists to their length."""
+    and collections to their length."""
     if key not in status:
         return None
     value = status[key]
     if key in _BOOLEANS:
         return float(bool(value))
-    if isinstance(value, list):
+    if isinstance(value, list | dict):
         return float(len(value))
     if value is None:
         return None

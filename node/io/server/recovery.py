@@ -110,6 +110,8 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         operator=f"client/{config.operator}",
         barrier=config.timing.barrier_ms * 1000,
         fresh=config.timing.fresh_ms * 1000,
+        election=config.timing.election_ms * 1000,
+        round=config.timing.round_ms * 1000,
         digest=config.timing.digest_ms * 1000,
         session_ttl=config.timing.session_ttl_s * 1_000_000,
         max_command_bytes=config.limits.max_command_bytes,

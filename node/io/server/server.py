@@ -512,7 +512,7 @@ class Node:
                 self.metrics.event(name, fields)
             if name in ("diverged", "rolled_back", "log_conflict", "bad_message", "machine_mistake"):
                 log.error(name, **fields)
-            elif name in ("disk_full", "bad_snapshot"):
+            elif name in ("disk_full", "bad_snapshot", "timeouts_too_short"):
                 log.warning(name, **fields)
             else:
                 log.info(name, **fields)

@@ -10,8 +10,9 @@ from typing import Any
 import click
 
 from node.admin.errors import FAILED, ClusterError
-from node.io.monitoring.alarms import ALARMS
+from node.io.monitoring.alarms import BY_NAME
 from node.io.terminal import echo
+from node.replica.distance import advice_text
 from node.replica.status import is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
@@ -41,7 +42,7 @@ def status(links: bool, folder: Path) -> None:
         echo(json.dumps(result))
     else:
         show(status_table(result))
-        notes = (partitions, unanswered, other_members, tolerance, evidence, alarms, versions)
+        notes = (partitions, unanswered, other_members, tolerance, evidence, alarms, distance, versions)
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
         if links:
@@ -68,8 +69,25 @@ def link_table(links: list[dict[str, Any]]) -> Grid:
 
 def alarms(result: dict[str, Any]) -> list[str]:
     """Return one line for each alarm that follows from the nodes' current status."""
-    texts = {alarm.name: f"{alarm.means} {alarm.todo}" for alarm in ALARMS}
-    return [f"alarm {alarm} on {', '.join(names)}: {texts[alarm]}" for alarm, names in result["alarms"].items()]
+    statuses = {name: node["status"] or {} for name, node in result["nodes"].items()}
+    lines = []
+    for name, nodes in result["alarms"].items():
+        alarm = BY_NAME[name]
+        groups: dict[tuple[str, ...], list[str]] = {}
+        for node in nodes:
+            groups.setdefault(tuple(alarm.other_ends(statuses.get(node))), []).append(node)
+        headline = "; ".join(alarm.headline(group, silent) for silent, group in groups.items())
+        lines.append(f"alarm {headline}: {alarm.means} {alarm.todo}")
+    return lines
+
+
+def distance(result: dict[str, Any]) -> list[str]:
+    """Return a line for each node that finds the members too far apart for its time-outs."""
+    return [
+        f"{name}: {advice_text(status['round_trip_us'], status['timing_advice'])}"
+        for name, node in result["nodes"].items()
+        if (status := node["status"]) and status.get("timing_advice")
+    ]
 
 
 def tolerance(result: dict[str, Any]) -> list[str]:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from node.io.monitoring import files as monitoring
-from node.io.monitoring.alarms import ALARMS, UP, Alarm, Watch
+from node.io.monitoring.alarms import ALARMS, UP, Alarm, Watch, raised_by
 from node.io.monitoring.metrics import Metrics, samples
 
 SHIPPED = Path(__file__).parents[4] / "docs/monitoring"
@@ -34,6 +34,7 @@ WRONG: dict[str, dict[str, Any]] = {
     "NoLeader": {"leader": None, "role": "follower"},
     "StateGrowsOld": {"age_us": 800_000},
     "StateIsStale": {"tier": "stale", "age_us": None},
+    "TimeoutsTooShort": {"timing_advice": {"fresh_ms": 3500}},
     "DiskHangs": {"storage_stalled": True},
     "Diverged": {"quarantined": "digest differs"},
     "DiskRolledBack": {"rolled_back_from_index": 9},
@@ -76,6 +77,25 @@ def test_a_short_problem_raises_no_alarm_however_often_it_recurs() -> None:
         assert not watch.look("n1", CALM, now + 300_000)
 
 
+def test_a_slow_member_is_named_once_although_it_does_not_answer() -> None:
+    report = {**CALM, "slow": ["n3"]}
+
+    assert raised_by({"n1": report, "n2": report, "n3": None}) == {"MemberSlow": ["n3"], "NodeUnreachable": ["n3"]}
+
+
+def test_a_member_is_not_named_at_once_because_another_has_long_been_slow() -> None:
+    watch = Watch()
+
+    watch.look("n1", {**CALM, "slow": ["n3"]}, 0)
+    watch.look("n1", {**CALM, "slow": ["n2", "n3"]}, 60_000_000)
+
+    assert list(watch.by_named_node()) == [("n3", "MemberSlow")]
+
+
+def test_the_state_grows_old_later_if_it_stays_fresh_for_longer() -> None:
+    assert not raised_by({"n1": {**CALM, "age_us": 2_000_000, "fresh_us": 3_500_000}})
+
+
 def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> None:
     monitoring.write(tmp_path)
     for name in (monitoring.RULES, monitoring.DASHBOARD):
@@ -84,7 +104,7 @@ def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> Non
 
 def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
     metrics = Metrics("n1", "c")
-    metrics.update(CALM)
+    metrics.update({**CALM, "silent": ["n2"], "slow": ["n2"], "missed": ["n2"], "timing_advice": {}})
     metrics.fsync(0.001)
     metrics.query("client", "any", "ok", 0.001)
     shown = set(re.findall(r"^(ridethrough_\w+)", metrics.render().decode(), re.MULTILINE))
@@ -102,6 +122,20 @@ def promtool_passes(tests: list[dict[str, Any]], folder: Path) -> None:
     file.write_text(json.dumps({"rule_files": [str(SHIPPED / monitoring.RULES)], "evaluation_interval": "5s", "tests": tests}))
     done = subprocess.run(["promtool", "test", "rules", str(file)], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@needs_promtool
+def test_prometheus_names_a_slow_member_once_and_not_the_nodes_that_report_it(tmp_path: Path) -> None:
+    series = [
+        {"series": f'ridethrough_server_{metric}{{instance="{node}"{label}}}', "values": "1x8"}
+        for node in ("n1", "n2")
+        for metric, label in (("slow_members", ""), ("member_slow", ',member="n3"'))
+    ]
+    expected = 'ALERTS{alertname="MemberSlow",alertstate="firing",member="n3",severity="ticket"}'
+
+    check = {"expr": "ALERTS", "eval_time": "30s", "exp_samples": [{"labels": expected, "value": 1}]}
+    promtool_passes([{"interval": "5s", "input_series": series, "promql_expr_test": [check]}], tmp_path)
 
 
 @pytest.mark.slow

@@ -18,6 +18,8 @@ STATUS: dict[str, Any] = {
     "silent": [],
     "missed": [],
     "slow": [],
+    "round_trip_us": 400,
+    "timing_advice": {},
     "spare": 1,
     "critical_domains": ["A"],
     "newly_critical_domains": [],

@@ -1,0 +1,100 @@
+"""Notices that the members are too far apart for the time-outs, and says which settings to raise.
+
+Other causes of long round trips need other remedies, so they must not lead to this advice. One sick peer is not needed for a
+quorum. A node that is sick itself is called slow by the protocol. And under overload, round trips are sometimes short, or they
+keep growing, whereas a distance stays the same.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Final
+
+from consensus import quorum
+from consensus.core import NEVER, CoreView
+from node.effects import Effects
+from node.settings import Settings
+
+LOOK_US: Final = 1_000_000
+LOOKS: Final = 6
+"""A distance must be seen this many times in a row. That takes longer than finding a slow node."""
+SPREAD: Final = 1.5
+"""The longest of these round trips may be this many times the shortest."""
+NEAR_US: Final = 100_000
+"""The default settings suit round trips up to this."""
+SLACK: Final = 1.1
+"""A measured round trip includes the work of two nodes, so it may be this many times the network's."""
+STEP_MS: Final = 50
+"""Advice is for a multiple of this round trip, so that nodes usually name the same values."""
+ROUND_TRIPS: Final = {"election_ms": (1.2, 2), "round_ms": (3.0, 3), "fresh_ms": (10.0, 10)}
+"""Key of [timing] -> how many round trips it must cover, and how many are advised. A read barrier takes up to three and a half.
+The state is two barriers old just before the second returns, and `StateGrowsOld` is raised at three quarters of `fresh_ms`."""
+REQUEST_ROUND_TRIPS: Final = 12
+"""The longest request is a caller's first write over HTTP, for which the node must connect and open a session."""
+
+
+def round_trip_to_quorum(view: CoreView, quorum_size: int | None) -> int:
+    """Return the microseconds until a quorum has answered this node, or NEVER. `quorum_size`: None if majorities decide."""
+    times = {member: 0 if member == view.node else view.round_trips.get(member, NEVER) for member in view.members}
+    for limit in sorted(times.values()):
+        near = [member for member, took in times.items() if took <= limit]
+        is_enough = len(near) >= quorum_size if quorum_size else quorum.is_quorum(view.quorums or (view.members,), near)
+        if is_enough:
+            return limit
+    return NEVER
+
+
+def advice_text(round_trip_us: int, advice: Mapping[str, int]) -> str:
+    """Return the advice as sentences for the operator."""
+    values = " and ".join(f"{key} = {value}" for key, value in advice.items())
+    request_ms = REQUEST_ROUND_TRIPS * _rounded_ms(round_trip_us)
+    return (
+        f"a round trip to a quorum takes {round_trip_us // 1000} ms. Set {values} under [timing] on every node. "
+        f"Allow linearizable queries (patience_ms) and HTTP writes (deadline_ms) {request_ms} ms"
+    )
+
+
+def _rounded_ms(round_trip_us: int) -> int:
+    return math.ceil(round_trip_us * SLACK / 1000 / STEP_MS) * STEP_MS
+
+
+class DistanceWatch:
+    """The advice of one node."""
+
+    def __init__(self, settings: Settings, quorum_size: int | None) -> None:
+        key, timeout = ("round_ms", settings.round) if quorum_size else ("election_ms", settings.election)
+        self._configured_us = {key: timeout, "fresh_ms": settings.fresh}
+        self._quorum_size = quorum_size
+        self._seen: list[int] = []
+        self.due = 0 if timeout else NEVER
+        """From when on `look` should be called."""
+        self.round_trip_us: int | None = None
+        """The shortest recent round trip to a quorum. None if none has answered, or this node is slow."""
+        self.advice: dict[str, int] = {}
+        """Key of [timing] -> the value to which it should be raised."""
+
+    def look(self, view: CoreView, is_slow: bool, now: int, effects: Effects) -> None:
+        """Update the advice, and log it when it begins or rises."""
+        self.due = now + LOOK_US
+        self._seen.append(NEVER if is_slow else round_trip_to_quorum(view, self._quorum_size))
+        del self._seen[:-LOOKS]
+        shortest = min(self._seen)
+        self.round_trip_us = None if shortest == NEVER else shortest
+        advice = self._advice_for(shortest)
+        is_steady = len(self._seen) == LOOKS and max(self._seen) <= SPREAD * shortest
+        if not advice:
+            self.advice = {}
+        elif is_steady and any(value > self.advice.get(key, 0) for key, value in advice.items()):
+            self.advice = advice
+            effects.events.append(("timeouts_too_short", {"advice": advice_text(shortest, advice)}))
+
+    def _advice_for(self, round_trip_us: int) -> dict[str, int]:
+        if round_trip_us == NEVER or round_trip_us <= NEAR_US * SLACK:
+            return {}
+        advice = {}
+        for key, configured_us in self._configured_us.items():
+            needed, advised = ROUND_TRIPS[key]
+            if configured_us * SLACK < needed * round_trip_us:
+                advice[key] = advised * _rounded_ms(round_trip_us)
+        return advice

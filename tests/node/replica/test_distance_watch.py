@@ -1,0 +1,51 @@
+"""Tests of the advice about time-outs: which round trips lead to it, and which do not."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from consensus.raft import RaftCore
+from node.effects import Effects
+from node.replica.distance import LOOK_US, DistanceWatch
+from node.settings import Settings
+
+FAR = [(300, 300)] * 10
+
+
+def watch(round_trips_ms: list[tuple[int, int]], is_slow: bool = False) -> tuple[dict[str, int], list[str]]:
+    """Show n1 these round trips to its two peers, a pair each second. Returns its last advice, and what it has logged."""
+    view = RaftCore("n1", ("n1", "n2", "n3"), random.Random(1)).observe()
+    distance, effects = DistanceWatch(Settings(election=120_000), None), Effects()
+    for second, (to_n2, to_n3) in enumerate(round_trips_ms):
+        distance.look(replace(view, round_trips={"n2": to_n2 * 1000, "n3": to_n3 * 1000}), is_slow, second * LOOK_US, effects)
+    return distance.advice, [fields["advice"] for _, fields in effects.events]
+
+
+def test_a_steady_distance_is_logged_once_with_the_values_to_set() -> None:
+    advice, [logged] = watch(FAR)
+
+    assert advice == {"election_ms": 700, "fresh_ms": 3500}
+    assert "election_ms = 700" in logged
+
+
+def test_the_advice_ends_with_the_distance() -> None:
+    assert watch([*FAR, (1, 1)])[0] == {}
+
+
+def test_a_slow_node_gives_no_advice() -> None:
+    assert watch(FAR, is_slow=True) == ({}, [])
+
+
+@pytest.mark.parametrize(
+    "round_trips_ms",
+    [
+        pytest.param([(1, 300)] * 10, id="one sick peer"),
+        pytest.param([(300, 300), (300, 300), (20, 20)] * 4, id="overload"),
+        pytest.param([(ms, ms) for ms in range(150, 1200, 100)], id="a growing queue"),
+    ],
+)
+def test_other_causes_of_long_round_trips_lead_to_no_advice(round_trips_ms) -> None:
+    assert watch(round_trips_ms) == ({}, [])
