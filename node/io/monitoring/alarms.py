@@ -301,7 +301,8 @@ class Watch:
             if named and key not in self.raised:
                 self.raised[key] = alarm
                 changes.append((alarm, True))
-            elif not named and self.raised.pop(key, None):
+            elif not named and key in self.raised:
+                del self.raised[key]
                 changes.append((alarm, False))
         return changes
 

@@ -5,25 +5,18 @@ Exit codes: 0 no problem found, 1 a problem, 2 the probe is unknown or could not
 from __future__ import annotations
 
 import argparse
-import contextlib
 import json
+import os
 import sys
 
 import trio
 
+from sim.installation import module_command
 from sim.local.system_calls import adopt_orphans
-from sim.selfcheck.mutants.catalogue import MutantError, pick
-from sim.selfcheck.mutants.import_hook import activate
+from sim.selfcheck.probes.catalogue import PROBES, find
+from sim.selfcheck.probes.probe import ProbeError, carry_out
 
 NO_PROBLEM, PROBLEM, COULD_NOT_RUN = 0, 1, 2
-
-
-def _mutate_client(names: list[str]) -> None:
-    """Apply the mutants of the client to this process. The others are for the nodes only."""
-    mutants = []
-    with contextlib.suppress(MutantError):  # the nodes report an unknown name
-        mutants = list(pick(names)) if names else []
-    activate(*[mutant.name for mutant in mutants if all(edit.file.startswith("node/io/client/") for edit in mutant.edits)])
 
 
 def main() -> None:
@@ -38,15 +31,14 @@ def main() -> None:
         help="print a JSON object: `objection` is the problem found, `error` is why the probe could not run",
     )
     args = parser.parse_args()
-    _mutate_client(args.mutant)
-    # Only now, because these import the client.
-    from sim.selfcheck.probes.catalogue import PROBES, find
-    from sim.selfcheck.probes.probe import ProbeError, carry_out
-
     if args.name is None:
         for probe in PROBES.values():
             print(f"{probe.name:32}  {probe.demands}")
         return
+    if args.mutant and args.name in PROBES and PROBES[args.name].tests_client:
+        # The client is imported already, so its mutant needs a fresh process.
+        hook = [*module_command("sim.selfcheck.mutants.import_hook"), ",".join(args.mutant)]
+        os.execv(hook[0], [*hook, __file__, args.name, *(["--json"] if args.json else [])])
     adopt_orphans()
     objection = error = ""
     try:

@@ -31,4 +31,4 @@ async def node_without_peers(target: Target) -> str:
     return f"{stale} of {QUERIES} answers are stale, beside two fresh nodes" if stale > TOLERATED else ""
 
 
-PROBES: Final = (Probe(node_without_peers, nodes=3),)
+PROBES: Final = (Probe(node_without_peers, nodes=3, tests_client=True),)

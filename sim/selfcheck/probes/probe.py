@@ -167,6 +167,8 @@ class Probe:
     """The nodes serve HTTPS, with their own certificates, instead of HTTP."""
     disk_mb: int = 0
     """If above 0, each node's data folder is on an in-memory file system of this size (`Target.disk`)."""
+    tests_client: bool = False
+    """Mutants are applied to the process of the probe, which runs the client, and not to the nodes."""
     seconds: float = 60.0
     """Longest duration, including start and end of the nodes."""
 
