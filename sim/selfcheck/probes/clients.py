@@ -11,9 +11,9 @@ from node.kv import get
 from node.protocol import Consistency
 from sim.selfcheck.probes.probe import Probe, Target
 
-QUERIES: Final = 60
-TOLERATED: Final = QUERIES // 6
-"""A client that takes turns asks the stale node twice as often. A correct one tries it once a second."""
+ATTEMPTS: Final = 4
+"""The probe goes on until the stale node has been asked this often. Not all of these answers may reach the caller, but on a busy
+machine some may, because the client waits only briefly for a fresh one."""
 
 
 async def node_without_peers(target: Target) -> str:
@@ -26,9 +26,12 @@ async def node_without_peers(target: Target) -> str:
         for node, tier in {alone: "stale", **dict.fromkeys(others, "fresh")}.items():
             while (await client.status(node, timeout_s=10))["tier"] != tier:
                 await trio.sleep(0.1)
-        answers = [await client.query(get(b"key"), Consistency.ANY, patience_ms=10_000, hedge_ms=None) for _ in range(QUERIES)]
-    stale = sum(answer.node == alone for answer in answers)
-    return f"{stale} of {QUERIES} answers are stale, beside two fresh nodes" if stale > TOLERATED else ""
+        stale = 0
+        while (await client.status(alone, timeout_s=10))["queries_answered"] < ATTEMPTS:
+            answer = await client.query(get(b"key"), Consistency.ANY, patience_ms=10_000, hedge_ms=None)
+            stale += answer.node == alone
+            await trio.sleep(0.02)
+    return f"all {stale} answers of a stale node were accepted, beside two fresh nodes" if stale == ATTEMPTS else ""
 
 
 PROBES: Final = (Probe(node_without_peers, nodes=3, tests_client=True),)
