@@ -91,8 +91,8 @@ class Faults:
         self._protocol = protocol
         self._poisoner = poisoner
         self._timetable = timetable or Timetable()
-        self._taken: set[str] = set()
-        """Nodes that have a fault of their process or disk now. A second one would undo it."""
+        self._on_nodes: dict[str, ActiveFault] = {}
+        """The active faults of processes and disks, by label."""
         self.removed: set[str] = set()
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
@@ -150,12 +150,16 @@ class Faults:
             self._note(f"end of {message}{self._describe_counts(record)}")
         finally:
             self._live.faults.pop(label, None)
-            self._taken.difference_update(nodes_of(record))
+            self._on_nodes.pop(label, None)
+
+    def _taken(self, plan: ScenarioFault) -> set[str]:
+        """Return the nodes that this fault must not hit, because it would undo another fault of their process or disk."""
+        return {node for other in self._on_nodes.values() if not plan.can_join(other.plan) for node in nodes_of(other.record)}
 
     async def _find_leader(self, plan: ScenarioFault) -> str | None:
         if "leader" in plan.what:
             with trio.move_on_after(SUCCESSOR_S):
-                while plan.kind in ON_NODES and await self._view.find_leader() in self._taken:
+                while plan.kind in ON_NODES and await self._view.find_leader() in self._taken(plan):
                     await trio.sleep(0.05)
         elif self._live.faults or self._live.dark:
             # There may be no leader until the other cut or fault is over. To wait for one would undo the overlap.
@@ -421,12 +425,12 @@ class Faults:
             domain_of=self._domains,
             members=len(self._domains) - len(live.outside),
             running=[name for name, at in self._domains.items() if not live.is_gone(name) and at not in live.dark],
-            taken=self._taken,
+            taken=self._taken(fault.plan),
             leader=record["leader"],
             byzantine=[node.id for node in self._world.nodes if node.lies],
         )
         nodes = targets.victims(fault.plan, candidates, fault.rng)
-        self._taken.update(nodes)
+        self._on_nodes[record["label"]] = fault
         if len(nodes) == 1:
             record["node"] = nodes[0]
         else:

@@ -32,7 +32,7 @@ async def lay_on_links(world: World, fault: ScenarioFault, label: str, pairs: Se
             return await world.partition(label, pairs)
         case "delay":
             delay_us, jitter_us = int(fault.delay_ms * 1000), int(fault.jitter_ms * 1000)
-            return await require(world, SlowLinks).delay(label, pairs, delay_us, jitter_us, seed)
+            return await require(world, SlowLinks).delay(label, pairs, delay_us, jitter_us, seed, int(fault.rise_s * 1e6))
         case "rate":
             return await require(world, SlowLinks).rate(label, pairs, max(1, int(fault.kbytes_per_s * 1000)))
         case "loss":

@@ -131,8 +131,9 @@ class NetworkOutages(Protocol):
 class SlowLinks(Protocol):
     """Links can be slowed down. `World.heal` ends these faults."""
 
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
-        """Delay everything sent in these directions by `delay_us` plus at most `jitter_us`."""
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
+        """Delay everything sent in these directions by `delay_us` plus at most `jitter_us`. The delay grows evenly from 0
+        during the first `rise_us`."""
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
         """Limit the rate of each of these directions."""

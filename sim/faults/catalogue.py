@@ -140,13 +140,17 @@ ENTRIES: Final = (
     Entry(
         "loss", "links", "messages are lost", params=_SOME,
         scenario=InScenarios(
-            "loss", "a share of the packets is lost, so connections stall until TCP has sent them again",
+            "loss",
+            "a share of the packets is lost, so connections stall until TCP has sent them again. The relay and the simulator "
+            "have no fast retransmit, so there each loss costs a full timeout",
             ("shape", "pairs", "share"),
         ),
     ),
     Entry(
         "delay", "links", "messages are late", params=_LATE,
-        scenario=InScenarios("delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms")),
+        scenario=InScenarios(
+            "delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms", "rise_s")
+        ),
     ),
     Entry("duplicate", "links", "messages arrive twice, the second time late", params=_LATE),
     Entry("reorder", "links", "messages overtake each other", params=_LATE),

@@ -12,6 +12,7 @@ The model has no fast retransmit, no congestion window and no lost acknowledgeme
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from random import Random
 from typing import Final
 
@@ -49,6 +50,21 @@ def check_loss(share: float) -> None:
         raise ValueError(f"the share of lost packets must be above 0 and below 1, not {share}; a partition stops all data")
 
 
+@dataclass(slots=True, frozen=True)
+class Rise:
+    """The time in which a delay grows evenly from 0 to its full length."""
+
+    begin_us: int = 0
+    duration_us: int = 0
+
+    def reached_us(self, delay_us: int, now: int) -> int:
+        """Return how much of the delay applies now."""
+        elapsed_us = max(0, now - self.begin_us)
+        return delay_us if elapsed_us >= self.duration_us else delay_us * elapsed_us // self.duration_us
+
+
+AT_ONCE: Final = Rise()
+
 Stalls = dict[Loss, int]
 """The state of one stream: until when each loss has stalled it."""
 
@@ -61,7 +77,7 @@ class Shaper:
         """`count` is called with a label and a number of bytes that this fault has held back. `counts_only_queued`: a rate limit
         counts only the bytes that wait behind others."""
         self._count, self._counts_only_queued = count, counts_only_queued
-        self._delays: dict[str, tuple[int, Callable[[], int]]] = {}
+        self._delays: dict[str, tuple[int, Callable[[], int], Rise]] = {}
         self._rates: dict[str, int] = {}
         self._losses: dict[str, Loss] = {}
         self._free_at = 0
@@ -77,19 +93,18 @@ class Shaper:
         """Whether a backlog can build up, behind a rate limit or a lost packet."""
         return bool(self._rates or self._losses)
 
-    @property
-    def delay_us(self) -> int:
+    def delay_us(self, now: int) -> int:
         """The sum of the delays, without their jitter."""
-        return sum(delay_us for delay_us, _ in self._delays.values())
+        return sum(rise.reached_us(delay_us, now) for delay_us, _, rise in self._delays.values())
 
     @property
     def bytes_per_s(self) -> int | None:
         """The rate limit that holds, if there is one."""
         return min(self._rates.values(), default=None)
 
-    def delay(self, label: str, delay_us: int, draw_jitter_us: Callable[[], int]) -> None:
+    def delay(self, label: str, delay_us: int, draw_jitter_us: Callable[[], int], rise: Rise = AT_ONCE) -> None:
         """Delay each piece of data by `delay_us` plus a drawn time."""
-        self._delays[label] = delay_us, draw_jitter_us
+        self._delays[label] = delay_us, draw_jitter_us, rise
 
     def limit(self, label: str, bytes_per_s: int) -> None:
         """Limit the rate of all connections together."""
@@ -124,12 +139,12 @@ class Shaper:
         at = sent_at
         for label, loss in self._losses.items():
             if stalls.get(loss, 0) <= sent_at:
-                stalls[loss] = sent_at + loss.stall_us(size, self.delay_us + (back.delay_us if back else 0))
+                stalls[loss] = sent_at + loss.stall_us(size, self.delay_us(now) + (back.delay_us(now) if back else 0))
             if stalls[loss] > sent_at:
                 self._count(label, size)
                 at = max(at, stalls[loss])
-        for label, (delay_us, draw_jitter_us) in self._delays.items():
-            at += delay_us + draw_jitter_us()
+        for label, (delay_us, draw_jitter_us, rise) in self._delays.items():
+            at += rise.reached_us(delay_us, now) + draw_jitter_us()
             self._count(label, size)
         return at
 
@@ -140,8 +155,8 @@ class Shaper:
         sent_at = self._pass_limit(size, now)
         for loss, until in stalls.items():
             # A stall that was planned far back in the old queue moves up with its data.
-            stalls[loss] = min(until, sent_at + self.delay_us + MIN_RTO_US)
-        return max([sent_at, *stalls.values()]) + self.delay_us
+            stalls[loss] = min(until, sent_at + self.delay_us(now) + MIN_RTO_US)
+        return max([sent_at, *stalls.values()]) + self.delay_us(now)
 
     def _pass_limit(self, size: int, now: int) -> int:
         bytes_per_s = self.bytes_per_s

@@ -162,8 +162,8 @@ class DrillCluster:
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
         return (await self.control.aask(LinkFaults.partition, label, pairs))["laid_at"]
 
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
-        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed=seed))["laid_at"]
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
+        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed, rise_us))["laid_at"]
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
         return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s))["laid_at"]

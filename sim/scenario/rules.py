@@ -18,8 +18,10 @@ from sim.scenario.tables import (
     ALL,
     BY_CLIENTS,
     KINDS,
+    LEADER_DOMAIN,
     MEMBERS,
     ON_NODES,
+    OTHERS,
     OUTSIDE,
     POISON,
     TRUNCATE,
@@ -200,6 +202,8 @@ def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
         raise ScenarioError(f"{where}: a partition needs a shape ({', '.join(shapes.names())}) or pairs")
     if fault.kind == "delay" and not fault.delay_ms + fault.jitter_ms:
         raise ScenarioError(f"{where}: a delay needs delay_ms or jitter_ms")
+    if fault.rise_s and not fault.delay_ms:
+        raise ScenarioError(f"{where}: rise_s needs delay_ms, the delay that is reached after that time")
     if fault.kind == "rate" and fault.kbytes_per_s < 0.001:
         raise ScenarioError(f"{where}: a rate needs kbytes_per_s, at least 0.001")
     if fault.shape:
@@ -209,7 +213,8 @@ def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
             raise ScenarioError(f"{where}: {error}") from None
     for pair in fault.pairs:
         ends = pair.split(">")
-        known = [*scenario.cluster.node_names, "leader", OUTSIDE]
+        domain_of = scenario.cluster.domain_of
+        known = [*domain_of, "leader", OUTSIDE, *dict.fromkeys(domain_of.values()), LEADER_DOMAIN, OTHERS]
         if len(ends) != 2 or ends[0] == ends[1] or any(end not in known for end in ends):
             raise ScenarioError(
                 f"{where}: {shown(pair)} is not a direction; write sender>receiver, with two of {', '.join(known)}"
@@ -219,7 +224,7 @@ def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
 def _check_node(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
     shape = scenario.cluster
     names = [*shape.node_names, *dict.fromkeys(shape.domain_of.values())]
-    chosen = ["leader", *(["follower", "minority"] if shape.nodes > 1 else []), "any", "majority", ALL]
+    chosen = ["leader", *(["follower", "minority"] if shape.nodes > 1 else []), "any", "majority", ALL, LEADER_DOMAIN]
     if fault.node == "byzantine":
         if not scenario.liars:
             raise ScenarioError(f"{where}: node is 'byzantine', but the scenario has no [[liars]]")
@@ -263,7 +268,7 @@ def why_not_together(earlier: ScenarioFault, later: ScenarioFault, scenario: Sce
             f"two faults of kind {later.kind} must not overlap, because nobody could tell which of them had an effect; "
             "give all their links as `pairs` of one"
         )
-    if earlier.kind in ON_NODES and later.kind in ON_NODES:
+    if earlier.kind in ON_NODES and later.kind in ON_NODES and not later.can_join(earlier):
         taken = set(earlier.named_nodes(scenario))
         if set(later.named_nodes(scenario) or scenario.cluster.node_names) <= taken:
             return "a node can have only one fault of its process or disk at a time, so none is left for it"

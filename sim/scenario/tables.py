@@ -43,7 +43,11 @@ MEMBERS: Final = "members"
 """Not a fault: an operator changes the members of the cluster."""
 POISON: Final = "poison"
 KINDS: Final = tuple(catalogue.IN_SCENARIOS)
-GROUPS: Final = ("minority", "majority", ALL, "byzantine")
+LEADER_DOMAIN: Final = "leader-domain"
+"""As a fault's `node`, or in a direction: all nodes in the domain of the node that leads when the fault begins."""
+OTHERS: Final = "others"
+"""In a direction such as `A>others`: all nodes that the opposite end does not name."""
+GROUPS: Final = ("minority", "majority", ALL, "byzantine", LEADER_DOMAIN)
 """Values of a fault's `node` that may mean several nodes, as a domain's name does."""
 RESTARTING: Final = ("kill", "upgrade", "damage", "erase")
 """Kinds of faults that end a node's process."""
@@ -239,7 +243,7 @@ class ScenarioFault:
     `sim.faults.shapes` has all rules. Without `shape` and `pairs`, the fault affects all links between nodes; a partition needs
     one of the two."""
     pairs: tuple[str, ...] = ()
-    """Affected directions (sender>receiver), given instead of a shape, for example `n1>n2`, `outside>n3` or `leader>outside`."""
+    """Affected directions (sender>receiver), given instead of a shape, for example `n1>n2`, `A>others` or `leader>outside`."""
     node: str = ""
     """Faults of a process or a disk only: `leader`, `any` (a member that has power and its files), `follower` (the same, but
     not the leader), one of `GROUPS`, or names of nodes and domains with commas between them."""
@@ -267,6 +271,8 @@ class ScenarioFault:
     """Damage to another program only: a pattern such as `*.wal` for the paths of the files from which one is chosen."""
     after_recovery: bool = False
     """First wait, as a cut does, until the nodes have recovered. Whatever was planned later keeps its distance."""
+    rise_s: Annotated[float, Number(0, HOUR_S)] = 0.0
+    """Delays only: the delay grows evenly from 0 to `delay_ms` in this time."""
 
     @property
     def end_s(self) -> float:
@@ -283,6 +289,12 @@ class ScenarioFault:
         """Whether its nodes go on working, but slowly."""
         return self.kind == "throttle" or self.slows_disk
 
+    def can_join(self, earlier: ScenarioFault) -> bool:
+        """Whether it may hit nodes that have the earlier fault. Only a slow CPU and a slow disk go together, and a fault that can
+        choose another node, or wait for another leader, does that instead."""
+        has_choice = self.node in ("leader", "follower", "any", "minority", "majority")
+        return not has_choice and self.slows_node and earlier.slows_node and self.slows_disk != earlier.slows_disk
+
     def named_nodes(self, scenario: Scenario) -> list[str]:
         """The nodes that `node` means, if they are known before the run; else none."""
         if self.node == "byzantine":
@@ -291,6 +303,8 @@ class ScenarioFault:
 
     def node_count(self, scenario: Scenario) -> int:
         """How many nodes a fault of a process or a disk takes at most."""
+        if self.node == LEADER_DOMAIN:
+            return max(Counter(scenario.cluster.domain_of.values()).values())
         return len(self.named_nodes(scenario)) or group_size(self.node, scenario.cluster.nodes)
 
     @property
@@ -322,6 +336,8 @@ class ScenarioFault:
         quorum = majority(members) if committee is None else committee.quorum
         byzantine = [member.node for member in scenario.liars]
         honest = [name for name in members if name not in byzantine]
+        if self.node == LEADER_DOMAIN:
+            return len(honest) - self.node_count(scenario) >= quorum
         if self.kind in ON_NODES:
             named = self.named_nodes(scenario)
             lost = len(set(named) - set(byzantine)) if named else group_size(self.node, len(members))

@@ -15,7 +15,7 @@ from node.io.config import plugins
 from node.io.config.plugins import ProtocolDescription
 from sim.check.records import OpenFaultRecord
 from sim.faults import shapes
-from sim.scenario.tables import PowerCut, ScenarioFault, group_size, nodes_named
+from sim.scenario.tables import LEADER_DOMAIN, OTHERS, PowerCut, ScenarioFault, group_size, nodes_named
 
 
 class Undrawable(Exception):
@@ -59,10 +59,22 @@ def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | N
     for pair in fault.pairs:
         if leader is None and "leader" in pair:
             raise Undrawable(f"there is no leader, so the fault {pair} cannot be injected")
-        sender, receiver = (leader or "" if end == "leader" else end for end in pair.split(">"))
-        if sender != receiver:
-            found.append((sender, receiver))
-    return found
+        senders, receivers = (_endpoints(end, domains, leader) for end in pair.split(">"))
+        if senders == [OTHERS]:
+            senders = [node for node in nodes if node not in receivers]
+        if receivers == [OTHERS]:
+            receivers = [node for node in nodes if node not in senders]
+        found += [(sender, receiver) for sender in senders for receiver in receivers if sender != receiver]
+    return list(dict.fromkeys(found))
+
+
+def _endpoints(word: str, domains: Mapping[str, str], leader: str | None) -> list[str]:
+    """Returns the nodes that a word names. A word that names none, such as `outside`, stands for itself."""
+    if leader is not None and word == "leader":
+        return [leader]
+    if leader is not None and word == LEADER_DOMAIN:
+        return nodes_named(domains[leader], domains)
+    return nodes_named(word, domains) or [word]
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -82,10 +94,10 @@ class Candidates:
 
 def victims(fault: ScenarioFault, nodes: Candidates, rng: random.Random) -> list[str]:
     """Returns the nodes that a fault of a process or a disk affects. Raises Undrawable if there is none."""
-    if fault.node == "leader":
+    if fault.node in ("leader", LEADER_DOMAIN):
         if nodes.leader is None:
             raise Undrawable(f"there is no leader, so the fault {fault.kind} cannot be injected")
-        named = [nodes.leader]
+        named = _endpoints(fault.node, nodes.domain_of, nodes.leader)
     else:
         named = list(nodes.byzantine) if fault.node == "byzantine" else nodes_named(fault.node, nodes.domain_of)
     if named:

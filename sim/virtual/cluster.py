@@ -41,7 +41,7 @@ from sim.faults.fault import Fault
 from sim.faults.journal_damage import place_to_damage
 from sim.faults.node_faults import NoProcess, in_order, require_active, require_inactive
 from sim.faults.shapes import Pair
-from sim.faults.shaping import Loss, Shaper
+from sim.faults.shaping import Loss, Rise, Shaper
 from sim.faults.throttle import PERIOD_US, Throttle
 from sim.scenario.scenario import ALL, OUTSIDE, Scenario, ScenarioError
 from sim.scenario.targets import Undrawable
@@ -595,11 +595,12 @@ class VirtualDrillCluster:
                 link.cut(pair_fault)
         return self.now()
 
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
         """Delay every message from the sender to the receiver of a pair by `delay_us` plus at most `jitter_us`. `seed` is
         ignored; the seed of the run decides how long."""
+        rise = Rise(self.now(), rise_us)
         for pair_fault in self._lay("delay", label, pairs):
-            self._shaper(pair_fault.pair).delay(label, delay_us, partial(between, pair_fault.rng, (0, jitter_us)))
+            self._shaper(pair_fault.pair).delay(label, delay_us, partial(between, pair_fault.rng, (0, jitter_us)), rise)
             self._shape_links(pair_fault.pair)
         return self.now()
 

@@ -408,7 +408,7 @@ class SystemWorld:
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
         return self._emit("partition", await self._do(partial(self._links.block, label, pairs)), label=label, pairs=pairs)
 
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
         raise ScenarioError("delays are not possible with another program")
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:

@@ -107,8 +107,9 @@ class Links(Protocol):
     def block(self, label: str, pairs: Iterable[Pair]) -> int:
         """Block these directions. Raises ValueError for a direction without a link."""
 
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0) -> int:
-        """Delay everything sent in these directions by `delay_us` plus a random time up to `jitter_us`.
+    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
+        """Delay everything sent in these directions by `delay_us` plus a random time up to `jitter_us`. The delay grows
+        evenly from 0 during the first `rise_us`.
 
         The random stream depends on `seed`, label and direction. The order within a connection is kept. Raises
         ValueError, or LinksError if delays are not supported.

@@ -319,7 +319,7 @@ class NamespaceLinks:
         check_loss(share)
         return self._add_chain(label, pairs, f"meta random < {int(share * 2**32)} counter drop")
 
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0) -> int:
+    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
         """Not supported. Always raises LinksError."""
         raise LinksError("delays are not possible with --links namespaces; use --links relay")
 

@@ -48,7 +48,7 @@ from typing import Final
 
 import trio
 
-from sim.faults.shaping import Loss, Shaper, Stalls
+from sim.faults.shaping import Loss, Rise, Shaper, Stalls
 from sim.local.network.links import OUTSIDE, Ledger, Pair, Toll
 from sim.local.process import now_us
 
@@ -115,10 +115,10 @@ class Direction:
 
     # Delay, rate limit and loss
 
-    def delay(self, label: str, delay_us: int, jitter_us: int, seed: int) -> None:
+    def delay(self, label: str, delay_us: int, jitter_us: int, seed: int, rise_us: int) -> None:
         """Delay every piece by `delay_us` plus a random time up to `jitter_us`."""
         rng = self._rng(label, seed)
-        self.shaper.delay(label, delay_us, lambda: rng.randint(0, jitter_us))
+        self.shaper.delay(label, delay_us, lambda: rng.randint(0, jitter_us), Rise(now_us(), rise_us))
 
     def lose(self, label: str, share: float, seed: int) -> None:
         """Stall the connections as if this share of their packets were lost. Raises ValueError."""
@@ -545,12 +545,12 @@ class Relay:
             direction.silence(label)
         return now_us()
 
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0) -> int:
+    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
         """Delay everything sent in these directions (rule 7); see `Links.delay`. Raises ValueError."""
         if delay_us < 0 or jitter_us < 0:
             raise ValueError(f"delay {delay_us} us, jitter {jitter_us} us: neither can be below 0")
         for direction in self._of_pairs(pairs):
-            direction.delay(label, delay_us, jitter_us, seed)
+            direction.delay(label, delay_us, jitter_us, seed, rise_us)
         return now_us()
 
     def limit(self, label: str, pairs: Iterable[Pair], bytes_per_s: int) -> int:

@@ -121,12 +121,12 @@ class LinkFaults:
         return self._begin("partition", label, pairs, lambda: self._links.block(label, _pairs(pairs)))
 
     async def delay(
-        self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0
+        self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0
     ) -> LinkFaultAnswer:
         """Delay everything sent in these directions until `heal`."""
 
         def begin() -> int:
-            return self._links.delay(label, _pairs(pairs), delay_us, jitter_us, seed)
+            return self._links.delay(label, _pairs(pairs), delay_us, jitter_us, seed, rise_us)
 
         return self._begin("delay", label, pairs, begin)
 
