@@ -105,19 +105,19 @@ def run(
         ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
     order = DrillOrder(scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
     if subject is not None:
-        _carry_out(SystemDrill, SystemWorld(subject, scenario, folder), order)
+        run_program(SystemDrill, SystemWorld(subject, scenario, folder), order)
         return judge_system(folder, scenario, say)
     if world == VIRTUAL:
         made = VirtualDrillCluster(scenario, seed, folder, trace_messages=stream is None)
-        _carry_out(ClusterDrill, made, order)
+        run_program(ClusterDrill, made, order)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
     running = started(scenario, folder, links, before) if against is None else attached(against, folder)
-    _carry_out(ClusterDrill, running, order)
+    run_program(ClusterDrill, running, order)
     return judge(folder, scenario, stream, say)
 
 
-def _carry_out(kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyWorld], order: DrillOrder) -> None:
+def run_program(kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyWorld], order: DrillOrder) -> None:
     """Run the scenario on a cluster. Raises KeyboardInterrupt after an interruption, and ClusterError if the run failed."""
     order.watcher(Live())
     drill: Drill[AnyWorld] | None = None

@@ -11,6 +11,7 @@ from node.admin.console import Console
 from node.formats import NewerFormat, check_version
 from node.io.documents import read_json
 from node.io.terminal import echo
+from sim.bench import page
 from sim.cli import command_line, tables
 
 console: Final = Console()
@@ -30,6 +31,15 @@ def check_output(path: Path, as_json: bool) -> None:
         fail(2, f"the folder of {path} does not exist", as_json)
     if path.is_dir() or not os.access(path if path.exists() else folder, os.W_OK):
         fail(2, f"{path} cannot be written", as_json)
+
+
+def check_page(path: Path, section: str, as_json: bool) -> None:
+    """Check, before a long measurement, that a Markdown page can take this section after it. Exits with 2 if not."""
+    check_output(path, as_json)
+    try:
+        page.with_section(path, section, "")
+    except (OSError, ValueError) as error:
+        fail(2, f"{path} cannot take the results: {error}", as_json)
 
 
 def read_result(path: Path, as_json: bool, version: int = 1) -> dict[str, Any]:

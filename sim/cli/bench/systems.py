@@ -17,7 +17,7 @@ from node.io.terminal import echo
 from sim.bench import page, system_table
 from sim.bench.machine import environment
 from sim.check.verdict import FAILED, PASSED, VOID
-from sim.cli.bench.output import check_output, console, fail, say, show_environment, show_table
+from sim.cli.bench.output import check_page, console, fail, say, show_environment, show_table
 from sim.drill.run import MAX_SEED, make_folder
 from sim.scenario.scenario import ScenarioError
 from sim.systems import lookup
@@ -51,11 +51,7 @@ def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | Non
             except SystemUnavailable as error:
                 fail(2, str(error), as_json)
     if to is not None:
-        check_output(to, as_json)
-        try:
-            page.with_section(to, SECTION, "")
-        except (OSError, ValueError) as error:
-            fail(2, f"{to} cannot take the results: {error}", as_json)
+        check_page(to, SECTION, as_json)
     chosen = list(dict.fromkeys(names or lookup.SHIPPED))
     try:
         folder = make_folder(out, "systems", {})
