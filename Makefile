@@ -20,7 +20,7 @@ endif
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: repair help setup native drill test-unit test test-medium test-slow test-all test-browser check format bench bench-page bench-full docs clean
+.PHONY: repair help setup native drill test-unit test test-medium test-slow test-all test-browser check format bench bench-page bench-sickness bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -123,6 +123,9 @@ bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they a
 
 bench-page: $(DRILLS) ## write the page of the benchmarks again from the raw results, without measuring
 	@failed=; $(foreach name,$(BENCH_PARTS),$(call part,$(name),--page $(BENCH_PAGE) --from $(BENCH_RESULTS)/$(name).json)) $(report)
+
+bench-sickness: $(DRILLS) ## the table of sick domains beside a dead one, with etcd if it is installed (about 10 minutes; as root)
+	$(BENCH) sickness --page docs/reference/benchmarks.md
 
 bench-full: $(DRILLS) ## `targets` with 60 seconds for each load, and also with 5 and 7 nodes and small values (four hours; REPEAT=1: 50 minutes)
 	@mkdir -p $(BENCH_RESULTS)
