@@ -53,7 +53,7 @@ def test_jitter_alone_cannot_rise() -> None:
         scenario.load({"faults": [{"at_s": 1, "for_s": 1, "kind": "delay", "jitter_ms": 5, "rise_s": 1}]})
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_a_cluster_rides_through_a_brown_out(tmp_path: Path) -> None:
     result = run_drill("brown-out", world="virtual", synthetic=True, seed=2, out=tmp_path)
 
