@@ -47,7 +47,7 @@ class Switch:
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
         return self.called("partition", label=label, pairs=pairs)
 
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int) -> int:
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
         return self.called("delay", label=label)
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
