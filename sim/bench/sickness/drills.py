@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -15,7 +15,7 @@ from node import ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import EventHook
 from node.io.config.config import BFT, RAFT
-from node.io.monitoring.alarms import Alarm
+from node.io.monitoring.alarms import BY_NAME
 from node.kv import machine as kv
 from sim.bench.sickness.cases import BFT_DOMAIN, DEAD, ETCD, WRITES_PER_S, Case
 from sim.bench.sickness.figures import GRACE_S, Writes
@@ -30,7 +30,7 @@ from sim.drill.systems.connection import NodeConnection
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.world import SystemWorld
 from sim.drill.view import ObserverView
-from sim.drill.world import Cluster, DrillNode
+from sim.drill.world import Cluster
 from sim.local.cluster import started
 from sim.local.folder.layout import NAMESPACES, RELAY
 from sim.local.isolation import Isolation, in_isolation
@@ -42,11 +42,6 @@ from sim.virtual.cluster import VirtualDrillCluster
 ATTEMPTS: Final = 10
 SEED_STEP: Final = 10_000
 """If the leader's domain is too small for the case, the drill begins again with a seed that is this much higher."""
-_NAMED: Final = "alarm_names"
-"""The event in metrics.jsonl that says whom a raised alarm names."""
-_LISTS: Final = {"MemberSilent": "silent", "MemberSlow": "slow", "ClientsMissMember": "missed"}
-"""Alarm -> the key under which a status lists the members that it is about."""
-_ABOUT_THE_CLUSTER: Final = ("NoSpareMember", "NoSpareDomain", "NoLeader", "ItemsSurge")
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -81,18 +76,7 @@ class _MeasuringDrill(Drill[AnyWorld]):
 
 
 class _OwnDrill(_MeasuringDrill[Cluster], ClusterDrill):
-    def _record_alarms(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
-        """An alarm can come to name other members while it stays raised, so they are recorded with every status."""
-        super()._record_alarms(member, status, write_row)
-        for (node, name), alarm in self._alarms.raised.items():
-            if node == member.id and (named := _named_by(alarm, node, status or {})):
-                write_row({"t": self.cluster.now(), "event": _NAMED, "node": node, "alarm": name, "names": named})
-
-
-def _named_by(alarm: Alarm, node: str, status: dict[str, Any]) -> list[str]:
-    if alarm.name in _LISTS:
-        return list(status.get(_LISTS[alarm.name], ()))
-    return [] if alarm.name in _ABOUT_THE_CLUSTER else [node]
+    """A drill of Raft or BFT."""
 
 
 class _OpenLoop(SystemLoad):
@@ -214,9 +198,16 @@ def _read(case: Case, drill: PreparedDrill) -> Observation:
 
 
 def _alarms(folder: Path, begin_us: int, end_us: int) -> dict[str, list[str]]:
-    alarms: dict[str, set[str]] = {}
+    """Return node -> the alarms that blamed it at some time in this span."""
+    active: set[tuple[str, str]] = set()
     for row in iterate_metrics(folder):
-        if row.get("event") == _NAMED and begin_us <= row["t"] < end_us:
-            for node in row["names"]:
-                alarms.setdefault(node, set()).add(row["alarm"])
-    return {node: sorted(alarms[node]) for node in sorted(alarms)}
+        if row.get("event") != "alarm" or row["t"] >= end_us or BY_NAME[row["alarm"]].is_observation:
+            continue
+        if row["raised"]:
+            active.add((row["node"], row["alarm"]))
+        elif row["t"] < begin_us:
+            active.discard((row["node"], row["alarm"]))
+    alarms: dict[str, list[str]] = {}
+    for node, name in sorted(active):
+        alarms.setdefault(node, []).append(name)
+    return alarms
