@@ -24,8 +24,8 @@ class Effects:
         self.peers: list[tuple[NodeId, Any]] = []
         """(member, message): messages to other replicas."""
         self.bulk: list[tuple[NodeId, Any]] = []
-        """(member, message): messages that transfer snapshots. They use a separate connection, so that they do not delay other
-        messages."""
+        """(member, message): messages that transfer snapshots, or belong to tunnels. They use a separate connection, so that they
+        do not delay other messages."""
         self.clients: list[tuple[Connection, Any]] = []
         """(connection, message): replies to clients."""
         self.dropped: Sequence[tuple[Connection, str]] = ()

@@ -419,3 +419,61 @@ class HistoryPart:
     checkpoint: bytes
     blocks: list[bytes]
     batches: list[bytes]
+
+
+# ------------------------------------------------------------------------- writes through a follower (`node.replica.tunnels`)
+
+TUNNELS_SINCE: Final = 8
+"""The version of the wire format that added these messages."""
+
+
+@register(97, since=TUNNELS_SINCE)
+@dataclass(slots=True)
+class ToLeader:
+    """A client asks a follower to pass `body` to `leader`: an encoded `OpenSession`, `Submit` or `Ping`. `number` counts the
+    client's messages in this `tunnel`. Number 0 opens the tunnel, and ends an earlier one on the same connection."""
+
+    leader: str
+    tunnel: int
+    number: int
+    body: bytes
+
+
+@register(50, since=TUNNELS_SINCE)
+@dataclass(slots=True)
+class FromClient:
+    """A follower passes on a `ToLeader` that `owner` has sent on its `connection`. `certificate`, `valid_from`: the name in that
+    connection's certificate and the start of its validity in Unix seconds, by which the leader recognises a revoked one."""
+
+    connection: int
+    owner: str
+    certificate: str
+    valid_from: int
+    tunnel: int
+    number: int
+    body: bytes
+
+
+@register(51, since=TUNNELS_SINCE)
+@dataclass(slots=True)
+class ToClient:
+    """The leader asks a follower to send a `FromLeader` on the `connection` of `owner`."""
+
+    connection: int
+    owner: str
+    tunnel: int
+    number: int
+    body: bytes
+    mistake: bool
+
+
+@register(98, since=TUNNELS_SINCE)
+@dataclass(slots=True)
+class FromLeader:
+    """`body` is an encoded reply of the leader, or a `Goodbye` that ends the tunnel. `number` counts the replies in this `tunnel`
+    from 0. `mistake`: whether the request was wrong. The follower slows down a client that sends many such requests."""
+
+    tunnel: int
+    number: int
+    body: bytes
+    mistake: bool

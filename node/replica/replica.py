@@ -17,6 +17,7 @@ node.storage.space             a full disk
 backlog                        committed entries that are not applied yet
 backups                        snapshots for the operator
 clients                        requests and replies
+tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
 output_check                   the messages and records of a plugin's core
@@ -41,6 +42,7 @@ from node.protocol import (
     ChunkRequest,
     Code,
     DigestReport,
+    FromClient,
     HistoryRequest,
     MembersAnswer,
     MoveLeadership,
@@ -48,6 +50,8 @@ from node.protocol import (
     StateWanted,
     Status,
     StatusRequest,
+    ToClient,
+    ToLeader,
 )
 from node.replica import tolerance
 from node.replica.backlog import Backlog
@@ -59,6 +63,7 @@ from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolE
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, OptionalFields, StatusFields
+from node.replica.tunnels import Forwarder, TunnelEnds
 from node.requests.queries import QueryScheduler, Read, T
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
@@ -85,7 +90,7 @@ LOG_CONFLICT: Final = (
     "acknowledged writes may be lost. This node takes no further part, and keeps its log"
 )
 
-_HANDLED_HERE: Final = frozenset((DigestReport, ChunkRequest, Chunk, StateWanted, StateOffer))
+_HANDLED_HERE: Final = frozenset((DigestReport, ChunkRequest, Chunk, StateWanted, StateOffer, FromClient, ToClient))
 """Messages between replicas that this module handles. All others go to the core."""
 _NOTHING: Final = Effects()
 """Returned by every turn without effects. Never modified."""
@@ -189,6 +194,8 @@ class Replica:
         self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed, core=core)
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
+        self.forwarder = Forwarder(first)
+        self.tunnel_ends = TunnelEnds(clients)
         self._marks = MarkSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
@@ -227,6 +234,12 @@ class Replica:
             # The others have another history. Their states must not replace this one, nor this one theirs.
             if kind is ChunkRequest:
                 self._compaction.serve(sender, message, now, self._effects, distrusted=True)
+        elif kind is FromClient:
+            if self.shares_tunnels_with(sender):
+                self.tunnel_ends.receive(sender, message, now, self._effects)
+        elif kind is ToClient:
+            if self.shares_tunnels_with(sender):
+                self.forwarder.to_client(message, self._effects)
         elif kind is DigestReport:
             self._compare_digest(sender, message, now)
         elif kind is ChunkRequest:
@@ -245,6 +258,10 @@ class Replica:
                 self._search.failed()
             self._compaction.install(self._repair.reached, self._effects)
 
+    def shares_tunnels_with(self, peer: NodeId) -> bool:
+        """Return whether `peer` is a member of this Raft cluster. Only such a node is trusted to say who a client is."""
+        return self.abilities.member_changes is not None and peer in self.view.members
+
     def _consider_offer(self, sender: NodeId, offer: StateOffer, now: int) -> None:
         if self.abilities.offers is not None:
             self.abilities.offers.snapshot_offered(offer.index, offer.term, now, self._out)
@@ -259,6 +276,7 @@ class Replica:
     def client_gone(self, connection: Connection) -> None:
         """Forget a client's connection. Its queries are dropped. Its commands are still carried out, but not answered."""
         self._clients.gone(connection, self._effects)
+        self.forwarder.forget(connection)
 
     def receive_client(self, connection: Connection, message: Any, now: int, owner: str = "") -> None:
         """Handle a request from a client. `owner`: the client's `role/name` from its certificate. Session ownership and the
@@ -266,6 +284,9 @@ class Replica:
         kind = type(message)
         if kind is StateWanted or kind is ChunkRequest or kind is HistoryRequest:
             self._effects.clients.append((connection, self._backups.answer(message, owner, now, self._effects)))
+        elif kind is ToLeader:
+            if message.leader == self._clients.other_leader and self.shares_tunnels_with(message.leader):
+                self.forwarder.to_leader(connection, message, owner, self._effects)
         elif kind is not StatusRequest and kind is not ChangeMembers and kind is not MoveLeadership:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
@@ -395,6 +416,8 @@ class Replica:
         if self._out.records or self._compaction.rotate:
             self._write()
         effects = self._effects
+        if self.tunnel_ends.open:
+            self.tunnel_ends.send_replies(now, effects)
         applies = self._to_apply and not self._repair.halted and not queries.blocking
         again = bool(applies or (queries.answerable and queries.can_answer(now)))
         if not (again or effects.peers or effects.jobs or effects.clients or effects.bulk or effects.events):

@@ -1,8 +1,8 @@
 """Finds out what the cuts and faults of a run, taken together, have left of the cluster, and what it has promised then.
 
-Writes must go on while clients can reach a healthy, connected quorum. That depends on the links and nodes that were really hit,
-not on how the scenario names them. At other times the cluster must stay safe and come back afterwards, but a limit on time
-applies only if the scenario states it.
+Writes must go on while clients can reach a healthy, connected quorum; with our Raft, one member of it is enough. That
+depends on the links and nodes that were really hit, not on how the scenario names them. At other times the cluster must
+stay safe and come back afterwards, but a limit on time applies only if the scenario states it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any, Final, TypedDict
 
 from consensus.quorum import majority
 from node.io.config.abilities import abilities_of
-from node.io.config.config import Timing
+from node.io.config.config import RAFT, Timing
 from node.io.config.plugins import is_plugin
 from sim.check.catalogue import CHECKS
 from sim.check.history import Operation
@@ -124,6 +124,8 @@ class Quorum:
         `overloaded`: whether the load was too much even without a fault."""
         self._facts, self._scenario = facts, scenario
         self._members = Members(facts, scenario)
+        self._forwards = scenario.cluster.protocol == RAFT and repairs
+        """Whether followers pass writes to the leader. That is not known of other programs."""
         lasting = ["erase"] * (not abilities_of(scenario.cluster.protocol).rejoins) + ["damage"] * (not repairs)
         self._lost = [fault for fault in facts["faults"] if fault["bit"] and fault["kind"] in lasting]
         """The faults whose nodes are gone for good."""
@@ -152,10 +154,20 @@ class Quorum:
     def _has_healthy_quorum(self, active: Sequence[_Span], at_us: float) -> bool:
         bad_links = {pair for span in active for pair in (*span.cut, *span.slow_links)}
         unfit = {node for span in active for node in span.slow_nodes}
-        unfit.update(node for pair in bad_links if OUTSIDE in pair for node in pair)
+        out_of_reach = {node for pair in bad_links if OUTSIDE in pair for node in pair}
+        reached = [node for node in self._running(active, at_us) if node not in unfit | out_of_reach]
+        if not self._any_forwards(reached, bad_links):
+            unfit |= out_of_reach
         if is_plugin(self._scenario.cluster.protocol) and (unfit or any(span.slow_links for span in active)):
             return False  # a plugin declares which nodes it needs, but not that it gets around a sick one
         return self._is_quorum([node for node in self._running(active, at_us) if node not in unfit], bad_links, at_us)
+
+    def _any_forwards(self, reached: Sequence[str], bad_links: Collection[Pair]) -> bool:
+        """Return whether one of these nodes can serve clients whoever leads. A witness cannot, because it answers no queries."""
+        shape = self._scenario.cluster
+        witnesses = shape.node_names[shape.nodes - shape.witnesses :]
+        badly_linked = {node for pair in bad_links for node in pair}
+        return self._forwards and any(node not in witnesses and node not in badly_linked for node in reached)
 
     def _is_quorum(self, nodes: list[str], cut: Collection[Pair], at_us: float) -> bool:
         shape, apart = self._scenario.cluster, {*cut, *((b, a) for a, b in cut)}

@@ -21,6 +21,7 @@ from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.links import LIMP
 from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.older_disk import OLDER_DISK
+from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
 from sim.virtual.plan import LinkProperties, Load, Plan
 from sim.virtual.power import PowerTree
@@ -39,6 +40,8 @@ MEMBERS_SHARE: Final = 0.08
 """Share of the runs in which the members of the cluster change, besides the other faults."""
 LIMP_SHARE: Final = 0.05
 """Share of the runs in which one node limps for seconds, besides the other faults."""
+OUT_OF_REACH_SHARE: Final = 0.1
+"""Share of Raft's runs in which clients write through followers for seconds, besides the other faults."""
 OTHER_QUORUMS_SHARE: Final = 0.07
 """Share of the runs in which a write must be on disks in several power domains, or one node has several votes."""
 WITNESSES_SHARE: Final = 0.05
@@ -172,8 +175,10 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     plan = _with_older_disk(_with_lonely_hub(plan), topology)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
-        return _with_blackout(_mixed(plan, rng, options.members))
-    return _with_blackout(_with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True))
+        plan = _mixed(plan, rng, options.members)
+    else:
+        plan = _with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True)
+    return _with_leader_out_of_reach(_with_blackout(plan), topology)
 
 
 def drawable(options: Options) -> list[str]:
@@ -187,6 +192,8 @@ def drawable(options: Options) -> list[str]:
         found.append(OLDER_DISK)
     if not subject.changes_members:
         return found
+    if _all_faults(options, nodes):
+        found.append(OUT_OF_REACH)
     if options.members:
         found = [name for name in found if name != "memory"]  # for the reason, see `_with_changes_of_members`
     if MEMBERS not in found and (options.members or _all_faults(options, nodes)):
@@ -317,6 +324,16 @@ def _with_lonely_hub(plan: Plan) -> Plan:
     return replace(plan, schedule=_in_order(*plan.schedule, *faults))
 
 
+def _with_leader_out_of_reach(plan: Plan, topology: Topology) -> Plan:
+    """In a share of the runs, cut the leader off from its clients, for long enough to meet a group of other faults."""
+    rng = Streams(plan.seed).fresh(OUT_OF_REACH)
+    if rng.random() >= OUT_OF_REACH_SHARE:
+        return plan
+    at = CALM_US + rng.randrange((WINDOWS - 1) * SPAN_US)
+    fault = Fault(_unused_number(plan), OUT_OF_REACH, at, at + SPAN_US, KINDS[OUT_OF_REACH].draw(rng, topology))
+    return replace(plan, schedule=_in_order(*plan.schedule, fault))
+
+
 def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params: float) -> Plan:
     """Let the members of the cluster change during the run: `always`, or `sometimes` (in `MEMBERS_SHARE` of the runs). Not all
     nodes need to be members at the beginning. At any time, permanently damaged nodes are a minority of the members.
@@ -360,7 +377,7 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
     older disks and limping nodes are among them only if the user asks for these kinds."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
-        known = [name for name in known if name not in (MEMBERS, OLDER_DISK)]
+        known = [name for name in known if name not in (MEMBERS, OLDER_DISK, OUT_OF_REACH)]
     if not options.kinds:
         known = [name for name in known if name not in (LIMP, *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:

@@ -101,6 +101,7 @@ ROTTING: Final = (
     "chunk length", "chunk", "older snapshot",
 )  # fmt: skip
 """The parts of `sim.virtual.disk.rot.PARTS` that a starting node reads."""
+REACHES: Final = ("both", "requests", "replies")
 LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
@@ -406,6 +407,11 @@ ENTRIES: Final = (
             **_REJOIN,
         },
         damages=True, note="See [below](#an-older-disk)",
+    ),
+    Entry(
+        "out of reach", "links", "the leader is cut off from its clients, which write through followers (Raft only)",
+        params={"variant": required(one_of(*REACHES), "which messages are lost")},
+        variants=REACHES, note="Campaigns add this fault to 10 % of their runs",
     ),
     Entry(
         "limp", "links", "one node works, but all its messages to the others, or from them, are late",

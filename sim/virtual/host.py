@@ -14,14 +14,14 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from consensus import marks
+from consensus import marks, wire
 from consensus.bft.messages import Vote
 from consensus.core import NEVER, CoreView, Record
 from consensus.raft.messages import AppendEntriesReply
 from consensus.sendable import Unsendable, as_received
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
 from node.io.config.plugins import is_plugin
-from node.protocol import Answer, Outcome, QueryRefused
+from node.protocol import Answer, Outcome, QueryRefused, ToClient
 from node.replica.output_check import MessageCheck, ProtocolError
 from node.replica.replica import Replica
 from node.state.state import ReplicatedState, WatchedState
@@ -739,9 +739,11 @@ class WatchedSender:
             connection.to_client(message)
 
     def bulk_to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
-        """Send parts of snapshots to other nodes, on separate connections."""
+        """Send parts of snapshots and the messages of tunnels to other nodes, on separate connections."""
         host = self._host
         for dest, message in messages:
+            if type(message) is ToClient and not self._watch_reply(wire.decode(message.body)):
+                continue
             size = len(getattr(message, "data", b""))
             if size:
                 host.world.count("snapshot pieces")
@@ -749,6 +751,15 @@ class WatchedSender:
                 host.lies.to_peers([(dest, message)])
                 continue
             self.links[dest].send(message, size * host.world.bulk // 1024)
+
+    def _watch_reply(self, reply: Any) -> bool:
+        """Show the oracles a reply that goes through a follower. Returns whether to send it (`SimulatedConnection.to_client`)."""
+        if type(reply) is not Outcome:
+            return True
+        host = self._host
+        for hook in host.world.observers.replied:
+            hook(host, reply)
+        return host.name not in host.world.diverged
 
 
 class Lies:

@@ -19,6 +19,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import ActiveFault, CoreFailed, Course
 from sim.virtual.faults import catalogue
 from sim.virtual.final_checks import check_run, check_stalled_run, check_state_records
+from sim.virtual.forwarding_round import ForwardingRound
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.host import Host
 from sim.virtual.lasting_rounds import LastingRounds
@@ -131,6 +132,10 @@ class World(BaseWorld):
                 return
             if not healing.check_full_recovery():
                 return
+            forwarding = ForwardingRound(self)
+            if forwarding.is_due():
+                forwarding.run()
+                healing.check_full_recovery()
             healing.check_handover()
         self._check_run()
 

@@ -63,6 +63,7 @@ from node.protocol import (
     ChangeMembers,
     Code,
     Consistency,
+    FromLeader,
     Leader,
     MembersAnswer,
     MoveLeadership,
@@ -181,6 +182,8 @@ class Client:
         handlers[Refused] = self.writes.on_refused
         handlers[Leader] = self._on_leader
         handlers[SessionOpened] = self.writes.on_opened
+        if isinstance(self.writes, RaftWrites):
+            handlers[FromLeader] = self.writes.on_forwarded
         handlers[Answer] = self.queries.on_answer
         handlers[QueryRefused] = self.queries.on_answer
         handlers[Status] = self._on_answer

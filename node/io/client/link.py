@@ -175,6 +175,11 @@ class Link:
         return self.channel is None or now - self.heard > 1.6 * ping + jitter
 
     @property
+    def version(self) -> int:
+        """The version of the wire format that is used with this node."""
+        return self._version
+
+    @property
     def lacks_trust(self) -> bool:
         """Whether the node is not connected because one side refuses the other's certificate. `last_error` says why."""
         return self.channel is None and self._lacks_trust

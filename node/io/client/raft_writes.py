@@ -18,6 +18,7 @@ from typing import Final
 
 from node.io.client.commands import NEVER, Commands, PendingCommand
 from node.io.client.link import Channel, Links, Sender, outdated_members
+from node.io.client.routes import Routes
 from node.io.client.types import (
     BadCommand,
     Event,
@@ -30,7 +31,7 @@ from node.io.client.types import (
     Settings,
     code_name,
 )
-from node.protocol import Code, Leader, OpenSession, Outcome, Refused, SessionOpened, Submit
+from node.protocol import Code, FromLeader, Leader, OpenSession, Outcome, Refused, SessionOpened, Submit
 
 _FRAME_BYTES: Final = 1 << 20
 _FRAME_COMMANDS: Final = 4096
@@ -50,7 +51,7 @@ _NO_SPACE: Final = int(Code.NO_SPACE)
 
 
 class RaftWrites(Commands):
-    """All commands of one client, which are sent to the leader."""
+    """All commands of one client, which are sent to the leader, if necessary through a follower (`node.io.client.routes`)."""
 
     def __init__(
         self, settings: Settings, rng: random.Random, sender: Sender, links: Links, wake: Callable[[], None], events: EventHook,
@@ -84,6 +85,7 @@ class RaftWrites(Commands):
         self._probe_after = 0.0
         self._probes = 0
         """How many times in a row the client has looked for a leader; see `_probe`."""
+        self._routes = Routes(settings, sender, links, lost=self.on_down, moved=self._route_changed)
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -152,7 +154,13 @@ class RaftWrites(Commands):
         heapq.heappush(self._retries, (now + self._resend_wait(pending.attempts), pending.seq))
 
     def _leader_channel(self) -> Channel | None:
-        return None if self.leader is None else self._links.channel_of(self.leader)
+        return None if self.leader is None else self._routes.channel_to(self.leader)
+
+    def _route_changed(self, why: str) -> None:
+        channel = self._leader_channel()
+        if channel is not None:
+            self._events(Event(self._sender.now(), "route", channel.link.member.id, why))
+        self._leader_moved(why)
 
     def _leader_moved(self, why: str) -> None:
         """Called when the leader has changed or is connected again. Sends it all commands without an outcome, except those whose
@@ -198,6 +206,7 @@ class RaftWrites(Commands):
 
     def on_down(self, channel: Channel, reason: str) -> None:
         """A connection was lost. Answers that were expected over it will not arrive."""
+        self._routes.close(channel, reason)
         self._claims.pop(channel, None)
         for pending in self._open.values():
             if pending.awaiting is channel:
@@ -208,6 +217,23 @@ class RaftWrites(Commands):
             self._opening_at = None
         if self._session_lost_at is not None:
             self._end_session("the connection was lost", wait=True)
+
+    def on_forwarded(self, carrier: Channel, message: FromLeader) -> None:
+        """A follower passes on a reply of the leader. Raises ProtocolViolation if it is invalid."""
+        tunnel = self._routes.tunnels.get(carrier)
+        if tunnel is None or tunnel.number != message.tunnel:
+            return
+        reply = tunnel.receive(message)
+        if type(reply) is Outcome:
+            self.on_outcome(tunnel, reply)
+        elif type(reply) is Refused:
+            self.on_refused(tunnel, reply)
+        elif type(reply) is SessionOpened:
+            self.on_opened(tunnel, reply)
+        elif reply is not None:
+            raise ProtocolViolation(f"unexpected {type(reply).__name__} from the leader")
+        elif tunnel.end_reason:
+            self._routes.close(carrier, tunnel.end_reason)
 
     def on_opened(self, channel: Channel, message: SessionOpened) -> None:
         """A session was opened. If the request was sent twice, it may have opened two. The second one is ignored, and expires."""
@@ -350,6 +376,7 @@ class RaftWrites(Commands):
         now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)
+        self._routes.check(self.leader, now)
         if self._session_lost_at is not None:
             if now - self._session_lost_at > self._settings.answer_ms / 1000:
                 self._end_session("no answer")

@@ -118,7 +118,7 @@ class Event:
     Kinds: `connected`, `disconnected`, `dial_failed` (no connection could be opened), `leader` (the client now sends commands to
     `node`; None: it knows no leader), `session` (a session was opened), `session_lost`, `resend` (`count` commands were sent
     again), `hedge` (a query was sent to another node because the answer is late), `fallback` (a weaker consistency is accepted
-    from now on)."""
+    from now on), `route` (commands now reach the leader through `node`, which may be the leader itself)."""
 
     at: float
     kind: str

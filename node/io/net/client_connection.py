@@ -16,7 +16,8 @@ from consensus import wire
 from node.io.net.intake import WAITING_BYTES
 from node.io.net.memory import Account
 from node.io.net.outbox import Outbox
-from node.protocol import Answer, Code, Goodbye, Outcome, Ping, QueryRefused, Refused
+from node.protocol import Goodbye, Ping
+from node.requests.replies import in_frames, is_mistake
 
 TOO_MANY_MISTAKES: Final = 500
 """The node stops reading from a client that has this many recent mistakes. Honest clients also make mistakes: if a session
@@ -26,8 +27,6 @@ MAX_MISTAKES: Final = 700
 """The highest number that is counted. So the node reads again after 3 seconds at the latest, if no more mistakes are counted."""
 INVALID_FRAME_MISTAKES: Final = 50
 """An invalid frame counts as this many mistakes, because the client then needs a new connection, with a TLS handshake."""
-_WRONG: Final = frozenset({Code.UNKNOWN_SESSION, Code.BAD_COMMAND, Code.FORGOTTEN})
-"""Refusals of commands that are the client's fault. Refused queries do not count: refusing one is as fast as answering it."""
 
 CLIENT_STUCK_S: Final = 10.0
 """A client that reads none of its queued messages for this long is disconnected."""
@@ -36,22 +35,12 @@ CLIENT_QUEUE_BYTES: Final = 32 << 20
 CLIENT_FRAME_BYTES: Final = wire.MAX_FRAME_BYTES // 2 + (64 << 10)
 """Longest frame from or to a client. Nodes send a client's commands on to other nodes, together with more data, in one frame. So
 a client's frame must be much shorter than the longest frame between nodes (`wire.MAX_FRAME_BYTES`)."""
-LONGEST_ANSWER: Final = wire.MAX_FRAME_BYTES // 2
-"""Maximum length of the answer to a query, in bytes."""
-MAX_RESULT_BYTES: Final = LONGEST_ANSWER - (2 << 20)
-"""Maximum number of bytes of results in a frame with several results. The rest of the frame contains their sequence numbers and
-log positions."""
 UNPACKED: Final = 4
 """A queued request uses about this many times its encoded size in memory, because each command and each number is an object."""
 PAUSE_PING_S: Final = 0.1
 """While the node does not read from a client, it sends a ping this often. Otherwise the client would take the node for dead."""
 FINAL_MESSAGE_S: Final = 0.5
 """Longest time for sending the queued messages of a connection that is being closed."""
-
-
-def is_mistake(reply: Any) -> bool:
-    """Whether `reply` refuses commands that were wrong."""
-    return type(reply) is Refused and reply.code in _WRONG
 
 
 class Mistakes:
@@ -88,13 +77,15 @@ class ClientConnection:
 
     __slots__ = (
         "_ending", "_event", "_mistakes", "_progress_at", "_sent", "account", "expelled", "has_place", "outbox", "owner",
-        "reason", "scope", "waiting",
+        "reason", "scope", "valid_from", "waiting",
     )  # fmt: skip
 
     def __init__(self, owner: str, outbox: Outbox, account: Account, mistakes: Mistakes, now: float) -> None:
         self.owner = owner
         """The client whose requests arrive on this connection: `role/name` of its certificate, which stays the same when the
         certificate is renewed. If another node forwards the requests, this is still the client, and not that node."""
+        self.valid_from = 0
+        """When the validity of the connection's certificate began, in Unix seconds."""
         self.outbox = outbox
         self.account = account
         self.waiting = 0
@@ -128,7 +119,7 @@ class ClientConnection:
             self._mistakes.add(self.account.owner)
         # A result can be far longer than its command: a failed compare-and-set returns the current value. So a message may be too
         # long for one frame, and is split.
-        for part in _in_frames(message):
+        for part in in_frames(message):
             if self._ending:
                 return
             body = wire.encode(part)
@@ -201,27 +192,3 @@ class ClientConnection:
             self._sent, self._progress_at = outbox.sent, now
         elif now - self._progress_at >= CLIENT_STUCK_S:
             self.drop(f"has read nothing for {CLIENT_STUCK_S:g} s, with {outbox.queued} bytes waiting")
-
-
-def _in_frames(message: Any) -> list[Any]:
-    """Split a message into messages that fit into frames. An answer that is too long is replaced by a refusal."""
-    kind = type(message)
-    if kind is Answer and len(message.result) > LONGEST_ANSWER:
-        reason = f"the answer has {len(message.result)} bytes; the limit is {LONGEST_ANSWER}"
-        return [QueryRefused(message.request, Code.BAD_QUERY, reason, None)]
-    if kind is not Outcome or sum(map(len, message.results)) <= MAX_RESULT_BYTES:
-        return [message]
-    parts: list[Any] = []
-    start = size = 0
-    for place, result in enumerate(message.results):
-        if place > start and size + len(result) > MAX_RESULT_BYTES:
-            parts.append(_part(message, start, place))
-            start, size = place, 0
-        size += len(result)
-    return [*parts, _part(message, start, len(message.results))]
-
-
-def _part(whole: Outcome, start: int, end: int) -> Outcome:
-    return Outcome(
-        whole.session, whole.index, whole.chain, whole.seqs[start:end], whole.places[start:end], whole.results[start:end]
-    )  # fmt: skip

@@ -211,10 +211,12 @@ class Credentials:
 
     def _revocation(self, shown: _PeerCertificate) -> str:
         """Returns an error message if the certificate is revoked, else ""."""
-        until = self._revoked.get(shown.who)
-        if until is None or shown.begins > until:
-            return ""
-        return revoked_text(shown.who)
+        return revoked_text(shown.who) if self.is_revoked(shown.who, shown.begins) else ""
+
+    def is_revoked(self, who: str, begins: int) -> bool:
+        """Whether the certificate of `who` (`role/name`) is revoked whose validity began at this time, in Unix seconds."""
+        until = self._revoked.get(who)
+        return until is not None and begins <= until
 
     def _expiry(self, shown: _PeerCertificate) -> str:
         """Returns an error message if the certificate has expired, else ""."""
@@ -335,6 +337,11 @@ def believed_time(clock: float, own: tuple[float, float]) -> float:
     in time. In both cases clients should not be locked out, so the start is used as the time."""
     begins, ends = own
     return clock if begins <= clock <= ends else begins
+
+
+def valid_from(stream: trio.abc.Stream) -> int:
+    """Returns when the validity of the other side's certificate began, in Unix seconds. 0 without TLS."""
+    return max(0, _peer_certificate(stream).begins) if isinstance(stream, TlsStream) else 0
 
 
 def _peer_certificate(stream: TlsStream) -> _PeerCertificate:

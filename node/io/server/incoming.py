@@ -31,7 +31,7 @@ from node.io.net.memory import CONNECTION_BYTES, Memory
 from node.io.net.outbox import Outbox
 from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity
-from node.io.security.credentials import Credentials
+from node.io.security.credentials import Credentials, valid_from
 from node.io.security.names import is_name
 from node.io.security.tls import close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
@@ -54,6 +54,7 @@ from node.protocol import (
     StateWanted,
     StatusRequest,
     Submit,
+    ToLeader,
     UnreachableMembers,
 )
 from node.shares import Shares
@@ -79,10 +80,12 @@ submit the writes that it receives over HTTP."""
 _PEER_FRAMES: Final = wire.PEER_KINDS | {40, 41, 42, 43, 44}
 """Message types that are decoded for a peer of a BFT cluster: those for the replica, and Hello, SharedSettings, Ping, Pong,
 Goodbye."""
-_REQUESTS: Final = frozenset({OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers})
+_REQUESTS: Final = frozenset(
+    {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers, ToLeader}
+)
 _OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, MoveLeadership, StateWanted, ChunkRequest, HistoryRequest})
 """Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
-_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 99})
+_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 97, 99})
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""
 
 log = structlog.get_logger()
@@ -394,6 +397,7 @@ class IncomingConnections:
         account = self._memory.open(certificate)
         outbox = Outbox(frames, CLIENT_QUEUE_BYTES, account, self._reactor.flush_soon)
         connection = ClientConnection(owner, outbox, account, self._mistakes, trio.current_time())
+        connection.valid_from = valid_from(frames.stream)
         account.drop = connection.drop
         if not account.grow(CONNECTION_BYTES):
             account.close()

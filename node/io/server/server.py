@@ -53,6 +53,7 @@ from node.io.net.reactor import Reactor, run_timer
 from node.io.security.certificates import Identity as Owner
 from node.io.security.credentials import Credentials
 from node.io.security.revocation import REVOKED
+from node.io.server.forwarded import ForwardedRequests
 from node.io.server.http_thread import HttpThread
 from node.io.server.incoming import IncomingConnections
 from node.io.server.lanes import Lane, log_wait
@@ -62,7 +63,7 @@ from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
 from node.io.server.watches import RemovalWatch, report_load, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
-from node.protocol import Answer, SharedSettings
+from node.protocol import Answer, FromClient, SharedSettings
 from node.replica.finality import Proof
 from node.replica.output_check import ProtocolError
 from node.replica.replica import Effects
@@ -182,6 +183,9 @@ class Node:
         self._client_pace = Pace(self.reactor.wake)
         self._peer_pace = Pace(self.reactor.wake)
         self._memory = Memory(config.limits.connection_bytes)
+        self._forwarded = ForwardedRequests(self._intake, self._memory)
+        self.replica.forwarder.certificate_of = lambda connection: (connection.account.owner, connection.valid_from)
+        self.replica.tunnel_ends.is_revoked = self._tls.is_revoked
         self._turn_times = TurnTimes()
         self._shutdown_deadline = 0.0
         self._rate_limited = RateLimitedLog(time.monotonic, every_s=1.0)
@@ -547,7 +551,10 @@ class Node:
 
     def _from_peer(self, peer: str, batch: list[Any]) -> None:
         for message in batch:  # one by one, so that a turn can end in between: a message may have many signatures
-            self.post(partial(self._receive, peer, message))
+            if type(message) is not FromClient:
+                self.post(partial(self._receive, peer, message))
+            elif self.replica.shares_tunnels_with(peer):
+                self._forwarded.put(peer, message)
 
     def _receive(self, peer: str, message: Any) -> None:
         if self.replica.stopping:
@@ -563,7 +570,10 @@ class Node:
         self._intake.put(connection, batch, size)
 
     def _handle_request(self, connection: Any, message: Any) -> None:
-        self.replica.receive_client(connection, message, now_us(), connection.owner)
+        if type(message) is FromClient:
+            self._receive(connection.follower, message)
+        else:
+            self.replica.receive_client(connection, message, now_us(), connection.owner)
 
     def prove(self, index: int) -> Proof:
         """Returns signed evidence that log entry `index` is committed and will never change. Raises NoProof if this node cannot

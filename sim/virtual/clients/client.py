@@ -12,6 +12,7 @@ from node.protocol import (
     Answer,
     Code,
     Consistency,
+    FromLeader,
     Leader,
     OpenSession,
     Outcome,
@@ -25,7 +26,8 @@ from node.requests.queries import MAX_TIMEOUT_US
 from node.state.blocks import PLACES
 from sim.check.history import Operation
 from sim.virtual.clients.connection import CONNECT, HANG_UP, SimulatedConnection
-from sim.virtual.environment import Environment
+from sim.virtual.clients.tunnel import SimulatedTunnel
+from sim.virtual.environment import ActiveFault, Environment
 from sim.virtual.host import Host
 from sim.virtual.network import Network
 from sim.virtual.plan import Load
@@ -53,6 +55,10 @@ class ClientWorld(Environment):
     network: Network
     hosts: dict[str, Host]
     clients: list[Client]
+
+    def leader(self) -> str | None:
+        """Returns the node that leads, if there is one."""
+        raise NotImplementedError
 
 
 class Client:
@@ -93,6 +99,9 @@ class Client:
         """Number of the latest request whose answer is ignored."""
         self.refusal = ""
         """The reason of the latest refusal; `explain` shows it."""
+        self.detoured_by: list[ActiveFault] = []
+        """The active faults during which the client writes through followers."""
+        self._tunnel: SimulatedTunnel | None = None
         for node in world.names:
             world.network.links[node, name].deliver = self.hear
         self._turn = 0
@@ -178,6 +187,35 @@ class Client:
         made.to_node(CONNECT)
         return made
 
+    def _to_leader(self, name: str, request: Any) -> None:
+        """Send a request to the node `name`, or during a detour through a follower to the leader."""
+        if not self.detoured_by:
+            self._connection(name).to_node(request)
+            return
+        self.detoured_by[-1].took_effect("requests through a follower")
+        tunnel = self._tunnel
+        if tunnel is None or tunnel.ended:
+            tunnel = self._open_tunnel()
+        tunnel.send(request)
+
+    def _open_tunnel(self) -> SimulatedTunnel:
+        # Without pings, a simulated client could only guess which route works, so it is told.
+        world = self.world
+        leader = world.leader() or self.leader
+        reachable = [name for name in world.names if name != leader and world.hosts[name].running]
+        follower = pick(self.rng, reachable or world.names)
+        number = 1 if self._tunnel is None else self._tunnel.number + 1
+        tunnel = self._tunnel = SimulatedTunnel(self._connection(follower), leader, number)
+        if self.session is not None and self.open:
+            # As on any new connection, the unanswered writes go first, so that they keep their order.
+            seqs = list(self.open)
+            tunnel.send(Submit(self.session, self.low, seqs, self._commands(seqs)))
+        return tunnel
+
+    def _give_up_tunnel(self) -> None:
+        if self._tunnel is not None:
+            self._tunnel.ended = True
+
     def _hang_up(self, name: str) -> None:
         old = self.connections.pop(name, None)
         if old is not None:
@@ -206,7 +244,7 @@ class Client:
     def _try_open(self, request: int, again: bool = False) -> None:
         if request != self.opening_request or self.opening is None:
             return
-        self._connection(self._node_to_ask()).to_node(OpenSession(request))
+        self._to_leader(self._node_to_ask(), OpenSession(request))
         # Wait longer after a retry: each attempt may open a session, and the later ones may evict the first.
         more = self.load.patience_most // 2 if again else 0
         self.world.timeline.after(between(self.rng, self.load.patience) + more, self._open_again, request)
@@ -214,6 +252,7 @@ class Client:
     def _open_again(self, request: int) -> None:
         if request == self.opening_request and self.opening is not None:
             self.leader = pick(self.rng, self.world.names)
+            self._give_up_tunnel()
             self._try_open(request, again=True)
 
     def _write(self, count: int) -> None:
@@ -236,7 +275,7 @@ class Client:
         self.world.timeline.after(timeout, self._submit_again, (session, seqs, longer))
 
     def _send_writes(self, session: int, seqs: list[int]) -> None:
-        self._connection(self._node_to_ask()).to_node(Submit(session, self.low, seqs, self._commands(seqs)))
+        self._to_leader(self._node_to_ask(), Submit(session, self.low, seqs, self._commands(seqs)))
 
     def _commands(self, seqs: list[int]) -> list[bytes]:
         return [self.open[seq].command or b"" for seq in seqs]
@@ -249,6 +288,7 @@ class Client:
                     self.open[seq].attempts += 1
             if self.rng.random() < 0.5:  # the believed leader may have no power
                 self.leader = pick(self.rng, self.world.names)
+            self._give_up_tunnel()
             self._submit(sent)
 
     def send_invalid(self, rng: Random) -> None:
@@ -319,7 +359,7 @@ class Client:
             self._write_in(session, 0, [UNUSED_SEQ], [self.workload.command(session, UNUSED_SEQ)])
 
     def _write_in(self, session: int, low: int, seqs: list[int], commands: list[bytes]) -> None:
-        self._connection(self.leader).to_node(Submit(session, low, seqs, commands))
+        self._to_leader(self.leader, Submit(session, low, seqs, commands))
 
     def quit(self) -> None:
         """Close all connections and stop sending requests."""
@@ -349,6 +389,8 @@ class Client:
             self._opened(message)
         elif kind is Refused:
             self._refused(connection, message)
+        elif kind is FromLeader and self._tunnel is not None:
+            self.hear((connection, self._tunnel.receive(message)))
         elif kind is QueryRefused:
             operation = self.asked.pop(message.request, None)
             if operation is not None:
@@ -386,6 +428,7 @@ class Client:
         self.refusal = message.reason
         if message.code == NOT_LEADER and message.leader not in (None, connection.host.name):
             self.leader = message.leader or self.leader
+            self._give_up_tunnel()
             # Retry at the leader after a short wait, not at once: two nodes may each name the other as leader.
             wanted = (message.request, message.session, min(message.seqs, default=0))
             if wanted not in self._redirected:
@@ -407,11 +450,11 @@ class Client:
         request, session, _ = wanted
         if request:
             if request == self.opening_request and self.opening is not None:
-                self._connection(self.leader).to_node(OpenSession(request))
+                self._to_leader(self.leader, OpenSession(request))
             return
         seqs = [seq for seq in seqs if seq in self.open]
         if seqs and session == self.session:
-            self._connection(self.leader).to_node(Submit(session, self.low, seqs, self._commands(seqs)))
+            self._to_leader(self.leader, Submit(session, self.low, seqs, self._commands(seqs)))
 
     def _answered(self, message: Answer) -> None:
         operation = self.asked.pop(message.request, None)

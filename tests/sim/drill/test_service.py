@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 from virtual_drills import explained, failed, made, run
 
+from node.replica.tunnels import Forwarder
 from sim.check.history import Operation
 from sim.cli.drill.summary import summary
 from sim.drill.service import check_service, is_overloaded, service_of
@@ -165,7 +166,6 @@ ALL_NARROW = 'kind = "rate", kbytes_per_s = 0.02'
 @pytest.mark.parametrize(
     ("fault", "limits", "failures"),
     [
-        # Our Raft neither passes these writes on nor hands over, so it breaks the promise.
         (OUT_OF_REACH, "", ["progress_during_faults"]),
         (f"{OUT_OF_REACH}, progress = false", "", []),
         # The backlog of this link would take minutes at its low rate.
@@ -175,7 +175,9 @@ ALL_NARROW = 'kind = "rate", kbytes_per_s = 0.02'
         ('kind = "delay", delay_ms = 4000', "", []),
     ],
 )
-def test_an_outage_is_always_named_and_fails_a_promise_or_a_stated_limit(tmp_path, fault, limits, failures):
+def test_an_outage_is_always_named_and_fails_a_promise_or_a_stated_limit(tmp_path, monkeypatch, fault, limits, failures):
+    # With this mutant, a leader that is out of reach stops all writes.
+    monkeypatch.setattr(Forwarder, "to_leader", lambda *arguments: None)
     text = f"{SMALL}faults = [{{ at_s = 1, for_s = 5, {fault} }}]\nrequire = {{ {limits} }}"
 
     verdict = run(made(tmp_path, text), tmp_path / "run")
@@ -184,6 +186,17 @@ def test_an_outage_is_always_named_and_fails_a_promise_or_a_stated_limit(tmp_pat
     assert any("worst" in line.plain and "fault 1" in line.plain for line in summary(verdict, 200))
     (recorded,) = json.loads((tmp_path / "run/run.json").read_text())["faults"]
     assert recorded["progress"] == ("progress_during_faults" in failures)
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+@pytest.mark.usefixtures("without_trace")
+@pytest.mark.parametrize("fault", [OUT_OF_REACH, 'kind = "partition", pairs = ["n1>outside", "outside>n2"]'])
+def test_writes_are_owed_and_go_on_while_clients_reach_one_member(tmp_path, fault):
+    verdict = run(made(tmp_path, f"{SMALL}faults = [{{ at_s = 1, for_s = 4, {fault} }}]"), tmp_path / "run")
+
+    assert not explained(verdict)
+    assert json.loads((tmp_path / "run/run.json").read_text())["faults"][0]["progress"]
 
 
 @pytest.mark.simulation

@@ -6,15 +6,9 @@ import trio
 from incoming_bench import CLIENT, IncomingBench
 from trio.testing import MockClock
 
-from node.io.net.client_connection import (
-    FORGIVEN_PER_S,
-    INVALID_FRAME_MISTAKES,
-    MAX_MISTAKES,
-    TOO_MANY_MISTAKES,
-    Mistakes,
-    is_mistake,
-)
+from node.io.net.client_connection import FORGIVEN_PER_S, INVALID_FRAME_MISTAKES, MAX_MISTAKES, TOO_MANY_MISTAKES, Mistakes
 from node.protocol import Code, Ping, Pong, Query, QueryRefused, Refused
+from node.requests.replies import is_mistake
 
 
 def test_only_refusals_of_wrong_commands_are_mistakes() -> None:
