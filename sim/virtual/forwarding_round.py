@@ -38,7 +38,7 @@ class ForwardingRound:
 
     def run(self) -> None:
         world = self._world
-        world.tell_phase("healed", "clients reach the leader only through followers")
+        world.tell_phase("faults", "clients reach the leader only through followers")
         fault = world.inject(Fault(MAX_NUMBER - 3, OUT_OF_REACH, 0, 0, {"variant": "both"}))
         self._check_progress()
         self._check_order()

@@ -158,7 +158,7 @@ class RaftWrites(Commands):
 
     def _route_changed(self, why: str) -> None:
         channel = self._leader_channel()
-        if channel is not None:
+        if channel is not None and self._closed is None:
             self._events(Event(self._sender.now(), "route", channel.link.member.id, why))
         self._leader_moved(why)
 

@@ -1,8 +1,8 @@
 """Outgoing connections to the other members (peers). A node sends messages on the connections that it opens, and receives them on
 those that its peers open (`node.io.server.incoming`).
 
-There are two connections per peer: one for the consensus protocol, and one for pieces of snapshots, so that heartbeats need not
-wait behind a snapshot. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
+There are two connections per peer: one for the consensus protocol, and one for snapshots and tunnels, so that heartbeats need
+not wait behind them. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
 and opens a new one, because a peer that loses power does not close its connections.
 
 If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two pings before it closes a
@@ -270,7 +270,7 @@ class Peers:
             self._put(dest, "peer", message, body)
 
     def send_bulk(self, messages: list[tuple[str, Any]]) -> None:
-        """Send (peer, message) pairs with pieces of snapshots, or requests for them, on the connections for snapshots."""
+        """Send (peer, message) pairs on the connections for snapshots and tunnels."""
         for dest, message in messages:
             self._put(dest, "bulk", message, wire.encode(message))
 

@@ -20,6 +20,7 @@ from node.protocol import (
     ChangeMembers,
     Chunk,
     ChunkRequest,
+    FromClient,
     Goodbye,
     Hello,
     Leader,
@@ -226,3 +227,14 @@ async def test_a_node_cannot_fetch_a_backup_in_the_operators_name(
     await remote.greet(f"{SPEAKS_FOR}client/default")
     await remote.say(message)
     assert await remote.refused() == f"a client does not send {type(message).__name__}"
+
+
+@pytest.mark.parametrize("who", [CLIENT, PEER])
+async def test_a_client_cannot_pose_as_a_member_that_forwards(autojump_clock: MockClock, bench: IncomingBench, who) -> None:
+    remote = bench.connect(who)
+    await remote.greet()
+
+    await remote.say(FromClient(1, "client/default", "client/default", 0, 1, 0, b""))
+
+    assert "FromClient" in await remote.refused()
+    assert bench.from_peers == []

@@ -1,0 +1,154 @@
+"""Tests of the routes on which the real client reaches the leader of simulated nodes."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable
+from random import Random
+
+import pytest
+import trio
+
+from node.io.client.client import Client, Event, PendingCommand
+from node.io.client.tunnel import WINDOW_BYTES
+from node.kv import put
+from node.protocol import FromClient, ToClient
+from sim.faults.fault import Fault
+from sim.virtual.clients.trio_clock import WorldClock
+from sim.virtual.environment import ActiveFault
+from sim.virtual.network import Condition
+from sim.virtual.plan import Plan
+from sim.virtual.project_clients import ProjectClientsWorld, suited
+
+pytestmark = pytest.mark.simulation
+
+
+class Scene:
+    """Three nodes with a leader, and one client that connects in `play`."""
+
+    client: Client
+
+    def __init__(self) -> None:
+        self.world = ProjectClientsWorld(suited(Plan(1, nodes=3, clients=1)), [])
+        self.world.begin()
+        self.world.timeline.run(1_000_000)
+        self.leader = self.world.leader()
+        self.followers = [name for name in self.world.names if name != self.leader]
+        self.events: list[Event] = []
+        self.writes: list[PendingCommand] = []
+        self._fault = ActiveFault(self.world, Fault(0, "delay", 0, 0, {}))
+
+    def cut(self, source: str, dest: str) -> None:
+        self.world.network.links[source, dest].cut(self._fault)
+
+    def delay(self, node: str, ms: int) -> None:
+        self.world.network.links[node, "c1"].lay(Condition("delay", self._fault, Random(0), 1.0, ms * 1000, ms * 1000))
+
+    def routes(self) -> list[str | None]:
+        return [event.node for event in self.events if event.kind == "route"]
+
+    async def write_for(self, seconds: float) -> None:
+        for _ in range(round(seconds * 20)):
+            self.writes.append(self.client.begin(put(b"key", b"value"), deadline_s=1.5))
+            await trio.sleep(0.05)
+
+    def play(self, script: Callable[[], Awaitable[None]]) -> None:
+        """Run the script, and check that its writes took effect in time, once and in order."""
+        (dialler,) = self.world.clients
+        dialler.clock = WorldClock(self.world.timeline, self.world.verdicts)
+
+        async def main() -> None:
+            async with dialler.open_client("c1", 1, self.events.append) as self.client:
+                await script()
+                for write in self.writes:
+                    await write.wait()
+
+        dialler.clock.run(main, 1)
+        places = [(write.index, write.place) for write in self.writes]
+        assert places == sorted(places)
+        assert self.world.hosts[self.world.leader()].replica.state.commands_applied == len(places)
+
+
+@pytest.fixture
+def scene() -> Scene:
+    return Scene()
+
+
+def test_a_new_client_writes_through_the_only_node_in_reach_and_later_returns_to_the_leader(scene: Scene) -> None:
+    scene.cut("c1", scene.leader)
+    scene.cut(scene.followers[0], "c1")
+
+    async def script() -> None:
+        await scene.write_for(2)
+        scene.world.network.clear()
+        await scene.write_for(3)
+
+    scene.play(script)
+
+    assert scene.routes() == [scene.followers[1], scene.leader]
+
+
+def test_the_client_leaves_a_follower_that_loses_its_link_to_the_leader(scene: Scene) -> None:
+    scene.cut("c1", scene.leader)
+
+    async def script() -> None:
+        await scene.write_for(0.5)
+        scene.cut(scene.routes()[0], scene.leader)
+        await scene.write_for(1)
+
+    scene.play(script)
+
+    assert sorted(scene.routes()) == scene.followers
+
+
+@pytest.mark.parametrize("kind", [FromClient, ToClient])
+def test_writes_keep_their_order_when_messages_are_lost_between_the_nodes(scene: Scene, kind: type) -> None:
+    scene.cut("c1", scene.leader)
+    numbers = itertools.count(1)
+    for host in scene.world.hosts.values():
+        host.hears_only = lambda sender, message: type(message) is not kind or next(numbers) % 11 > 0
+
+    scene.play(lambda: scene.write_for(3))
+
+    assert any(write.attempts > 1 for write in scene.writes)
+
+
+def test_a_late_link_to_the_leader_is_avoided(scene: Scene) -> None:
+    scene.delay(scene.leader, 100)
+
+    scene.play(lambda: scene.write_for(3))
+
+    assert [route in scene.followers for route in scene.routes()] == [True]
+
+
+def test_distance_from_all_nodes_changes_no_route(scene: Scene) -> None:
+    for node in scene.world.names:
+        scene.delay(node, 200)
+
+    scene.play(lambda: scene.write_for(3))
+
+    assert (scene.routes(), {write.attempts for write in scene.writes}) == ([], {1})
+
+
+def test_a_link_that_fails_again_and_again_is_trusted_less(scene: Scene) -> None:
+    async def script() -> None:
+        for _ in range(3):
+            scene.cut("c1", scene.leader)
+            await scene.write_for(0.5)
+            scene.world.network.clear()
+            await scene.write_for(3)
+
+    scene.play(script)
+
+    assert scene.routes().count(scene.leader) == 1
+
+
+def test_more_than_a_window_of_commands_passes_without_a_second_copy(scene: Scene) -> None:
+    scene.cut("c1", scene.leader)
+
+    async def script() -> None:
+        scene.writes = [scene.client.begin(put(b"key", bytes(WINDOW_BYTES // 32))) for _ in range(100)]
+
+    scene.play(script)
+
+    assert {write.attempts for write in scene.writes} == {1}
