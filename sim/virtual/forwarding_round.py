@@ -7,11 +7,14 @@ once, and was its client's own."""
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
-from node.protocol import FromClient
+from consensus import wire
+from node.protocol import FromClient, FromLeader, Outcome
 from sim.faults.fault import MAX_NUMBER, Fault
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.clients.client import Client
 from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.healing import Healing, Stuck
 from sim.virtual.oracles.oracle import Violation
@@ -40,6 +43,9 @@ class ForwardingRound:
         world = self._world
         world.tell_phase("faults", "clients reach the leader only through followers")
         fault = world.inject(Fault(MAX_NUMBER - 3, OUT_OF_REACH, 0, 0, {"variant": "both"}))
+        for client in world.clients:
+            for node in world.names:
+                world.network.links[node, client.name].deliver = partial(self._check_receiver, client)
         self._check_progress()
         self._check_order()
         if len(world.clients) > 1:
@@ -47,6 +53,15 @@ class ForwardingRound:
             world.timeline.run(world.timeline.now + THEFT_US)
             self._check_progress()
         world.end_fault(fault)
+
+    def _check_receiver(self, client: Client, carried: tuple[Any, Any]) -> None:
+        """Deliver a message to a client, unless it has the results of another one."""
+        _, message = carried
+        reply = wire.decode(message.body) if type(message) is FromLeader else None
+        for other in self._world.clients:
+            if type(reply) is Outcome and reply.session == other.session and other is not client:
+                raise Violation("forwarded replies", f"a follower has sent results of {other.name} to {client.name}")
+        client.hear(carried)
 
     def _check_progress(self) -> None:
         world = self._world

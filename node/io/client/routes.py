@@ -75,7 +75,7 @@ class Routes:
             self._close_all("it is reachable directly")
 
     def _choose(self, now: float) -> None:
-        """Change the route at once if it is lost, and otherwise if another one has been better for long enough."""
+        """Change the route if another one has been better for long enough."""
         used = self._used
         direct_s = self._direct_delay_s(self._leader or "", now)
         current_s = direct_s if used is None else used.delay_s(now)
@@ -89,9 +89,15 @@ class Routes:
             self._beaten_since = math.inf
             return
         self._beaten_since = min(self._beaten_since, now)
-        wait_s = PATIENCE_S if used is None else self._stay_s
-        if current_s == math.inf or now - self._beaten_since >= wait_s:
+        if now - self._beaten_since >= self._wait_s(is_lost=current_s == math.inf):
             self._use(best, now)
+
+    def _wait_s(self, is_lost: bool) -> float:
+        """Return for how long another route must be better than the one in use."""
+        if self._used is None:
+            return 0.0 if is_lost else PATIENCE_S
+        # After a pause of the leader all tunnels are silent, and an unused one answers first.
+        return PATIENCE_S if is_lost else self._stay_s
 
     def close(self, carrier: Channel, reason: str) -> None:
         """End the tunnel through this connection, if there is one."""

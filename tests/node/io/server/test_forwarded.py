@@ -78,7 +78,7 @@ def detour(tmp_path: Path) -> Iterator[Detour]:
 @pytest.mark.process
 @pytest.mark.parametrize("informed", [["n1"], ["n2", "n3"]])
 async def test_a_revocation_holds_if_only_the_leader_or_only_the_followers_know_it(detour: Detour, informed: list[str]) -> None:
-    made, until = detour.made, int(time.time())
+    made, until = detour.made, time.time_ns() // 10**9
     async with detour.client() as client:
         await client.submit(put(b"key", b"before"))
 
