@@ -319,13 +319,15 @@ class IncomingConnections:
 
     async def _serve_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any]) -> str:
         """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. `role`: what
-        the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots). If the peer has an older
-        connection with the same role, that one is closed, because it has probably failed."""
+        the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If the peer has
+        an older connection with the same role, that one is closed, because it has probably failed."""
         older = self._peer_connections.get((peer, role))
         if older is not None:
             older.cancel()
         if role == "peer":
             self.formats.pop(peer, None)
+        else:
+            frames.pace = self._peer_pace  # clients decide how much arrives in tunnels, and heartbeats must not wait behind it
         with trio.CancelScope() as scope:
             self._peer_connections[peer, role] = scope
             try:
