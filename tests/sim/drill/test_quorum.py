@@ -76,7 +76,10 @@ PAXOS = '[cluster]\nprotocol = "sim.examples.paxos:Paxos"\n'
         ([fault("partition", 2, 9, pairs=["n1>outside"])], PAXOS, []),
         ([fault("partition", 2, 9, pairs=["n1>outside"])], PAXOS + STATED, [(2, 9)]),
         ([fault("partition", 2, 9, pairs=["n1>outside"], progress=False)], STATED, []),
-        ([fault("partition", 2, 9, pairs=MOST_OUT_OF_REACH)], "", []),
+        ([fault("partition", 2, 9, pairs=MOST_OUT_OF_REACH)], "", [(2, 9)]),
+        ([fault("partition", 2, 9, pairs=MOST_OUT_OF_REACH)], BFT, []),
+        # The members in reach could not pass writes on if n1 led.
+        ([fault("partition", 2, 9, pairs=[*MOST_OUT_OF_REACH, "n4>n1", "n1>n5"])], "", []),
         ([fault("rate", 2, 9, pairs=N3_ALONE)], "", [(2, 9)]),
         ([fault("rate", 2, 9, pairs=ALL_LINKS)], "", []),
         ([fault("rate", 2, 9, pairs=ALL_LINKS)], STATED, [(2, 9)]),
