@@ -128,7 +128,7 @@ class Routes:
             return math.inf
         link = channel.link
         overdue_s = 0.0 if link.slow else now - link.heard - self._settings.ping_ms / 1000
-        return max(link.ping_s, overdue_s)
+        return max(link.round_trip, overdue_s)
 
     def _needs_tunnels(self, leader: str, now: float) -> bool:
         direct_s = self._direct_delay_s(leader, now)
