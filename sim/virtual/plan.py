@@ -76,6 +76,8 @@ RAFT: Final[Mapping[str, Check]] = {
     "retain_bytes": _SIZE,
     "uncommitted_bytes": _ROOM,
     "commit_domains": _COUNT,
+    "pulse": _TIME,
+    "slow": _TIME,
 }
 BFT: Final[Mapping[str, Check]] = {
     "round": _SPAN,
