@@ -290,7 +290,7 @@ def cut_to(plan: Plan, end: int) -> Plan:
 def ended(plan: Plan, end: int) -> Plan:
     """Returns the plan with its fault phase ended at `end`. Then everything is repaired, and clients need not start a minimum
     number of operations. A plan that fails before `end` still fails at the same moment."""
-    return replace(cut_to(plan, min(end, plan.duration)), quorum=0, rounds=0, operations=0)
+    return replace(cut_to(plan, min(end, plan.duration)), quorum=0, rounds=0, sick_rounds=(), operations=0)
 
 
 def shorter(plan: Plan) -> Iterator[tuple[str, Plan]]:
@@ -299,6 +299,8 @@ def shorter(plan: Plan) -> Iterator[tuple[str, Plan]]:
         yield "no phase with only a majority healthy", replace(plan, quorum=0)
     for rounds in range(min(plan.rounds, 4)):
         yield f"{rounds} rounds with lasting faults", replace(plan, rounds=rounds)
+    for place, name in enumerate(plan.sick_rounds):
+        yield f"no sick round {name!r}", replace(plan, sick_rounds=plan.sick_rounds[:place] + plan.sick_rounds[place + 1 :])
     if plan.operations:
         yield "no minimum number of operations", replace(plan, operations=0)
     for share in (4, 2):
@@ -350,6 +352,8 @@ def plainer(plan: Plan) -> Iterator[tuple[str, Plan]]:
     for name in ("timing", "settings"):
         values: dict[str, int] = getattr(plan, name)
         for key in values:
+            if key == "pulse" and plan.sick_rounds:
+                continue  # these rounds cannot run without it
             changed = {name: {other: value for other, value in values.items() if other != key}}
             yield f"{key} as usual", replace(plan, **changed)
     for name in ("weather", "load"):
@@ -418,6 +422,6 @@ def size(plan: Plan) -> tuple[int, int, int, int]:
     """Returns the size of a plan: faults, nodes and clients, microseconds with faults, and settings that differ from the
     defaults."""
     odd = len(plan.timing) + len(plan.settings) + bool(plan.drift) + bool(plan.coded) + bool(plan.witnesses) + (plan.votes != 1)
-    odd += bool(plan.priorities) + plan.rounds
+    odd += bool(plan.priorities) + plan.rounds + len(plan.sick_rounds)
     odd += len(unusual(plan.weather)) + len(unusual(plan.load))
     return len(plan.schedule), plan.nodes + plan.clients, plan.duration + plan.quorum, odd

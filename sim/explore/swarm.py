@@ -18,12 +18,13 @@ from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS
+from sim.virtual.faults.leadership import MOVE_LEADER
 from sim.virtual.faults.links import LIMP
 from sim.virtual.faults.members import MEMBERS, is_sound
 from sim.virtual.faults.older_disk import OLDER_DISK
 from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
-from sim.virtual.plan import LinkProperties, Load, Plan
+from sim.virtual.plan import SICK_ROUNDS, LinkProperties, Load, Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.streams import Streams
 
@@ -51,6 +52,10 @@ MIXED_SHARE: Final = 0.15
 commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
 hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
 ROUNDS: Final = 4
+PULSES_SHARE: Final = 0.1
+"""Share of Raft's runs with the rule for slow leaders. Its pulses make a run take about twice as long."""
+SICK_ROUNDS_SHARE: Final = 0.4
+"""Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 _WITH_STRATEGY: Final = "byzantine "
@@ -104,10 +109,13 @@ def budget(nodes: int) -> int:
     return (nodes - 1) // 2
 
 
-def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHARE) -> Plan:
+def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHARE, pulses_share: float = PULSES_SHARE) -> Plan:
     """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
     used."""
-    return with_machine(_draw(seed, options, mixed_share))
+    plan = _draw(seed, options, mixed_share)
+    if _may_have_pulses(options, plan.nodes):
+        plan = _with_pulses(plan, pulses_share)
+    return with_machine(plan)
 
 
 def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
@@ -200,7 +208,13 @@ def drawable(options: Options) -> list[str]:
         found.append(MEMBERS)
     if _all_faults(options, nodes):
         found.append(OLDER_DISK)
+    if _may_have_pulses(options, nodes):
+        found.append(MOVE_LEADER)
     return found
+
+
+def _may_have_pulses(options: Options, nodes: int) -> bool:
+    return options.protocol == "raft" and _all_faults(options, nodes) and not options.themes
 
 
 def _all_faults(options: Options, nodes: int) -> bool:
@@ -309,6 +323,30 @@ def _with_limp(plan: Plan, topology: Topology) -> Plan:
     return replace(plan, schedule=_in_order(*plan.schedule, fault))
 
 
+def _with_pulses(plan: Plan, share: float) -> Plan:
+    """In a share of the runs, switch on the rule for slow leaders, and give it work among the other faults."""
+    rng = Streams(plan.seed).fresh("health")
+    if rng.random() >= share:
+        return plan
+    # At a real node's 150 ms, most faults would be over before the rule acts.
+    timing = {"pulse": rng.choice((40_000, 50_000, 70_000)), "slow": rng.choice((0, 1_000, 8_000, 8_000, 8_000))}
+    if rng.random() < SICK_ROUNDS_SHARE:
+        # On links with much jitter, a lower margin than the default may rightly call a healthy node slow.
+        timing |= {"slow": 8_000 if timing["slow"] else 0, "settle": 300_000}
+        plan = replace(plan, sick_rounds=tuple(rng.sample(SICK_ROUNDS, 2)))
+
+    topology = Topology(plan.node_names, (), ())
+    limp = {**KINDS[LIMP].draw(rng, topology), "node": "leader", "late": rng.choice((20_000, 50_000, 90_000))}
+    wanted = [(LIMP, limp)]
+    if rng.random() < 0.5:
+        wanted.append((MOVE_LEADER, KINDS[MOVE_LEADER].draw(rng, topology)))
+    faults = []
+    for number, (kind, params) in enumerate(wanted, _unused_number(plan)):
+        at = CALM_US + rng.randrange((WINDOWS - 1) * SPAN_US)
+        faults.append(Fault(number, kind, at, at + SPAN_US, params))
+    return replace(plan, timing={**timing, **plan.timing}, schedule=_in_order(*plan.schedule, *faults))
+
+
 def _with_lonely_hub(plan: Plan) -> Plan:
     """In a share of the runs, add two partitions. The first cuts the link between the leader and one follower, the hub. The
     second leaves only the links between the hub and the other followers."""
@@ -373,11 +411,11 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 
 
 def _allowed(topology: Topology, options: Options) -> list[str]:
-    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members,
-    older disks and limping nodes are among them only if the user asks for these kinds."""
+    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members or
+    the leader, older disks and limping nodes are among them only if the user asks for these kinds."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
-        known = [name for name in known if name not in (MEMBERS, OLDER_DISK, OUT_OF_REACH)]
+        known = [name for name in known if name not in (MEMBERS, MOVE_LEADER, OLDER_DISK, OUT_OF_REACH)]
     if not options.kinds:
         known = [name for name in known if name not in (LIMP, *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:

@@ -423,6 +423,10 @@ ENTRIES: Final = (
         variants=LIMPS, note="Campaigns add this fault to 5 % of their runs",
     ),
     Entry(
+        "move leader", "members", "an operator moves the leadership to random nodes (Raft only)",
+        params={"pace": required(PACE, "time between two requests")}, note="Campaigns add this fault to 5 % of their runs",
+    ),
+    Entry(
         twins.KIND, "process", "a node runs twice under the same key, while partitions change",
         params={
             "node": NAME,

@@ -32,6 +32,8 @@ MAX_NODES: Final = 31
 MAX_CLIENTS: Final = 64
 MAX_SEED: Final = (1 << 64) - 1
 MAX_BYTES: Final = 1 << 40
+SICK_ROUNDS: Final = ("leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader")
+"""The kinds of rounds in `sim.virtual.sick_rounds`."""
 
 _TIME: Final = Whole(0, MAX_US)
 _SPAN: Final = Whole(1, MAX_US)
@@ -222,6 +224,8 @@ class Plan:
     """The priorities of the first nodes as leaders (Raft only, `node.settings.Settings.priority`)."""
     rounds: Annotated[int, Whole(0, 1_000)] = 0
     """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
+    sick_rounds: tuple[Annotated[str, one_of(*SICK_ROUNDS)], ...] = ()
+    """The rounds with slow nodes that follow (Raft only, `sim.virtual.sick_rounds`). They need a `pulse` in `timing`."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -314,6 +318,8 @@ def _check(plan: Plan, reader: Reader) -> None:
     for name, value, usual in (("votes", plan.votes, 1), ("priorities", list(plan.priorities), []), ("rounds", plan.rounds, 0)):
         if value != usual and not raft:
             reader.problem(name, f"{shown(value)}: only with the protocol raft")
+    if plan.sick_rounds and not (raft and plan.timing.get("pulse")):
+        reader.problem("sick_rounds", "only with the protocol raft, and with a timing.pulse above 0, such as 50000")
     for place, one in enumerate(plan.schedule):
         reader.check(_TIME, one.until, f"schedule[{place}].until")
     timing, checks = TIMINGS.get(plan.protocol, (dict, dict.fromkeys(plan.timing, Whole(-MAX_BYTES, MAX_BYTES))))

@@ -3,7 +3,8 @@
 `World(plan, oracles).run()` depends only on the plan and the code: the same plan gives the same `RunResult.trace_hash` in any
 process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
 nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
-state. (`sim.virtual.healing` has the last two parts. Between them, a plan may have `sim.virtual.lasting_rounds`.)
+state. (`sim.virtual.healing` has the last two parts. Between them, a plan may have `sim.virtual.lasting_rounds` and
+`sim.virtual.sick_rounds`.)
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
+from sim.virtual.sick_rounds import SickRounds
 from sim.virtual.timeline import Clock, Timeline
 from sim.virtual.trace import Trace
 
@@ -128,6 +130,8 @@ class World(BaseWorld):
             if self.plan.rounds:
                 LastingRounds(self).run()
                 self._make_all_members()
+            if self.plan.sick_rounds:
+                SickRounds(self).run()
             if healing.divergence_has_spread() and healing.divergence_is_detected():
                 return
             if not healing.check_full_recovery():

@@ -218,6 +218,7 @@ class BusyPlans:
             operations=0,
             quorum=base.quorum if lasting else 0,
             rounds=min(base.rounds, 1) if lasting else 0,
+            sick_rounds=(),
             clients=min(base.clients, CLIENTS),
             load=replace(base.load, beat=0, pause=rng.choice(PAUSES), wander=0.3, sleep=0.0),
             settings={**base.settings, "snapshot_bytes": rng.choice(SNAPSHOT_BYTES), "digest": DIGEST_US},

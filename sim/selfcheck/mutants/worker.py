@@ -248,7 +248,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     faults that happen again and again. Each entry has a `kind`, the approximate time from one beginning to the next (`every`),
     the approximate duration (`lasts`), both in microseconds, and `params`. If a parameter is a list, one of its values is drawn.
     """
-    from sim.explore.swarm import MIXED_SHARE, Options, draw
+    from sim.explore.swarm import Options, draw
 
     options = Options(
         protocol=protocol,
@@ -259,7 +259,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
         members=focus.get("members", False),
     )
     restricts = bool(focus.keys() - {"title", "machine"})
-    plan = draw(seed, options, 0.0 if restricts else MIXED_SHARE)
+    plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0) if restricts else draw(seed, options)
     if restricts:  # it names the unusual quorums that it wants; its faults might leave no others
         timing = {name: value for name, value in plan.timing.items() if name != "commit_domains"}
         plan = dataclasses.replace(plan, witnesses=0, votes=1, timing=timing)

@@ -7,7 +7,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus.quorum import max_witnesses
-from node.protocol import ChangeMembers, MembersAnswer
+from node.protocol import ChangeMembers, MembersAnswer, MoveLeadership
 from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
@@ -21,8 +21,8 @@ MEMBERS: Final = "members"
 
 
 class Operator:
-    """A client that may change the members. It sends its requests directly to a process, without a network. `life`: the number of
-    that process (`Host.life`)."""
+    """A client that may change the members and the leader. It sends its requests directly to a process, without a network.
+    `life`: the number of that process (`Host.life`)."""
 
     closed = forgotten = False
 
@@ -38,6 +38,10 @@ class Operator:
         if replica is not None:
             seen = list(replica.core.observe().membership)
             self._host.hear_client((self, ChangeMembers(1, wanted, seen)))
+
+    def choose_leader(self, successor: str) -> None:
+        """Ask the node to hand over to `successor`."""
+        self._host.hear_client((self, MoveLeadership(1, successor)))
 
     def pass_on(self, message: Any, replica: Replica, local: int) -> None:
         """Called in the node's next turn: pass the request to its replica."""
