@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from consensus.core import NEVER, NodeId
-from consensus.raft.pulses import Estimates, Link, remember
+from consensus.raft.pulses import WINDOW, Estimates, Link, remember
 
 MESSAGE_BYTES: Final = 64
 """About what a message needs on the wire besides its entries."""
@@ -27,7 +27,7 @@ LONGEST_PAUSE: Final = 64
 class Rehearsal:
     """The attempts of one follower. `passed` holds until `reset`."""
 
-    __slots__ = ("_allowed", "_pause", "_received", "_sent_at", "_wait", "passed", "received_bytes")
+    __slots__ = ("_allowed", "_awaited", "_pause", "_received", "_sent_at", "_unloaded", "_wait", "passed", "received_bytes")
 
     def __init__(self) -> None:
         self.received_bytes = 0
@@ -36,12 +36,15 @@ class Rehearsal:
         self._allowed = 0  # by how many microseconds the padding may lengthen a round trip
         self.passed = False
         self._sent_at = NEVER
+        self._unloaded: dict[NodeId, int] = {}  # follower -> the shortest round trip since `reset`
+        self._awaited = 0  # for how many more pulses the echoes of the latest attempt are awaited
         self._wait = 0
         self._pause = PADDED_PULSES
 
     def reset(self) -> None:
         """Forget all attempts, because the leader is no longer slow, or is another one."""
         self.passed, self._sent_at, self._wait, self._pause = False, NEVER, 0, PADDED_PULSES
+        self._unloaded = {}
 
     def tick(self, node: NodeId, followers: Mapping[NodeId, Link], estimates: Estimates) -> None:
         """Look at the echoes of the latest attempt. Called before each pulse."""
@@ -51,10 +54,19 @@ class Rehearsal:
             return
         delays = {}
         for peer, link in followers.items():
+            # The latest round trips may all have waited behind the padding.
+            self._unloaded[peer] = min(link.shortest(), self._unloaded.get(peer, NEVER))
             took = link.round_trip_of(self._sent_at)
             if took != NEVER:
-                delays[peer] = took - link.shortest()
-        self.passed = estimates.quorum_time(node, delays) <= self._allowed
+                delays[peer] = took - self._unloaded[peer]
+        delay = estimates.quorum_time(node, delays)
+        self.passed = delay <= self._allowed
+        if delay != NEVER:
+            self._awaited = 0
+        elif self._awaited:
+            # The padding holds up the pulses behind it. Without a rest, the attempts would make this server look slow itself.
+            self._awaited -= 1
+            self._wait += WINDOW
 
     def padding(self, interval: int, round_trip: int, now: int) -> bytes:
         """Begin an attempt if one is due, and return the padding for the pulse at `now`. `interval`: between two pulses.
@@ -66,6 +78,6 @@ class Rehearsal:
         self._pause = min(2 * self._pause, LONGEST_PAUSE)
         bytes_a_pulse = max(sum(self._received) // len(self._received), 1)
         size = min(PADDED_PULSES * bytes_a_pulse, MAX_PADDING_BYTES)
-        self._sent_at = now
+        self._sent_at, self._awaited = now, WINDOW
         self._allowed = interval * size // bytes_a_pulse // HEADROOM
         return bytes(size)

@@ -4,6 +4,7 @@ import heapq
 import itertools
 import random
 from collections import defaultdict
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +12,8 @@ from consensus import wire
 from consensus.core import EntryKind, Out
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import Echo, Pulse
+from consensus.raft.pulses import WINDOW, Link
+from consensus.raft.rehearsal import Rehearsal
 
 MS, SECOND = 1000, 1_000_000
 
@@ -110,6 +113,31 @@ def test_nothing_moves_and_nobody_is_reported_if_all_are_equally_sick(sickness, 
 
     assert cluster.leaders == ["n1"]
     assert cluster.slow() == []
+
+
+def test_followers_that_test_their_narrow_links_do_not_make_each_other_look_slow():
+    cluster = Cluster("AABBC")
+
+    cluster.us_a_byte.update(dict.fromkeys(cluster.cores, 35))  # the leader's links are three quarters full
+    for _ in range(16):
+        cluster.run(0.5)
+
+        assert cluster.slow() == []
+
+
+def test_a_failed_rehearsal_does_not_pass_when_all_later_pulses_are_just_as_late():
+    rehearsal, link = Rehearsal(), Link()
+    estimates = SimpleNamespace(quorum_time=lambda node, delays: delays["n3"])
+
+    for pulse in range(WINDOW + 1):
+        now = pulse * 150 * MS
+        if pulse == 1:
+            rehearsal.padding(150 * MS, MS, now)
+        link.sent(now)
+        link.echoed(now, now + (140 * MS if pulse else MS))
+        rehearsal.tick("n2", {"n3": link}, estimates)
+
+    assert not rehearsal.passed
 
 
 def test_a_leader_that_has_always_been_far_away_is_not_slow():
