@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from consensus.raft import Timing
+from node.settings import Settings
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.members import Operator
 from sim.virtual.faults.sickness import LATE, SICKNESSES, SLOW_DISK, STEADY, Sickness
@@ -21,7 +22,8 @@ from sim.virtual.oracles.raft_sickness import SlowLeaders
 
 JUDGED: Final = "sick rounds judged"
 SKIPPED: Final = "sick rounds skipped"
-"""Counters in `RunResult.notes`. A round is skipped if the cluster cannot do without the nodes that would be sick."""
+"""Counters in `RunResult.notes`. A round is skipped if nothing can be demanded in it, mostly because the cluster cannot do
+without the nodes that would be sick."""
 WARM_UP_PULSES: Final = 10
 """The nodes measure their healthy links for this long. What is slow from the start counts as distance."""
 UNSTEADY_REACTIONS: Final = 3
@@ -80,8 +82,13 @@ class SickRounds:
         world, oracle = self._world, self._oracle
         self._healing.heal()
         self._healing.wait_for_lost_entries()
+        for host in world.hosts.values():
+            # A snapshot needs several syncs in a row. On a slow disk, they take so long that even plain Raft changes its leader.
+            host.settings = replace(host.settings, snapshot_bytes=Settings().snapshot_bytes)
         pause = (oracle.pulse_us, 2 * oracle.pulse_us)
-        first = world.clients[0]
+        first, *others = world.clients
+        for client in others:
+            client.load = replace(client.load, beat=0, batch=1)  # a burst would block a narrow link for an election timeout
         first.load = replace(first.load, pause=pause, beat=0, batch=1, queries=0.0, wander=0.0, hang_ups=0.0, sleep=0.0)
         first.act_once()
 
@@ -144,13 +151,14 @@ class SickRounds:
         return True
 
     def _full_links(self) -> bool:
-        """The same holds if all links are equally narrow, although only those of the leader are nearly full."""
+        """The same holds if all links are equally narrow, although only those of the leader are full."""
         leader, oracle = self._begin(), self._oracle
-        bytes_per_s = self._sickness.measure_bytes_per_s(leader, oracle.reaction_us // 2) * 5 // 4
+        if not self._can_spare([leader]):
+            return False
+        bytes_per_s = self._sickness.measure_bytes_per_s(leader, oracle.reaction_us // 2)
         self._sickness.limit(self._left(), bytes_per_s)
-        oracle.expect(f"each node can send {bytes_per_s} bytes a second", suspects=[])
-        oracle.demand_rest([leader], oracle.reaction_us)
-        return True
+        oracle.expect(f"each link carries {bytes_per_s} bytes a second", suspects=[])
+        return oracle.demand_rest_while_heard(leader, oracle.reaction_us)
 
     def _distant_leader(self) -> bool:
         """A node that has always been far away is not slow. If an operator chooses it, it leads whatever the priorities."""

@@ -25,8 +25,8 @@ SICKNESSES: Final = (*STEADY, NARROW, LOSSY)
 
 COST_US: Final = (45_000, 60_000)
 """The range of what a steady sickness adds to a round trip, a sync or a turn."""
-NARROW_BYTES_PER_S: Final = 2_000
-"""The rate of a narrow link, which is less than even an idle leader sends."""
+NARROW_BYTES_PER_S: Final = 1_200
+"""The rate of a narrow link. It carries a heartbeat in time, but not all that a leader sends."""
 LOSS: Final = 0.3
 """The share of packets that a lossy link loses."""
 _UNLIMITED_BYTES_PER_S: Final = 1_000_000
@@ -61,20 +61,20 @@ class Sickness:
                     self._shape(link, self._shaper_for(kind))
 
     def limit(self, nodes: Sequence[str], bytes_per_s: int) -> None:
-        """Limit what each of these nodes sends to all of its peers together."""
+        """Limit the rate of each link from these nodes to their peers."""
         for name in nodes:
-            shaper = Shaper(self._count)
-            shaper.limit(_LABEL, bytes_per_s)
             for link in self._world.hosts[name].sender.links.values():
+                shaper = Shaper(self._count)
+                shaper.limit(_LABEL, bytes_per_s)
                 self._shape(link, shaper)
 
     def measure_bytes_per_s(self, name: str, duration_us: int) -> int:
-        """Let a healthy cluster run for a while, and return the rate at which a node has sent to its peers."""
+        """Let a healthy cluster run for a while, and return the mean rate of the links from a node to its peers."""
         self._counted_bytes = 0
         self.limit([name], _UNLIMITED_BYTES_PER_S)
         self._world.timeline.run(self._world.timeline.now + duration_us)
         self.cure()
-        return self._counted_bytes * 1_000_000 // duration_us
+        return self._counted_bytes * 1_000_000 // duration_us // (len(self._world.names) - 1)
 
     def cure(self) -> None:
         """Make all nodes healthy. Messages and syncs that were held back go on at once."""

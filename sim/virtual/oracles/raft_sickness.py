@@ -9,7 +9,9 @@ from collections.abc import Callable, Sequence
 from statistics import median_low
 from typing import Final, NoReturn
 
+from consensus.core import CoreView
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Violation
 
 NAME: Final = "slow leaders"
@@ -60,6 +62,23 @@ class SlowLeaders:
         world = self._world
         if self._watch(lambda: world.leader() not in (None, *among), duration_us):
             self._violated(f"{world.leader()} has taken the leadership, which should stay with {' or '.join(among)}")
+
+    def demand_rest_while_heard(self, leader: str, duration_us: int) -> bool:
+        """Like `demand_rest`, but returns False if a node's election timeout passes. The leader may then change in plain Raft,
+        too. A planned change cannot pass for that, because it skips the pre-votes."""
+        world, timed_out = self._world, False
+
+        def changed(host: Host, view: CoreView) -> None:
+            nonlocal timed_out
+            if view.role == "precandidate":
+                timed_out, self._suspects = True, world.names
+
+        world.observers.changed.append(changed)
+        self._watch(lambda: timed_out or world.leader() not in (None, leader), duration_us)
+        world.observers.changed.remove(changed)
+        if not timed_out:
+            self.demand_rest([leader], 0)
+        return not timed_out
 
     def demand_reports(self, nodes: Sequence[str]) -> None:
         """Exactly these nodes must soon be reported as slow."""
