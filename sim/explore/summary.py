@@ -23,7 +23,7 @@ from sim.explore.machines import family
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
-from sim.virtual import subjects
+from sim.virtual import sick_rounds, subjects
 from sim.virtual.plan import Plan
 from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
@@ -32,6 +32,8 @@ EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
 EXITS: Final[Mapping[str, int]] = {OK: EXIT_OK, VIOLATION: EXIT_VIOLATION, LIVENESS: EXIT_LIVENESS, CRASH: EXIT_CRASH}
 """Outcome of a run -> exit code."""
 
+MANY_SICK_ROUNDS: Final = 30
+"""If this many rounds with sick nodes were skipped, some must also have been judged."""
 MIN_RANKING_SEEDS: Final = 5
 """Of so many ranking seeds, one must reach the oracle. A single run may end earlier, for example because it has lost a quorum."""
 
@@ -167,6 +169,8 @@ class Summary:
             reasons.append("no operation was ever acknowledged")
         if self.machines["ranking"] >= MIN_RANKING_SEEDS and not self.notes[ANSWERS_JUDGED]:
             reasons.append("no answer of the ranking machine was ever judged")
+        if self.notes[sick_rounds.SKIPPED] >= MANY_SICK_ROUNDS and not self.notes[sick_rounds.JUDGED]:
+            reasons.append("no round with sick nodes was ever judged")
         if self.drawn and not any(self.effects.values()):
             reasons.append("no fault ever had an effect")
         if not self.drawn and menu(self.request.drawn_from):

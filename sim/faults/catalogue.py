@@ -420,7 +420,7 @@ ENTRIES: Final = (
             "variant": required(one_of(*LIMPS), "the direction"),
             "late": required(PACE, "by how much"),
         },
-        variants=LIMPS, note="Campaigns add this fault to 5 % of their runs",
+        variants=LIMPS, note="Campaigns add this fault to 5 % of their runs, and to those with Raft's rule for slow leaders",
     ),
     Entry(
         "move leader", "members", "an operator moves the leadership to random nodes (Raft only)",

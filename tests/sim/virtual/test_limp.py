@@ -36,5 +36,5 @@ def test_a_limping_raft_leader_stays_and_delays_every_write_but_a_follower_does_
 
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_some_runs_of_a_campaign_have_a_limping_node(protocol: str) -> None:
-    plans = [draw(seed, Options(protocol=protocol)) for seed in range(100)]
+    plans = [draw(seed, Options(protocol=protocol), pulses_share=0.0) for seed in range(100)]
     assert 0 < sum(any(fault.kind == "limp" for fault in plan.schedule) for plan in plans) < 15
