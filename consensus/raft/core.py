@@ -206,6 +206,7 @@ class RaftCore:
             self.acknowledgements.remind_all(out)
             self._campaign(self.election.campaign, now, out)
         if now >= self.health.deadline and self.health.tick(now, out):
+            sometimes("a follower takes over from a slow leader without being asked")
             self._campaign(self.election.succeed, now, out)
         for token in self._requested_barriers.late(now):
             sometimes("a read barrier is given up: the leader does not answer")

@@ -23,6 +23,7 @@ from dataclasses import replace
 from typing import Final
 
 from consensus.core import NEVER, NodeId, Out
+from consensus.marks import sometimes
 from consensus.raft.election import Election
 from consensus.raft.messages import Echo, Pulse
 from consensus.raft.persistent import PersistentState
@@ -232,6 +233,7 @@ class Health:
         if is_second_choice and self._ready_for <= SECOND_CHOICE_PULSES:
             return
         if self._peers[leader].is_slower:
+            sometimes("a follower offers to take over from a slow leader")
             self._offers += 1
             own.replaces = leader
             self._replacements.offered(own.term, sick_domain)
