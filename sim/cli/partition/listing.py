@@ -15,8 +15,8 @@ from sim.faults.catalogue import IN_PLANS
 from sim.scenario import scenario
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
-from sim.virtual.observers import Observer
 from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.raft_sickness import SlowLeaders
 from sim.virtual.oracles.slots import OneValuePerSlot
 from sim.virtual.oracles.standard import STANDARD
 
@@ -31,14 +31,14 @@ def _faults() -> dict[str, str]:
     return found
 
 
-def _description(kind: type[Observer]) -> str:
+def _description(kind: type) -> str:
     return " ".join((kind.__doc__ or "").split())
 
 
 def _oracles() -> dict[str, str]:
     own = [kind for name in ("raft", "bft") for kind in subjects.protocol(name).oracles]
     own += [SignedLog, OneValuePerSlot]  # those of a Byzantine plugin
-    return {kind.name: _description(kind) for kind in (*STANDARD, *own)}
+    return {kind.name: _description(kind) for kind in (*STANDARD, *own)} | {SlowLeaders.name: _description(SlowLeaders)}
 
 
 def _protocols() -> dict[str, str]:

@@ -1,6 +1,8 @@
 """The oracle for Raft's rule against slow leaders. It knows which nodes `sim.virtual.sick_rounds` has made sick, and sees what an
 operator sees: who leads, what each node's status says, and how long writes take. It uses neither the rule's state nor its
 constants.
+
+Each `demand` method lets the cluster run, and raises Violation if it does not behave as demanded.
 """
 
 from __future__ import annotations
@@ -14,9 +16,8 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Violation
 
-NAME: Final = "slow leaders"
 REACTION_PULSES: Final = 35
-"""The rule notices a steady sickness, or its end, within this many pulses. With a node's default settings, that is five seconds."""
+"""The rule notices a steady sickness, or its end, within this many pulses. On a real node, that is about five seconds."""
 ELECTION_US: Final = 500_000
 """The time for the election that follows, which does not depend on the pulses."""
 FULL_RATE_PEERS: Final = 8
@@ -26,8 +27,10 @@ WRITES: Final = 15
 
 
 class SlowLeaders:
-    """Each `demand` method lets the cluster run, and raises Violation if it does not behave as demanded. Meanwhile, only the
-    `suspects` may be reported as slow. Times are in microseconds."""
+    """In rounds in which slowness is the only fault, a sick leader is soon replaced by a healthy node, no other leader is, and no
+    healthy node is reported as slow."""
+
+    name = "slow leaders"
 
     def __init__(self, world: BaseWorld) -> None:
         self._world = world
@@ -37,7 +40,7 @@ class SlowLeaders:
         self._situation = ""
 
     def expect(self, situation: str, suspects: Sequence[str]) -> None:
-        """Note that the faults have changed. `situation` describes them."""
+        """Note that the faults have changed. `situation` describes them. From now on, only `suspects` may be reported as slow."""
         self._situation, self._suspects = situation, suspects
         self._world.tell_phase("quorum", situation)
 
@@ -121,4 +124,4 @@ class SlowLeaders:
         return sorted(found)
 
     def _violated(self, text: str, *nodes: str) -> NoReturn:
-        raise Violation(NAME, f"{text} ({self._situation})", nodes)
+        raise Violation(self.name, f"{text} ({self._situation})", nodes)
