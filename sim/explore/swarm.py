@@ -53,7 +53,7 @@ commits in several power domains, a node with several votes, and priorities. Wit
 hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
 ROUNDS: Final = 4
 PULSES_SHARE: Final = 0.1
-"""Share of Raft's runs with the rule for slow leaders. Its pulses make a run take about twice as long."""
+"""Share of Raft's runs with the rule for slow leaders. Its pulses make a run take up to twice as long."""
 SICK_ROUNDS_SHARE: Final = 0.4
 """Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
@@ -336,7 +336,8 @@ def _with_pulses(plan: Plan, share: float) -> Plan:
         plan = replace(plan, sick_rounds=tuple(rng.sample(SICK_ROUNDS, 2)))
 
     topology = Topology(plan.node_names, (), ())
-    limp = {**KINDS[LIMP].draw(rng, topology), "node": "leader", "late": rng.choice((20_000, 50_000, 90_000))}
+    # With the longest delay, the leader answers an offer so late that the follower takes over without being asked.
+    limp = {**KINDS[LIMP].draw(rng, topology), "node": "leader", "late": rng.choice((20_000, 60_000, 160_000))}
     wanted = [(LIMP, limp)]
     if rng.random() < 0.5:
         wanted.append((MOVE_LEADER, KINDS[MOVE_LEADER].draw(rng, topology)))
