@@ -29,7 +29,7 @@ from sim.virtual.network import Network
 from sim.virtual.observers import Observer, Observers
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
-from sim.virtual.plan import Plan
+from sim.virtual.plan import SICK_ROUNDS, Plan
 from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
 from sim.virtual.sick_rounds import SickRounds
 from sim.virtual.timeline import Clock, Timeline
@@ -62,6 +62,8 @@ class World(BaseWorld):
         Raises SubjectError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
         self.check_faults(plan.schedule)
+        if plan.sick_rounds and not (plan.timing.get("pulse") and set(plan.sick_rounds) <= set(SICK_ROUNDS)):
+            raise subjects.SubjectError(f"sick_rounds need a timing.pulse above 0, and their kinds are {', '.join(SICK_ROUNDS)}")
         # Create one core only to check the options. Invalid ones would otherwise look like nodes that cannot start.
         self.protocol.core(self.names[0], self.names, Random(0), plan)
         self.observers = Observers([oracle(self) for oracle in oracles])

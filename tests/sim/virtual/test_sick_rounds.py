@@ -12,6 +12,7 @@ from sim.faults.fault import Fault, ScheduleError
 from sim.virtual.plan import SICK_ROUNDS, Plan, dumps, loads
 from sim.virtual.result import OK
 from sim.virtual.sick_rounds import JUDGED, SKIPPED
+from sim.virtual.subjects import SubjectError
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation
@@ -61,6 +62,11 @@ def test_pulses_only_add_to_what_a_seed_draws():
         assert all(fault in pulsed.schedule for fault in plain.schedule)
         assert plain.timing.items() < pulsed.timing.items()
         assert replace(pulsed, schedule=plain.schedule, timing=plain.timing, sick_rounds=()) == plain
+
+
+def test_a_world_refuses_rounds_without_pulses():
+    with pytest.raises(SubjectError, match="pulse"):
+        observed(Plan(1, sick_rounds=("leader",)))
 
 
 def test_a_plan_stays_valid_while_it_shrinks():
