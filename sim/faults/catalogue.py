@@ -420,7 +420,11 @@ ENTRIES: Final = (
             "variant": required(one_of(*LIMPS), "the direction"),
             "late": required(PACE, "by how much"),
         },
-        variants=LIMPS, note="Campaigns add this fault to 5 % of their runs",
+        variants=LIMPS, note="Campaigns add this fault to 5 % of their runs, and to those with Raft's rule for slow leaders",
+    ),
+    Entry(
+        "move leader", "members", "an operator moves the leadership to random nodes (Raft only)",
+        params={"pace": required(PACE, "time between two requests")}, note="Campaigns add this fault to 5 % of their runs",
     ),
     Entry(
         twins.KIND, "process", "a node runs twice under the same key, while partitions change",
