@@ -207,6 +207,8 @@ class CoreView:
     """On a Raft leader: in how many of these domains an entry must be on disk to be committed."""
     round_trips: dict[NodeId, int] = field(default_factory=dict)
     """Peer that answers -> the shortest recent round trip to it, in microseconds. Empty if the core does not measure them."""
+    stands_aside: bool = False
+    """Without a leader: this node accepts writes, but is so slow that clients should prefer another."""
 
 
 class Out:

@@ -379,7 +379,7 @@ class QueryRefused:
 @dataclass(slots=True)
 class Leader:
     """Sent to every client when it connects, and when this node learns of a new leader or of other members. So clients need not
-    poll."""
+    poll. A BFT member names itself, or nobody while it is slow."""
 
     leader: str | None
     term: int

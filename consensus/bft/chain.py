@@ -93,13 +93,16 @@ def extend(
         domains = founding_domains(committee, timing)
     elif consents:
         domains = committee.domain_numbers()
-    inherited = _inherited_rotation(parent, domains, consents, timing)
+    inherited = _inherited_rotation(parent, domains, consents, bool(timing.probation_from_start), timing)
     return _child(parent, justify, round, author, batches, committee, timing, inherited)
 
 
-def _inherited_rotation(parent: Block, domains: tuple[int, ...], consents: tuple[bytes, ...], timing: Timing) -> Rotation | None:
+def _inherited_rotation(
+    parent: Block, domains: tuple[int, ...], consents: tuple[bytes, ...], probation: bool, timing: Timing
+) -> Rotation | None:
     """Return the rotation of a child of `parent`, before its skipped turns are counted. `domains`: those to which the child
-    switches if the chain has not switched yet; empty if it does not. Raises ValueError if consents are missing."""
+    switches if the chain has not switched yet; empty if it does not. `probation`: whether the child has probation if it is the
+    first block. Raises ValueError if consents are missing."""
     before = parent.rotation
     if before is not None:
         if before.probation or not consents:
@@ -114,7 +117,7 @@ def _inherited_rotation(parent: Block, domains: tuple[int, ...], consents: tuple
         sometimes("a running cluster switches to the schedule that follows the domains")
     if len(domains) != len(parent.standing):
         raise ValueError(f"it has {len(domains)} power domains for {len(parent.standing)} members")
-    return Rotation(domains, max(timing.exile, 1), (0,) * len(domains), consents)
+    return Rotation(domains, max(timing.exile, 1), (0,) * len(domains), consents, probation and parent.height == 0)
 
 
 def _require_all(consents: tuple[bytes, ...], parent: Block) -> None:
@@ -196,9 +199,9 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
         if (justify.round, justify.block) != (parent.round, parent.digest):
             return f"its certificate, of round {justify.round}, is not its parent's, of round {parent.round}"
         batches = list(zip(block.payload, sizes, strict=True))
-        # The domains of a switch are the block's, not this node's: every member must accept a certified chain.
+        # The block says what it switches to, not this node's settings: every member must accept a certified chain.
         claimed = block.rotation or Rotation((), 0, ())
-        inherited = _inherited_rotation(parent, claimed.domains, claimed.consents, timing)
+        inherited = _inherited_rotation(parent, claimed.domains, claimed.consents, claimed.probation, timing)
         expected = _child(parent, block.justify, block.round, block.author, batches, committee, timing, inherited)
     except ValueError as error:
         return str(error)

@@ -22,7 +22,8 @@ reads      read barriers
 rejoining  lets a member sign again after it has lost its disk
 withheld   fetches a block that its leader has kept from this node
 attendance finds the members that take no part, for alarms
-slowness   finds the members that are much slower than the others, for alarms
+health     compares the members' response times, so that a slow one can give up its turns
+slowness   finds the members whose turns cost much time, for alarms
 switch     brings the schedule of leaders that follows the power domains (`rotation`) into the chain
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
@@ -40,6 +41,7 @@ from consensus.bft.attendance import Attendance
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
+from consensus.bft.health import Health
 from consensus.bft.ledger import Ledger
 from consensus.bft.mempool import Check, Mempool, accept_all
 from consensus.bft.messages import (
@@ -50,6 +52,8 @@ from consensus.bft.messages import (
     Certificates,
     CheckpointVote,
     Consent,
+    Probe,
+    ProbeReply,
     Proposal,
     ReadReply,
     ReadRequest,
@@ -142,6 +146,7 @@ class BftCore:
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self.attendance = Attendance(node, committee, keys, timing)
         self._slowness = Slowness(node, committee, timing, self.pacemaker, self._pacing)
+        self._health = Health(ledger)
         self._withheld = Withheld(ledger, self.sync, self.leader)
         self._switch = Switch(node, committee, keys, timing)
         self._handlers: dict[type, Handler] = {
@@ -157,6 +162,8 @@ class BftCore:
             ReadReply: self._on_read_reply,
             CheckpointVote: self._on_checkpoint_vote,
             Consent: self._switch.on_consent,
+            Probe: self._health.on_probe,
+            ProbeReply: self._health.on_reply,
         }
 
     @property
@@ -202,6 +209,7 @@ class BftCore:
         self._voter.resend(out)
         self._count_own(now, out)
         self._mempool.set_deadline(now)
+        self._health.start(now)
         self.ledger.transfer.update_deadline(now)
         self._after(now, out)
 
@@ -265,6 +273,8 @@ class BftCore:
             self._mempool.resend(now, out)
         if now >= self.ledger.transfer.deadline:
             self.ledger.transfer.timeout(now, self.ledger.peers, out)
+        if now >= self._health.deadline:
+            self._health.tick(now, out)
         self._reads.timeout(now, out)
         self._after(now, out)
 
@@ -281,7 +291,7 @@ class BftCore:
         self._after(now, out)
 
     def persisted(self, ticket: int, now: int, out: Out) -> None:
-        if not self.ledger.journal.persisted(ticket):
+        if not self.ledger.journal.persisted(ticket, now):
             return
         self._count_own(now, out)
         self.ledger.deliver(now, out)
@@ -349,6 +359,9 @@ class BftCore:
         if other < due:
             due = other
         other = self.ledger.transfer.deadline
+        if other < due:
+            due = other
+        other = self._health.deadline
         if other < due:
             due = other
         other = reads.deadline
@@ -660,6 +673,9 @@ class BftCore:
             return
         if parent.block.round < tree.committed.block.round:
             return  # another member's state was installed, and no later block with votes of a quorum is known yet
+        if self._gives_up_turn(parent.block):
+            sometimes("a slow member gives up its turn")
+            return
         tc = None
         if high.round + 1 != round:
             tc = state.high_tc
@@ -675,6 +691,14 @@ class BftCore:
             self._propose_at = due
             return
         self._make_proposal(parent, tc, now, out)
+
+    def _gives_up_turn(self, parent: Block) -> bool:
+        """Whether this node, which leads the round, lets it time out because it is slow."""
+        if self.pacemaker.given_up:
+            return False  # nothing was committed since the last time-out, and a slow leader is better than none
+        if parent.rotation is None:
+            return False  # exiles do not grow in the schedule by names, so the time-outs could cost more than they save
+        return self._health.stands_aside
 
     def _make_proposal(self, parent: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         used = {batch for placed in self.tree.uncommitted(parent) for batch in placed.block.payload}
@@ -703,16 +727,30 @@ class BftCore:
         return self.committee.quorum
 
     def absent_members(self, now: int) -> list[NodeId] | None:
-        absent = self.attendance.absent(now)
+        absent = self._absent(now)
         if absent is None:
             return None
-        slow = self._slowness.slow(now)
+        slow = self._slow(now)
         return [member for member in self.committee.members if member in absent or member in slow]
 
     def slow_members(self, now: int) -> list[NodeId]:
-        slow = self._slowness.slow(now)
-        absent = self.attendance.absent(now) if slow else None
+        slow = self._slow(now)
+        absent = self._absent(now) if slow else None
         return [member for member in slow if absent is not None and member not in absent]
+
+    def _absent(self, now: int) -> list[NodeId] | None:
+        absent = self.attendance.absent(now)
+        if absent and self.node in self._health.slow:
+            return [member for member in absent if member == self.node]  # the others' votes may just be late here
+        return absent
+
+    def _slow(self, now: int) -> list[NodeId]:
+        """Return the members that respond slowly, and those that respond quickly but propose late."""
+        slow = self._health.slow
+        if self.node in slow:
+            return slow  # if blocks are late here, their leaders are not to blame
+        late = self._slowness.slow(now)
+        return [member for member in self.committee.members if member in slow or member in late]
 
     def observe(self) -> CoreView:
         tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full
@@ -734,6 +772,8 @@ class BftCore:
             lacks_space=full,
             full=(self.node,) if full else (),
             certified_snapshot=checkpoint_index,
+            round_trips=self._health.round_trips(),
+            stands_aside=self._health.stands_aside,
             facts={
                 "round": self.round,
                 "leader": self.leader(tip.block, self.round) if tip is not None else None,
@@ -750,6 +790,7 @@ class BftCore:
                 "leaders": "names" if committed.rotation is None else "domains",
                 "consent_missing": self._switch.missing(committed),
                 "probation": committed.rotation is not None and committed.rotation.probation,
+                "stands_aside": self._health.stands_aside,
                 "checkpoint_index": checkpoint_index,
                 "evidence": self.evidence.show() + self.ledger.transfer.evidence(),
                 "rejected": dict(sorted(self.rejected.items())),

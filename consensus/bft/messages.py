@@ -153,3 +153,24 @@ class Consent:
 
     domains: bytes
     signature: bytes
+
+
+@register(36, since=8)
+@dataclass(slots=True)
+class Probe:
+    """Asks for a `ProbeReply` (`health`). `sent_at` is a time of the sender's clock. `suspects` has one byte for each member that
+    the sender finds much slower than a quorum: its number."""
+
+    sent_at: int
+    suspects: bytes
+
+
+@register(37, since=8)
+@dataclass(slots=True)
+class ProbeReply:
+    """Repeats `sent_at` of a probe. `write_time`: how many microseconds the sender's latest disk write took. `padding` is
+    ignored; it makes the reply take as long on a narrow link as a proposal would."""
+
+    sent_at: int
+    write_time: int
+    padding: bytes = b""

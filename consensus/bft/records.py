@@ -179,6 +179,9 @@ class JournalWriter:
         """Digest of the block in the latest COMMIT record."""
         self._pending: deque[tuple[int, int]] = deque()
         """(ticket, start time) of the records that are not durable yet."""
+        self._write_began = 0
+        self._write_ended = 0
+        """The times of the latest write that has become durable."""
         self._deferred: list[Record] = []
         """Records that `record_soon` has left for the next write."""
         self._deferred_bytes = deferred_bytes
@@ -219,15 +222,21 @@ class JournalWriter:
         self._recorded_commit = digest
         return [(COMMIT, digest)]
 
-    def persisted(self, ticket: int) -> bool:
+    def persisted(self, ticket: int, now: int) -> bool:
         """Note that all records up to `ticket` are durable. Return False if that was known already."""
         if ticket <= self.durable:
             return False
         self.durable = ticket
         pending = self._pending
+        if pending and pending[0][0] <= ticket:
+            self._write_began, self._write_ended = pending[0][1], now
         while pending and pending[0][0] <= ticket:
             pending.popleft()
         return True
+
+    def latest_write_time(self, since: int) -> int:
+        """Return how long the latest finished write took, or 0 if it ended before `since`."""
+        return self._write_ended - self._write_began if self._write_ended >= since else 0
 
     def stalled(self, now: int, limit: int) -> bool:
         """Whether a write has taken longer than `limit` microseconds and is still not finished."""

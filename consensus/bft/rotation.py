@@ -7,7 +7,7 @@ L3  A skipped turn passes over the whole domain, until a vote or a block of any 
 L4  If no more members are left than may fail, all get turns.
 L5  Some rounds are reserved. Their leaders depend only on the number of the round, so that nobody can take these turns away.
 
-With `Rotation.probation`, to which a chain switches later (`switch`), two of these rules are stricter:
+With `Rotation.probation`, with which a chain begins or to which it switches later (`switch`), two of these rules are stricter:
 
 L2' A member's block clears its record only if the member's exile ended more than `PROBATION * Rotation.exile` blocks ago. So the
     exiles of a member that fails now and then grow like those of one that always fails.

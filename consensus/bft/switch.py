@@ -5,8 +5,12 @@ in its first block. A running cluster switches in a block with the *consent* of 
 a member that knows the new schedule, and whose committee names these domains, gives it.
 
 A chain with domains switches once more, to *probation* (`rotation`), again in a block with the consent of every member. Members
-give this consent unasked, so the switch follows as soon as the last of them runs a release that knows it. A new cluster takes
-this step too, because some of its members may be older. These reject the consent as one to other domains, and go on.
+give this consent unasked, so the switch follows as soon as the last of them runs a release that knows it. Older members reject
+the consent as one to other domains, and go on.
+
+A member that limps on purpose would never consent. So a new cluster has probation in its first block, if its members are set up
+for that (`Timing.probation_from_start`). A member votes only for a first block that agrees with its own setting. Otherwise the
+first leader could choose: it could leave probation out, or lock out members of releases before 0.6.0, which reject such a block.
 
 Nothing here is stored. Members repeat their consent until the switch is committed, and from then on every block has the domains.
 """
@@ -94,6 +98,8 @@ class Switch:
             domains = () if rotation is None else rotation.domains
             if domains != chain.founding_domains(self._committee, self._timing):
                 raise Rejected("a first block with another schedule or other power domains than this node knows")
+            if rotation is not None and rotation.probation != bool(self._timing.probation_from_start):
+                raise Rejected("a first block that disagrees with this node's setting of probation")
         if rotation is None or not rotation.consents:
             return
         statement = consent_statement(self._committee, TO_PROBATION if rotation.probation else rotation.domains)

@@ -6,6 +6,10 @@ In each *round*, one member, the leader, may propose a *block*. The block puts *
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
+
+SLOW_US: Final = 8_000
+"""The default of `Timing.slow`."""
 
 
 class SafetyViolation(AssertionError):
@@ -58,6 +62,9 @@ class Timing:
     probation_height: int = 1
     """A member asks for the switch to probation (`switch`) from this height on. 0: never, like a member of release 0.4.0. Only
     simulations change it."""
+    probation_from_start: int = 0
+    """(*) If it is not 0, a chain whose first block has the power domains has probation from that block on, without consents. It
+    has no effect on a chain that has begun already."""
     served_bytes: int = 8 << 20
     """Bytes of blocks and batches that a peer gets within the time `resend`. Further requests are ignored during that time."""
     author_bytes: int = 32 << 20
@@ -66,3 +73,12 @@ class Timing:
     pause: int = 40_000
     """Longest time for which a leader collects batches while writes overlap (`pacing`). It never takes more than a quarter of
     `round`. 0: leaders propose as soon as they can."""
+    probe: int = 150_000
+    """Time between the probes with which members compare each other (`health`). 0: this member sends none."""
+    slow: int = SLOW_US
+    """A member gives up its turns if it responds twice as slowly as a quorum, and at least this much later. 0: it keeps them."""
+
+    @property
+    def margin(self) -> int:
+        """The least delay for which a member is called slow. Alarms need one even if `slow` is 0."""
+        return self.slow or SLOW_US

@@ -84,7 +84,7 @@ class Clients:
         self._members = view.members
         # Clients need the names and addresses of the members. Older clients could not read the number of votes.
         texts = [_VOTES.sub(r"\1", member) if "*" in member else member for member in view.membership]
-        self._leader = message = Leader(view.leader, view.term, texts)
+        self._leader = message = Leader(None if view.stands_aside else view.leader, view.term, texts)
         effects.clients += [(connection, message) for connection in self._connected]
 
     @property

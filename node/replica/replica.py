@@ -674,7 +674,8 @@ class Replica:
         self._tell_writes(new)
         if self._leads and old.role != "leader":
             self.writes.propose_first_command()
-        if (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership):
+        has_news = (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership)
+        if has_news or old.stands_aside != new.stands_aside:
             self._clients.set_leader(new, self._effects)
         if old.membership != new.membership:
             self.digests.set_members(new.members, new.quorums)

@@ -240,7 +240,7 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
 
 def _with_shortcuts(plan: Plan) -> Plan:
     """Switch on each of the settings that save CPU time, in half of the runs. Real clusters use all of them. For BFT, also
-    draw the schedule of leaders."""
+    draw the schedule of leaders and the rule for slow members."""
     rng = Streams(plan.seed).fresh("shortcuts")
     settings = {**plan.settings, "hash": rng.choice((SHA256, BLAKE3))}
     timing = dict(plan.timing)
@@ -253,6 +253,12 @@ def _with_shortcuts(plan: Plan) -> Plan:
             probation_height = rng.choice((None, 1, 1, rng.randrange(2, 90)))
             if probation_height is not None:
                 timing["probation_height"] = probation_height
+        if switch_height == 1 and rng.random() < 0.5:
+            timing["probation_from_start"] = 1
+        if rng.random() < 0.3:  # in all runs, probes would make a campaign much slower
+            timing["probe"] = rng.choice((50_000, 150_000))
+            # With a tiny margin, almost any fault makes members give up their turns.
+            timing["slow"] = rng.choice((100, 8_000))
     return replace(plan, settings=settings, timing=timing)
 
 

@@ -83,6 +83,20 @@ def slow_source(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     return theme
 
 
+def slow_member(rng: Random, topology: Topology, begins: list[int]) -> Theme:
+    """A node limps and recovers. Later, a Byzantine node tells the others that they are slow. There is no other fault, so it is
+    judged who gives up turns (`sim.virtual.oracles.bft_slow_members`)."""
+    theme = Theme(
+        load=dict(_BUSY),
+        timing={"round": 300_000, "probe": 35_000, "slow": rng.choice((0, 8_000, 8_000, 8_000))},
+        weather={"low": 150, "spread": 300, "bulk": 10, "loss": 0.0},
+    )
+    variant, late = rng.choice(("sends late", "hears late")), rng.choice((50_000, 120_000))
+    theme.add("limp", begins[0], 4_000_000, node=rng.choice(topology.nodes), variant=variant, late=late)
+    _add_byzantine(theme, rng, topology, begins[-1:], ("slander",))
+    return theme
+
+
 def forked_rounds(rng: Random, topology: Topology, begins: list[int]) -> Theme:
     """In each round, one node leads and proposes a block. A Byzantine node proposes two blocks in one round, or invalid ones, or
     ones that branch off an old block, or it delays or withholds messages. Meanwhile the connections between nodes change and
@@ -143,5 +157,16 @@ def unsigned_states(rng: Random, topology: Topology, begins: list[int]) -> Theme
 
 
 BFT_THEMES: Final = Themes(
-    0.115, (blackouts, behind_a_liar, forked_rounds, torn_fetches, unsigned_states, hard_starts, crowd, *[slow_source] * 3)
+    0.138,
+    (
+        blackouts,
+        behind_a_liar,
+        forked_rounds,
+        torn_fetches,
+        unsigned_states,
+        hard_starts,
+        crowd,
+        *[slow_source] * 3,
+        *[slow_member] * 2,
+    ),
 )

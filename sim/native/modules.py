@@ -21,8 +21,8 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks quorum wire",
     "consensus.bft": (
-        "attendance block certificates chain checkpoints committee core ledger mempool messages pacemaker pacing pauses payload "
-        "reads records rejoining rotation rules signing slowness sources switch sync tree voter votes withheld"
+        "attendance block certificates chain checkpoints committee core health ledger mempool messages pacemaker pacing pauses "
+        "payload reads records rejoining rotation rules signing slowness sources switch sync tree voter votes withheld"
     ),
     "consensus.raft": (
         "core election follower handover health leader lending log member_change membership messages persistent progress pulses "
@@ -46,7 +46,8 @@ _PACKAGES: Final = {
     "sim.virtual.clients": "bft_client client connection tunnel",
     "sim.virtual.disk": "memory_disk rot",
     "sim.virtual.oracles": (
-        "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules byzantine oracle raft raft_evidence raft_features "
+        "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules bft_slow_members "
+        "byzantine oracle raft raft_evidence raft_features "
         "raft_quorums raft_rules ranking standard"
     ),
 }

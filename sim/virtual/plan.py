@@ -98,9 +98,12 @@ BFT: Final[Mapping[str, Check]] = {
     "exile": _COUNT,
     "switch_height": _COUNT,
     "probation_height": _COUNT,
+    "probation_from_start": Whole(0, 1),
     "served_bytes": _ROOM,
     "author_bytes": _ROOM,
     "pause": _TIME,
+    "probe": _TIME,
+    "slow": _TIME,
 }
 TIMINGS: Final[Mapping[str, tuple[type[Any], Mapping[str, Check]]]] = {"raft": (RaftTiming, RAFT), "bft": (BftTiming, BFT)}
 """Protocol -> (its timing class, the checks of its fields). Other protocols accept any integer."""

@@ -21,7 +21,7 @@ from sim.faults.byzantine.keys import Notary
 
 T = TypeVar("T")
 FOUR = ("n1", "n2", "n3", "n4")
-NO_MARKS = Timing(mark_heights=1 << 40, turns=1 << 40)
+NO_MARKS = Timing(mark_heights=1 << 40, turns=1 << 40, probe=0)
 """With these limits, the log gets no marks, and the members lead in a fixed order as long as no round is given up."""
 BLOCK = int(EntryKind.BLOCK)
 

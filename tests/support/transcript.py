@@ -90,7 +90,7 @@ class Session:
     def do_bft(self, *names: str) -> None:
         self.committee = Committee.usual("transcript", 1, names)
         self.notary = Notary(names)
-        self.timing = BftTiming(mark_heights=1 << 40, turns=1 << 40)
+        self.timing = BftTiming(mark_heights=1 << 40, turns=1 << 40, probe=0)
         for number, name in enumerate(names):
             self._start(Server(name), self._bft_core(name, random.Random(number)))
 

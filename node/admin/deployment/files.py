@@ -47,7 +47,7 @@ from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.abilities import abilities_of
-from node.io.config.config import BFT, BY_DOMAINS, EPOCH, RAFT, Address, ConfigError, Member, parse_address
+from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, parse_address, schedule_keys
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
@@ -93,6 +93,8 @@ class Deployment(ClusterFolder):
     """BFT only: the cluster tolerates `stop` faulty nodes in total, of which `lie` may be Byzantine."""
     own: str = ""
     """If the cluster has several operators: the only member whose files are in this folder."""
+    probation: bool = True
+    """BFT only: `committee.probation` of every node."""
 
     @property
     def has_committee(self) -> bool:
@@ -246,6 +248,7 @@ def load(folder: Path) -> Deployment | None:
         stop=0 if committee is None else committee.stop,
         lie=0 if committee is None else committee.lie,
         own=config.node if config.tls.ca.name == AUTHORITIES else "",
+        probation=committee is not None and committee.probation,
     )
 
 
@@ -339,7 +342,7 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
     host = every_address(member.address.host)
     of_protocol: dict[str, Any]
     if made.has_committee:
-        committee = {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY, "leaders": BY_DOMAINS}
+        committee = {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY, **schedule_keys(probation=made.probation)}
         of_protocol = {"protocol": BFT, "committee": committee}
     else:
         # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.

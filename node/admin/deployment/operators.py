@@ -106,6 +106,8 @@ class CommitteeFile:
     members: tuple[PublicMember, ...]
     settings: Tables
     """The tables of config.toml that all nodes share."""
+    probation: bool = False
+    """`committee.probation` of every node. Files of releases before 0.6.0 lack the key, and keep their fingerprints."""
 
     def values(self) -> dict[str, Any]:
         """Return the contents of the file."""
@@ -115,6 +117,7 @@ class CommitteeFile:
             "machine": self.machine,
             "stop": self.stop,
             "lie": self.lie,
+            **({"probation": True} if self.probation else {}),
             **{name: dict(table) for name, table in self.settings.items()},
             "members": [member.table() for member in sorted(self.members, key=lambda member: member.id)],
         }
@@ -194,7 +197,7 @@ def assemble(members: Sequence[PublicMember], *, machine: str, stop: int, lie: i
     # The defaults are written out, so that operators with different releases get the same ones.
     tables = deployment.new_settings(settings, machine, BFT)
     committee = CommitteeFile(
-        nonce=secrets.token_hex(16), machine=machine, stop=stop, lie=lie, members=tuple(members), settings=tables
+        nonce=secrets.token_hex(16), machine=machine, stop=stop, lie=lie, members=tuple(members), settings=tables, probation=True
     )
     return _from_values(committee.values() | {"members": [member.table() for member in members]})
 
@@ -324,6 +327,7 @@ def deploy(
         stop=committee.stop,
         lie=committee.lie,
         own=own.id,
+        probation=committee.probation,
     )
 
     def add_keys(made: Deployment) -> Deployment:

@@ -309,6 +309,8 @@ class BftWrites(Commands):
         """Nodes whose latest refusal was for lack of disk space."""
         self._session_unknown: dict[str, None] = {}
         """Nodes that report that the session does not exist any more."""
+        self._standing_aside: set[str] = set()
+        """Nodes that say that they are slow."""
         self._refusals = 0
         """Refusals by the preferred node since it became the preferred one."""
         self._next_switch_at = 0.0
@@ -431,7 +433,8 @@ class BftWrites(Commands):
         if not others:
             return None
         responsive = [channel for channel in others if not channel.link.suspect(now)]
-        channel = self._rng.choice(responsive or others)
+        healthy = [channel for channel in others if self._is_healthy(channel, now)]
+        channel = self._rng.choice(healthy or responsive or others)
         self.leader = channel.node
         self._refusals = 0
         self._events(Event(now, "leader", channel.node, why or "chosen at random"))
@@ -446,7 +449,18 @@ class BftWrites(Commands):
     # -------------------------------------------------------------------------------------- messages from nodes
 
     def on_leader(self, channel: Channel, message: Leader) -> None:
-        """Ignored. In a BFT cluster, every node accepts requests, not only the leader."""
+        """Every node accepts requests, but one that names no leader asks clients to prefer another. It cannot say which, or a
+        Byzantine node could attract all clients."""
+        if message.leader is None:
+            self._standing_aside.add(channel.node)
+        else:
+            self._standing_aside.discard(channel.node)
+        now = self._sender.now()
+        if self.leader in self._standing_aside and any(self._is_healthy(other, now) for other in self._links.channels()):
+            self._switch(now, f"{self.leader} is slow")
+
+    def _is_healthy(self, channel: Channel, now: float) -> bool:
+        return channel.node not in self._standing_aside and not channel.link.suspect(now)
 
     def on_up(self, channel: Channel) -> None:
         """A connection was opened. Send this client's public key. The node then reports the outcomes of all requests that are

@@ -128,6 +128,19 @@ class CommitteeConfig:
     leaders: Annotated[str, one_of(BY_NAMES, BY_DOMAINS)] = BY_NAMES
     """The schedule of leaders that this node asks for (`consensus.bft.switch`). The default is that of clusters that were made
     before there was a choice."""
+    probation: bool = False
+    """Whether the chain has probation from its first block on. Otherwise it switches when all members have consented."""
+
+
+def schedule_keys(leaders: str = BY_DOMAINS, probation: bool = True) -> dict[str, str | bool]:
+    """Returns the keys of [committee] that choose the schedule of leaders, by default those of a new cluster. A key is left out
+    if its absence means the same, because older releases refuse keys that they do not know."""
+    written: dict[str, str | bool] = {}
+    if leaders != BY_NAMES:
+        written["leaders"] = leaders
+    if probation:
+        written["probation"] = True
+    return written
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

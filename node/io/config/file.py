@@ -150,6 +150,8 @@ def _check_committee(config: NodeConfig, names: list[str], reader: Reader, byzan
         reader.problem("committee", _only_for_bft(config.protocol))
     elif reader.valid("committee.leaders") and committee.leaders != BY_NAMES and not abilities.has_leader_schedules:
         reader.problem("committee.leaders", f"{built_in_only}, which chooses its leaders itself; remove the key")
+    elif reader.valid("committee.leaders", "committee.probation") and committee.probation and committee.leaders == BY_NAMES:
+        reader.problem("committee.probation", 'needs leaders = "domains" and protocol = "bft"; set these, or remove the key')
     elif names and reader.valid("committee.stop", "committee.lie"):
         count = Whole(0, len(config.members))
         if reader.check(count, committee.stop, "committee.stop") & reader.check(count, committee.lie, "committee.lie"):

@@ -51,7 +51,7 @@ def raft_times(timing: Timing, limits: Limits, storage: Storage) -> dict[str, in
     }
 
 
-def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:
+def bft_times(round_ms: int, idle_ms: int, slow_ms: int) -> dict[str, int]:
     """Returns the fields of `consensus.bft.timing.Timing` that follow from the section [timing] of a configuration."""
     return {
         "round": round_ms * 1000,
@@ -60,6 +60,9 @@ def bft_times(round_ms: int, idle_ms: int) -> dict[str, int]:
         "linger": round_ms * 1000 // 15,
         "deferred_bytes": 4096,
         "stall": max(3 * round_ms * 1000, 500_000),
+        # Rare empty blocks ask for little traffic. Frequent ones must not make the rule for slow members hasty.
+        "probe": max(idle_ms, Timing().idle_ms) * 1000,
+        "slow": slow_ms * 1000,
     }
 
 
@@ -94,8 +97,10 @@ def _bft(config: NodeConfig, seat: Seat, rng: random.Random) -> Core:
     from consensus.bft.core import BftCore
     from consensus.bft.timing import Timing
 
+    assert config.committee is not None
     timing = Timing(
-        **bft_times(config.timing.round_ms, config.timing.idle_ms),
+        **bft_times(config.timing.round_ms, config.timing.idle_ms, config.timing.slow_ms),
+        probation_from_start=int(config.committee.probation),
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )

@@ -88,8 +88,8 @@ def write_cluster(
     files.create_certificates({member.id: LOOPBACK for member in members}, ["bench"])
     tables, further = member_tables(members), with_hash(settings)
     if tolerates_byzantine(protocol):
-        leaders = config.BY_DOMAINS if abilities_of(protocol).has_leader_schedules else config.BY_NAMES
-        further["committee"] = {"key": SIGNING_KEY, "leaders": leaders}
+        schedule = config.schedule_keys() if abilities_of(protocol).has_leader_schedules else {}
+        further["committee"] = {"key": SIGNING_KEY, **schedule}
         tables = [{**table, "key": files.create_signing_key(table["id"])} for table in tables]
     for member in members:
         files.create_journal(member.id, config.Storage().reserve_bytes)

@@ -100,6 +100,7 @@ class Simulation:
     def _bft_cores(self, committee: Committee) -> dict[NodeId, Core]:
         timeout = self._setup.timeout_us
         timing = BftTiming(
+            probe=0,  # every region keeps its turns, however far away it is
             round=timeout, idle=timeout // 10, resend=timeout * 2 // 3, stall=3 * timeout, backoff_most=8 * timeout,
             linger=timeout // 15, deferred_bytes=4096,
         )  # fmt: skip

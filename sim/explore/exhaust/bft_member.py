@@ -40,7 +40,7 @@ from sim.explore.exhaust.protocol import NO_CHANCE, NOW
 BYZANTINE: Final = "n2"
 """The Byzantine member. It leads the first round of the scope and the third one."""
 COMMITTEE: Final = Committee.usual("exhaust", 1, ("n1", BYZANTINE, "n3", "n4"))
-TIMING: Final = Timing()
+TIMING: Final = Timing(probe=0)
 PAYLOADS: Final = (b"a", b"b")
 """The batches (payloads of log entries) that all members have at the beginning. The Byzantine member has sent them."""
 BATCHES: Final = tuple((batch_digest(EntryKind.BLOCK, payload), len(payload)) for payload in PAYLOADS)

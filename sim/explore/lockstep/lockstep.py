@@ -41,7 +41,7 @@ MAX_TIMEOUTS: Final = 8
 """How many deadlines of a core may pass in one step. Not each of them makes the core give up its round."""
 MAX_MESSAGES: Final = 20_000
 """The most messages in one step. If there are more, the cores answer each other forever, which is reported as a failure."""
-PACE: Final = Timing(round=1_000, idle=500, backoff_most=16_000, resend=1_000, stall=1 << 40, turns=1 << 40)
+PACE: Final = Timing(round=1_000, idle=500, backoff_most=16_000, resend=1_000, stall=1 << 40, turns=1 << 40, probe=0)
 """The cores' time limits in microseconds. Because messages take no time, a deadline only passes when no messages are left.
 `stall` and `turns` are so large that these limits are never reached."""
 

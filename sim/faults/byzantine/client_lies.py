@@ -21,6 +21,7 @@ from sim.faults.byzantine.general import LiesToClients
 from sim.faults.byzantine.limping import Limping
 from sim.faults.byzantine.rewind import Rewind
 from sim.faults.byzantine.scheming import Schemer
+from sim.faults.byzantine.slander import Slander
 from sim.faults.byzantine.strategies import ORDERING, ForgeTimeouts, Whimsical
 from sim.faults.byzantine.strategy import Strategy
 from sim.faults.byzantine.trickle import Trickle
@@ -155,6 +156,6 @@ class AnyLie(Whimsical):
     of = (*ORDERING, LiesToClients, LiesAboutState, LiesAboutReads, ForgeTimeouts)
 
 
-_KINDS: Final[tuple[type[ByzantineStrategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping, Trickle)
+_KINDS: Final[tuple[type[ByzantineStrategy], ...]] = (*AnyLie.of, AnyLie, Schemer, Rewind, Limping, Trickle, Slander)
 STRATEGIES: Final[dict[str, type[ByzantineStrategy]]] = {kind.name: kind for kind in _KINDS}
 """Name -> strategy, for all strategies."""

@@ -145,6 +145,8 @@ class Cluster(ClusterFolder):
     """None if the cluster began with an empty log."""
     founders: tuple[Word, ...] = ()
     """The nodes with which the cluster began. Empty: all `nodes`."""
+    probation: bool = False
+    """BFT only: `committee.probation` of every node."""
 
     @property
     def has_committee(self) -> bool:
@@ -422,6 +424,7 @@ def create(
             lie=lie,
             leaders=leaders if abilities.has_leader_schedules else config.BY_NAMES,
             founders=names,
+            probation=abilities.has_leader_schedules and leaders == config.BY_DOMAINS,
         )
         cluster.create_certificates({place.id: LOOPBACK for place in places}, [DEFAULT_CLIENT])
         for place in places:
@@ -663,12 +666,12 @@ def edited_keys(cluster: Cluster, place: Place) -> list[str]:
 def _protocol_table(cluster: Cluster) -> dict[str, Any]:
     if cluster.protocol == RAFT:
         return {}
-    return {"protocol": cluster.protocol, "stop": cluster.stop, "lie": cluster.lie, **_leaders_key(cluster)}
-
-
-def _leaders_key(cluster: Cluster) -> dict[str, str]:
-    """The default is left out, because older versions do not know the key."""
-    return {} if cluster.leaders == config.BY_NAMES else {"leaders": cluster.leaders}
+    return {
+        "protocol": cluster.protocol,
+        "stop": cluster.stop,
+        "lie": cluster.lie,
+        **config.schedule_keys(cluster.leaders, cluster.probation),
+    }
 
 
 def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
@@ -679,7 +682,12 @@ def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
     settings = {name: dict(table) for name, table in cluster.settings.items()}
     storage = {"archive": True, "platter": "platter", **settings.pop("storage", {})}
     if cluster.has_committee:
-        settings["committee"] = {"stop": cluster.stop, "lie": cluster.lie, "key": SIGNING_KEY, **_leaders_key(cluster)}
+        settings["committee"] = {
+            "stop": cluster.stop,
+            "lie": cluster.lie,
+            "key": SIGNING_KEY,
+            **config.schedule_keys(cluster.leaders, cluster.probation),
+        }
     return {
         "cluster": cluster.cluster,
         "node": place.id,

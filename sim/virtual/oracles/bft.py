@@ -23,6 +23,7 @@ from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader
 from sim.virtual.oracles.bft_rejoining import Rejoins
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
+from sim.virtual.oracles.bft_slow_members import SlowMembers
 from sim.virtual.oracles.byzantine import SignedLog, TrueAges
 from sim.virtual.oracles.oracle import Oracle
 
@@ -120,6 +121,7 @@ BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (
     Chain,
     Rejoins,
     CatchingUp,
+    SlowMembers,
     Checkpoints,
     Blame,
 )

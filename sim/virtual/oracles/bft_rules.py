@@ -321,6 +321,13 @@ class VoteRules(Oracle):
         parent = self._blocks.get(block.parent)
         if parent is not None:
             self._check_child(what, name, block, parent)
+        if block.height == 1:
+            self._check_first(what, name, block)
+
+    def _check_first(self, what: str, name: str, block: SeenBlock) -> None:
+        header = self._fields[block.digest][1]
+        if header.domains and header.probation != bool(self.world.plan.timing.get("probation_from_start")):
+            self.violated(f"{what} for a first block that disagrees with the cluster's setting of probation", name, block.author)
 
     def _check_child(self, what: str, name: str, block: SeenBlock, parent: SeenBlock) -> None:
         mark, header = self._fields[block.digest]

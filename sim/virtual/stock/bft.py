@@ -28,9 +28,9 @@ from sim.virtual.stock import byzantine
 
 def timing(plan: Plan) -> Timing:
     """Returns the default timing with the plan's overrides. Raises SubjectError for an unknown override. Members ask for
-    probation only if the plan has a `probation_height`, so that plans without one keep the leaders with which they were saved."""
+    probation and send probes only if the plan says so, so that older plans keep the leaders with which they were saved."""
     found = subjects.timing_of(plan, Timing, "BFT")
-    return found if "probation_height" in plan.timing else replace(found, probation_height=0)
+    return replace(found, probation_height=plan.timing.get("probation_height", 0), probe=plan.timing.get("probe", 0))
 
 
 def seated(

@@ -49,7 +49,7 @@ class Bench:
 
     def deliver(self, durable: int) -> list[int]:
         """Make the writes up to `durable` durable. Returns the indices of all entries delivered so far."""
-        self.ledger.journal.persisted(durable)
+        self.ledger.journal.persisted(durable, 0)
         self.ledger.deliver(0, self.out)
         return [entry_position(entry)[0] for entry in self.out.committed]
 

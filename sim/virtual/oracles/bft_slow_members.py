@@ -1,0 +1,91 @@
+"""The oracle that compares the BFT members that give up their turns with those that the simulator has made slow."""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, Final
+
+from consensus.bft.messages import Probe, Proposal, Timeout
+from consensus.bft.timing import SLOW_US
+from sim.check.audit.bft_leaders import read_header
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.oracles.oracle import Oracle
+
+SETTLING_PROBES: Final = 56
+"""After a fault has begun or ended, the members have the time of this many probes to notice it."""
+CLEARLY_LATE_US: Final = 50_000
+EXCUSED_ROUNDS: Final = 4
+"""So soon after a time-out, a slow member may lead, because nothing may have been committed since."""
+
+
+class SlowMembers(Oracle):
+    """A healthy member does not stand aside, whatever the Byzantine members say. A member that limps among healthy ones stands
+    aside and proposes nothing, unless the rule is switched off. Only runs with quick links are judged, and only while there is no
+    other fault than Byzantine members and one `limp`.
+
+    Counts the *probes of healthy members* and the *probes of limping members* at which it has judged their senders."""
+
+    name = "slow members"
+    listens: ClassVar[tuple[type, ...]] = (Probe, Proposal, Timeout)
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        plan, links = world.plan, world.plan.weather
+        self._probe_us = plan.timing.get("probe", 0)
+        self._slow_us = plan.timing.get("slow", SLOW_US)
+        is_quick = links.low + links.spread <= 2_000 and links.loss <= 0.01
+        self._applies = is_quick and self._probe_us >= 20_000 and self._slow_us in (0, SLOW_US) and not plan.over_budget
+        self._situation: list[int] = []
+        self._since = 0
+        self._timeout_round = 0
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        if not self._applies:
+            return
+        if type(message) is Timeout:
+            self._timeout_round = max(self._timeout_round, message.round)
+            return
+        limping = self._settled_limps()
+        if limping is None:
+            return
+        if host.name not in limping or not self._slow_us:
+            self._check_healthy(host, message)
+        elif CLEARLY_LATE_US <= limping[host.name] <= 8 * self._probe_us and not self.world.byzantine:
+            self._check_limping(host, message)
+
+    def _settled_limps(self) -> dict[str, int] | None:
+        """Returns the member that limps, if any -> how late it is. Returns None if the members cannot be judged at present."""
+        world, now = self.world, self.world.timeline.now
+        faults = [running.fault for running in world.running if running.course is not None and running.fault.kind != "byzantine"]
+        # A number or "leader" would not say whom the fault has hit.
+        limps = [fault for fault in faults if fault.kind == "limp" and fault.params["node"] in world.hosts]
+        is_simple = len(faults) == len(limps) <= 1 and world.phase == "faults" and not world.unplanned_faults
+        situation = [fault.number for fault in faults] + [host.life for host in world.hosts.values()]
+        if situation != self._situation or not is_simple or not all(host.running for host in world.hosts.values()):
+            self._situation, self._since = situation, now
+        if now - self._since < SETTLING_PROBES * self._probe_us:
+            return None
+        return {fault.params["node"]: fault.params["late"] for fault in limps}
+
+    def _check_healthy(self, host: Host, message: Any) -> None:
+        if type(message) is Probe:
+            self.world.count("probes of healthy members")
+            if _stands_aside(host):
+                self.violated(f"{host.name} gives up its turns, although it is healthy or the rule is switched off", host.name)
+
+    def _check_limping(self, host: Host, message: Any) -> None:
+        if type(message) is Probe:
+            self.world.count("probes of limping members")
+            if not _stands_aside(host):
+                self.violated(f"{host.name} has been limping for {SETTLING_PROBES} probes, and has not noticed it", host.name)
+            return
+        block = read_header(message.block)
+        had_domains = bool(block.domains) and not block.consents
+        if had_domains and block.round > self._timeout_round + EXCUSED_ROUNDS:
+            self.violated(f"{host.name} limps, and still proposes a block in round {block.round}", host.name)
+
+
+def _stands_aside(host: Host) -> bool:
+    """Returns what a running node has last told its clients."""
+    assert host.replica is not None
+    return host.replica.view.stands_aside
