@@ -156,8 +156,10 @@ def test_a_leader_whose_block_does_not_come_is_shown_the_certificate_before_its_
         (lambda run, dest, message: 50_000, 1),
         (every(1, 280_000), 4),
         pytest.param(every(3, 280_000), 4, marks=pytest.mark.medium),
+        pytest.param(every(20, 280_000), 4, marks=pytest.mark.medium),
+        (every(1, 15_000), 0.5),
     ],
-    ids=["all messages", "just below the time-out", "every third turn"],
+    ids=["all messages", "just below the time-out", "every third turn", "every twentieth turn", "a little in every turn"],
 )
 def test_the_others_name_a_slow_member_which_keeps_its_turns_and_blames_nobody(habit: Habit, seconds: float) -> None:
     run = Run(habit)
@@ -173,7 +175,7 @@ def test_a_member_that_is_fast_again_is_not_named_any_more() -> None:
     run = Run(lambda run, dest, message: late[0])
     run.write(1)
     late[0] = 0
-    run.write(0.4)
+    run.write(2)  # until its last eight late turns are less than a fifth of the time
     assert not any(run.slow().values())
 
 

@@ -173,7 +173,7 @@ def test_only_a_higher_ticket_is_news_and_durable_records_stay_durable() -> None
     writer, out = new_writer(), Out()
     for _ in range(3):
         writer.record(out, 0, RECORD)
-    assert [writer.persisted(ticket) for ticket in (2, 2, 1)] == [True, False, False]
+    assert [writer.persisted(ticket, 0) for ticket in (2, 2, 1)] == [True, False, False]
     assert writer.durable == 2
 
 
@@ -182,9 +182,9 @@ def test_the_disk_is_stalled_while_the_oldest_unfinished_write_is_older_than_the
     for now in (10, 20, 30):
         writer.record(out, now, RECORD)
     assert (writer.stalled(110, 100), writer.stalled(111, 100)) == (False, True)
-    writer.persisted(2)
+    writer.persisted(2, 0)
     assert (writer.stalled(130, 100), writer.stalled(131, 100)) == (False, True)
-    writer.persisted(3)
+    writer.persisted(3, 0)
     assert not writer.stalled(10_000, 100)
 
 

@@ -147,3 +147,17 @@ def test_a_switch_to_probation_needs_the_consent_of_every_member_to_just_that(
     consents = tuple(solo.notary.keyring(name).sign(consent_statement(solo.committee, signed)) for name in signers)
     solo.show(with_fields(plain, rotation=replace(plain.rotation, consents=consents, probation=True)))
     assert any(vote.round == 2 for vote in solo.said(Vote)) is accepted
+
+
+@pytest.mark.parametrize("own", [False, True])
+@pytest.mark.parametrize("proposed", [False, True])
+def test_a_member_votes_for_a_first_block_only_if_it_agrees_on_probation(own: bool, proposed: bool) -> None:
+    names = ["n1", "n2", "n3", "n4"]
+    solo = Solo("n1", committee=Committee.usual("solo", 1, names, names), timing=replace(QUICK, probation_from_start=int(own)))
+    first = solo.block(solo.genesis, 1)
+    assert first.rotation is not None
+    assert first.rotation.probation == own
+
+    solo.show(with_fields(first, rotation=replace(first.rotation, probation=proposed)))
+
+    assert bool(solo.said(Vote)) == (own == proposed)
