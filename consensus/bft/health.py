@@ -28,6 +28,8 @@ WINDOW: Final = 16
 """A peer is judged by this many response times. What has not been renewed for this many probes is forgotten."""
 OUTLIERS: Final = 2
 """This many of the longest response times cannot make a peer a suspect, because a healthy machine also stalls now and then."""
+RECENT: Final = 4
+"""Suspicion grows only if one of this many latest responses was late. A short disturbance stays in the window for longer."""
 PATIENCE: Final = 8
 """A peer becomes a suspect when it has been slower at this many more probes than not."""
 MAX_SUSPICION: Final = 24
@@ -68,7 +70,10 @@ class Peer:
             is_slower = self.mean_time(OUTLIERS // 2) - quorum_time > allowed // 2
         else:
             is_slower = self.mean_time(OUTLIERS) - quorum_time > allowed
-        self.suspicion = min(self.suspicion + 1, MAX_SUSPICION) if is_slower else max(self.suspicion - 1, 0)
+        if not is_slower:
+            self.suspicion = max(self.suspicion - 1, 0)
+        elif max(list(self.response_times)[-RECENT:]) - quorum_time > allowed // 2:
+            self.suspicion = min(self.suspicion + 1, MAX_SUSPICION)
         self.is_suspect = self.suspicion >= (1 if self.is_suspect else PATIENCE)
 
     def forget_before(self, oldest: int) -> None:

@@ -22,6 +22,8 @@ from consensus.bft.messages import (
     Certificates,
     CheckpointVote,
     Consent,
+    Probe,
+    ProbeReply,
     Proposal,
     ReadReply,
     ReadRequest,
@@ -31,7 +33,7 @@ from consensus.bft.messages import (
 
 KINDS = [
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
-    Consent,
+    Consent, Probe, ProbeReply,
 ]  # fmt: skip
 
 JUNK = st.binary(max_size=80) | st.recursive(
@@ -65,6 +67,8 @@ def real() -> list[Any]:
         Certificates(1, solo.qc(two).encode(), tc.encode(), b""),
         ReadRequest(5),
         ReadReply(5, solo.qc(one).encode()),
+        Probe(1, bytes([2])),
+        ProbeReply(1, 500),
         CheckpointVote(1, b"", bytes(64)),
         Consent(bytes(range(4)), bytes(64)),
     ]

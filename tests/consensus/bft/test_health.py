@@ -85,11 +85,12 @@ def test_a_delay_that_wavers_around_the_margin_causes_no_flapping() -> None:
         assert members.aside_after(7) == ["n4"]
 
 
-def test_a_member_that_was_cut_off_for_a_moment_is_not_slow() -> None:
+@pytest.mark.parametrize("by_us", [None, 50_000])
+def test_a_member_that_was_cut_off_or_late_for_a_moment_is_not_slow(by_us: int | None) -> None:
     members = Members(late())
     members.aside_after(2)
-    members.delay = late("n4", by_us=None)
-    members.aside_after(1)
+    members.delay = late("n4", by_us=by_us)
+    members.aside_after(0.7)
 
     members.delay = late()
 

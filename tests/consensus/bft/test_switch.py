@@ -75,6 +75,17 @@ def test_the_switch_survives_restarts_and_reaches_a_member_that_fetches_a_state(
     assert world.facts("leaders") == ["domains"] * 4
 
 
+def test_the_setting_for_the_first_block_does_not_change_a_chain_that_has_begun() -> None:
+    world = Upgrading()
+    world.timing = replace(QUICK, probation_height=0, probation_from_start=1)  # nobody consents to probation
+
+    for name in world.names:
+        world.restart(name, DOMAINS)
+
+    assert world.run(2_000_000, lambda: world.facts("leaders") == ["domains"] * 4)
+    assert world.facts("probation") == [False] * 4
+
+
 def test_a_new_cluster_needs_only_a_quorum_to_begin_with_its_domains() -> None:
     world = BftWorld(committee=Committee.usual("world", 1, FOUR, DOMAINS))
     world.crash("n2")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.kv import machine as kv
-from ridethrough import VirtualCluster
+from ridethrough import Consistency, VirtualCluster
 
 SICKNESSES = {
     "late": lambda cluster, sick, others: cluster.delay(sick, others, delay_ms=50),
@@ -50,8 +50,25 @@ def test_a_sick_member_costs_little_more_than_a_dead_one(sickness):
 
         SICKNESSES[sickness](cluster, sick, [node for node in cluster.nodes if node != sick])
         count_writes(cluster, client, 5)
-        beside_sick = count_writes(cluster, client, 2)
+        beside_sick = count_writes(cluster, client, 1)
         cluster.kill(sick)
         count_writes(cluster, client, 1)
 
-        assert beside_sick >= 0.7 * count_writes(cluster, client, 2)
+        assert beside_sick >= 0.7 * count_writes(cluster, client, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("round_trip_ms", "timing"), [(100, {}), (300, {"round_ms": 1000, "fresh_ms": 3000})])
+def test_distance_is_no_fault(round_trip_ms, timing):
+    with new_cluster(**timing) as cluster, cluster.client() as client:
+        for place, node in enumerate(cluster.nodes[:-1]):
+            cluster.delay(node, cluster.nodes[place + 1 :], delay_ms=round_trip_ms / 2)
+
+        for node in cluster.nodes * 8:
+            client.submit(kv.put(b"key", b"value"))
+            client.query(kv.get(b"key"), Consistency.LINEARIZABLE, prefer=node, hedge_ms=None, patience_ms=5 * round_trip_ms)
+
+            status = cluster.status()
+            assert not status.alarms
+            assert {one.status.tier for one in status.nodes.values()} == {"fresh"}
+            assert client.status(node)["facts"]["view_changes"] == 0

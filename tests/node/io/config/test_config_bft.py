@@ -161,3 +161,13 @@ def test_a_keyring_verifies_signatures_of_the_named_member_only(tmp_path: Path) 
     assert not ring.verify("n1", b"other", ring.sign(b"data"))
     assert not ring.verify("n3", b"data", ring.sign(b"data"))
     assert not ring.verify("n1", b"data", b"short")
+
+
+def test_probation_is_off_without_the_key_and_needs_the_schedule_by_domains(tmp_path: Path) -> None:
+    for written, expected in (({"leaders": "domains"}, False), (config.schedule_keys(), True)):
+        committee = load(tmp_path, good(committee={"key": "signing.pem", **written}))[0].committee
+        assert committee is not None
+        assert committee.probation == expected
+
+    (problem,) = problems(tmp_path, good(committee={"key": "signing.pem", "probation": True}))
+    assert "committee.probation" in problem
