@@ -92,7 +92,7 @@ def slow_member(rng: Random, topology: Topology, begins: list[int]) -> Theme:
         weather={"low": 150, "spread": 300, "bulk": 10, "loss": 0.0},
     )
     variant, late = rng.choice(("sends late", "hears late")), rng.choice((50_000, 120_000))
-    theme.add("limp", begins[0], 4_000_000, node=rng.choice(topology.nodes), variant=variant, late=late)
+    theme.add("limp", begins[0], 4_000_000, node=rng.randrange(len(topology.nodes)), variant=variant, late=late)
     _add_byzantine(theme, rng, topology, begins[-1:], ("slander",))
     return theme
 

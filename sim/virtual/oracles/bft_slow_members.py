@@ -57,15 +57,15 @@ class SlowMembers(Oracle):
         """Returns the member that limps, if any -> how late it is. Returns None if the members cannot be judged at present."""
         world, now = self.world, self.world.timeline.now
         faults = [running.fault for running in world.running if running.course is not None and running.fault.kind != "byzantine"]
-        # A number or "leader" would not say whom the fault has hit.
-        limps = [fault for fault in faults if fault.kind == "limp" and fault.params["node"] in world.hosts]
+        # "leader" would not say whom the fault has hit.
+        limps = [fault for fault in faults if fault.kind == "limp" and fault.params["node"] != "leader"]
         is_simple = len(faults) == len(limps) <= 1 and world.phase == "faults" and not world.unplanned_faults
         situation = [fault.number for fault in faults] + [host.life for host in world.hosts.values()]
         if situation != self._situation or not is_simple or not all(host.running for host in world.hosts.values()):
             self._situation, self._since = situation, now
         if now - self._since < SETTLING_PROBES * self._probe_us:
             return None
-        return {fault.params["node"]: fault.params["late"] for fault in limps}
+        return {world.names[fault.params["node"] % len(world.names)]: fault.params["late"] for fault in limps}
 
     def _check_healthy(self, host: Host, message: Any) -> None:
         if type(message) is Probe:
