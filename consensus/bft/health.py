@@ -26,7 +26,7 @@ from consensus.marks import sometimes
 
 WINDOW: Final = 16
 """A peer is judged by this many response times. What has not been renewed for this many probes is forgotten."""
-OUTLIERS: Final = 2
+OUTLIERS: Final = 1
 """This many of the longest response times cannot make a peer a suspect, because a healthy machine also stalls now and then."""
 RECENT: Final = 4
 """Suspicion grows only if one of this many latest responses was late. A short disturbance stays in the window for longer."""
@@ -67,7 +67,7 @@ class Peer:
         """Apply H1. A suspect must get well below the bound, so that the verdict does not flap for a peer that is near it."""
         allowed = max(quorum_time, margin)
         if self.is_suspect:
-            is_slower = self.mean_time(OUTLIERS // 2) - quorum_time > allowed // 2
+            is_slower = self.mean_time() - quorum_time > allowed // 2
         else:
             is_slower = self.mean_time(OUTLIERS) - quorum_time > allowed
         if not is_slower:
@@ -123,7 +123,7 @@ class Health:
         if self._journal.stalled(now, self._timing.stall):
             return  # the replies would pile up behind the disk
         # In an idle cluster, one slow write must not be reported again and again.
-        write_time = self._journal.latest_write_time(since=now - OUTLIERS * self._interval)
+        write_time = self._journal.latest_write_time(since=now - 2 * self._interval)
         out.wait.append((sender, ProbeReply(message.sent_at, write_time, peer.padding)))
         peer.padding = b""  # or a flood of short probes would cause one of long replies
 
