@@ -275,6 +275,7 @@ class BftCore:
             self.ledger.transfer.timeout(now, self.ledger.peers, out)
         if now >= self._health.deadline:
             self._health.tick(now, out)
+            self._slowness.forget(self._health.slow)
         self._reads.timeout(now, out)
         self._after(now, out)
 
@@ -747,8 +748,6 @@ class BftCore:
     def _slow(self, now: int) -> list[NodeId]:
         """Return the members that respond slowly, and those that respond quickly but propose late."""
         slow = self._health.slow
-        if self.node in slow:
-            return slow  # if blocks are late here, their leaders are not to blame
         late = self._slowness.slow(now)
         return [member for member in self.committee.members if member in slow or member in late]
 

@@ -92,6 +92,13 @@ class Slowness:
             self._worked += now - began
         self._last_round, self._last_at = block.round, now
 
+    def forget(self, known_slow: list[NodeId]) -> None:
+        """Forget the waits that these members explain, so that the alarm ends when the probes clear them (`health`). If this node
+        is one of them, no leader is to blame for what has arrived late."""
+        for member, waits in self._long_waits.items():
+            if member in known_slow or self._node in known_slow:
+                waits.clear()
+
     def slow(self, now: int) -> list[NodeId]:
         """Return the slow members."""
         bound = self._bound(now)

@@ -15,12 +15,14 @@ class Slander(Strategy):
     others look slow beside it."""
 
     name = "slander"
+    every = 100_000
+
+    def tick(self, now: int) -> list[Send]:
+        members, peers = self.own.committee.members, self.own.peers
+        return [(victim, Probe(now, bytes([members.index(victim)]) * len(peers))) for victim in peers]
 
     def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
-        if type(message) is Probe:
-            victim = self.own.committee.members.index(dest)
-            return [(dest, Probe(message.sent_at, bytes([victim]) * len(self.own.peers)))]
-        return [(dest, message)]
+        return [] if type(message) is Probe else [(dest, message)]  # a true probe would take the accusation back
 
     def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
         if type(message) is Probe:

@@ -175,8 +175,8 @@ def test_a_member_that_is_fast_again_is_not_named_any_more() -> None:
     run = Run(lambda run, dest, message: late[0])
     run.write(1)
     late[0] = 0
-    run.write(2)  # until its last eight late turns are less than a fifth of the time
-    run.cluster.timeline.run(run.cluster.now + 4_000_000)  # and until the probes have cleared it
+    run.write(0.4)
+    run.cluster.timeline.run(run.cluster.now + 6_000_000)  # until the probes have cleared it
     assert not any(run.slow().values())
 
 
