@@ -45,6 +45,12 @@ DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
 
+def _work_within(commit_time: int, pulse: Pulse) -> int:
+    """Return how much of a voter's commit time its own work can explain. A round trip can meet that work twice: when its message
+    is sent, and when the answer arrives."""
+    return min(2 * pulse.busy, commit_time)
+
+
 class Peer:
     """What a voter knows of another one."""
 
@@ -205,9 +211,9 @@ class Health:
             distance = estimates.distance(name)
             if distance <= peer.distance or now - peer.distance_at > DISTANCE_US:
                 peer.distance, peer.distance_at = distance, now
-            # A round trip can meet the work twice: when its message is sent, and when the answer arrives.
-            work = min(2 * pulse.busy, its_time) * own.pace // max(pulse.pace, 1)
-            in_its_place = max(own_time, peer.distance + own.sync) + work
+            its_work = _work_within(its_time, pulse) * own.pace // max(pulse.pace, 1)
+            more_work = max(its_work - _work_within(own_time, own), 0)
+            in_its_place = max(own_time, peer.distance + own.sync) + more_work
             peer.compared(its_time > max(2 * in_its_place, in_its_place + margin))
 
     def _rehearse(self, estimates: Estimates, interval: int, now: int) -> bytes:

@@ -172,6 +172,18 @@ def test_long_turns_count_against_a_leader_only_if_a_follower_would_do_the_work_
     assert len(cluster.leaders) == elections
 
 
+def test_work_that_all_nodes_have_is_no_excuse_for_a_slow_leader():
+    cluster = Cluster()
+    for name, core in cluster.cores.items():
+        core.set_load(10 * MS, 1000)
+        cluster.delay[name] = 10 * MS
+
+    cluster.delay["n1"] = 30 * MS
+    cluster.run(5)
+
+    assert len(cluster.leaders) == 2
+
+
 @pytest.mark.parametrize("domains", ["AABBC", "ABABC", "ABBAC", "ABBCA"])
 def test_the_successor_is_in_another_power_domain(domains):
     cluster = Cluster(domains)
