@@ -82,6 +82,11 @@ class SickRounds:
         world, oracle = self._world, self._oracle
         self._healing.heal()
         self._healing.wait_for_lost_entries()
+        # A pulse that an earlier fault has held back may still be under way, with a verdict from that time.
+        for fault in world.plan.schedule:
+            if fault.kind in ("delay", "duplicate", "reorder"):
+                last_arrival = min(fault.until, world.plan.duration) + fault.params.get("high", 0)
+                world.timeline.run(max(world.timeline.now, last_arrival))
         for host in world.hosts.values():
             # A snapshot needs several syncs in a row. On a slow disk, they take so long that even plain Raft changes its leader.
             host.settings = replace(host.settings, snapshot_bytes=Settings().snapshot_bytes)
