@@ -73,7 +73,10 @@ class Link:
 
     def typical(self, now: int) -> int:
         """Return the typical round trip. A missing echo counts with the time for which it has been awaited."""
-        samples = [min(took, now - sent_at) for sent_at, took in self._round_trips.items()]
+        # But it counts as no quicker than those that have arrived, or a distant peer would seem near just after a start.
+        shortest = self.shortest()
+        least = 0 if shortest == NEVER else shortest
+        samples = [max(least, min(took, now - sent_at)) for sent_at, took in self._round_trips.items()]
         return typical(samples) if len(samples) > OUTLIERS else max(samples, default=0)
 
 

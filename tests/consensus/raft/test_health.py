@@ -140,6 +140,16 @@ def test_a_failed_rehearsal_does_not_pass_when_all_later_pulses_are_just_as_late
     assert not rehearsal.passed
 
 
+def test_an_echo_that_is_still_under_way_does_not_make_a_new_link_look_short():
+    link = Link()
+
+    for sent_at in (0, 150 * MS, 300 * MS):
+        link.sent(sent_at)
+    link.echoed(0, 300 * MS)
+
+    assert link.typical(400 * MS) == 300 * MS
+
+
 def test_a_leader_that_has_always_been_far_away_is_not_slow():
     cluster = Cluster(far="n1")
 
