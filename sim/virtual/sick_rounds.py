@@ -24,6 +24,8 @@ JUDGED: Final = "sick rounds judged"
 SKIPPED: Final = "sick rounds skipped"
 """Counters in `RunResult.notes`. A round is skipped if nothing can be demanded in it, mostly because the cluster cannot do
 without the nodes that would be sick."""
+DOWN_US: Final = 200_000
+"""A restart takes this long, so that no pulse with the figures of the last round reaches a new process."""
 WARM_UP_PULSES: Final = 10
 """The nodes measure their healthy links for this long. What is slow from the start counts as distance."""
 UNSTEADY_REACTIONS: Final = 3
@@ -232,6 +234,7 @@ class SickRounds:
     def _restart(self) -> None:
         for host in self._world.hosts.values():
             host.kill()
+        self._world.timeline.run(self._world.timeline.now + DOWN_US)
         self._healing.heal()
 
     def _choose(self, successor: str) -> None:
