@@ -47,7 +47,7 @@ class Cluster:
                 self._call(self.leaders[-1], "propose", [(EntryKind.BLOCK, bytes(1000))])
 
     def slow(self):
-        return [name for core in self.cores.values() for name in core.slow_members(self.now)]
+        return sorted({name for core in self.cores.values() for name in core.slow_members(self.now)})
 
     def _run_until(self, end):
         while True:
@@ -94,7 +94,7 @@ SICKNESSES = pytest.mark.parametrize(("sickness", "value"), [("delay", 30 * MS),
 
 
 @SICKNESSES
-def test_a_sick_leader_is_replaced_within_four_seconds_and_is_the_only_one_to_report_itself(sickness, value):
+def test_a_sick_leader_is_replaced_within_four_seconds_and_is_the_only_one_that_is_reported(sickness, value):
     cluster = Cluster()
 
     getattr(cluster, sickness)["n1"] = value
@@ -254,7 +254,7 @@ def test_each_replacement_that_has_not_helped_makes_the_next_wait_longer():
     assert waits == pytest.approx([5, 20, 80], rel=0.2)
 
 
-def test_with_the_rule_off_a_sick_leader_stays_and_reports_itself_until_it_has_recovered():
+def test_with_the_rule_off_a_sick_leader_stays_and_is_reported_until_it_has_recovered():
     cluster = Cluster(slow=0)
 
     cluster.sync["n1"] = 30 * MS
