@@ -46,6 +46,8 @@ _ROOM: Final = Whole(1, MAX_BYTES)
 SETTINGS: Final[Mapping[str, Check]] = {
     "barrier": _SPAN,
     "fresh": _TIME,
+    "election": _TIME,
+    "round": _TIME,
     "digest": _SPAN,
     "digest_parts": _COUNT,
     "session_ttl": _SPAN,

@@ -50,6 +50,9 @@ def plan_with(tables: NodeTables, scenario: Scenario, seed: int, clients: int) -
     """Returns a plan for the scenario's nodes with these settings, still without their power domains. The last of the clients may
     change the members."""
     timing, limits, serving, committee = tables.timing, tables.limits, tables.serving, scenario.cluster.committee
+    timeout: dict[str, int] = {}
+    if not plugins.is_plugin(scenario.cluster.protocol):
+        timeout = {"election": timing.election_ms * 1000} if committee is None else {"round": timing.round_ms * 1000}
     return Plan(
         seed,
         protocol=scenario.cluster.protocol,
@@ -63,8 +66,7 @@ def plan_with(tables: NodeTables, scenario: Scenario, seed: int, clients: int) -
         settings={
             "barrier": timing.barrier_ms * 1000,
             "fresh": timing.fresh_ms * 1000,
-            "election": timing.election_ms * 1000,
-            "round": timing.round_ms * 1000,
+            **timeout,
             "digest": timing.digest_ms * 1000,
             "session_ttl": timing.session_ttl_s * 1_000_000,
             "max_command_bytes": limits.max_command_bytes,
