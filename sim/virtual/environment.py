@@ -57,6 +57,8 @@ class Environment:
         self.coded = plan.coded
         self.bulk = plan.weather.bulk
         """Additional microseconds for each KiB of a snapshot that is sent."""
+        self.bulk_until = 0
+        """Until then, a piece of a snapshot is under way because of that."""
         self.names = plan.node_names
         self.founders = self.names[: plan.founders or plan.nodes]
         """The members of the cluster at the beginning."""

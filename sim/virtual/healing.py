@@ -299,7 +299,9 @@ class Healing:
             )
         for client in world.clients:
             client.active = False
-        caught_up = self.wait(self._caught_up)
+        # The repair has not sped up the pieces of snapshots that were under way.
+        under_way_us = max(world.bulk_until - world.timeline.now, 0)
+        caught_up = self.wait(self._caught_up, world.plan.patience + under_way_us)
         if not caught_up and self.divergence_has_spread():
             # A possible reason: a diverged node leads. Its answers are dropped, so clients still wait for writes.
             if self.divergence_is_detected():

@@ -750,7 +750,9 @@ class WatchedSender:
             if host.lies is not None:
                 host.lies.to_peers([(dest, message)])
                 continue
-            self.links[dest].send(message, size * host.world.bulk // 1024)
+            takes_us = size * host.world.bulk // 1024
+            host.world.bulk_until = max(host.world.bulk_until, host.world.timeline.now + takes_us)
+            self.links[dest].send(message, takes_us)
 
     def _watch_reply(self, reply: Any) -> bool:
         """Show the oracles a reply that goes through a follower. Returns whether to send it (`SimulatedConnection.to_client`)."""

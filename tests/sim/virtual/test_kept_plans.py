@@ -54,6 +54,8 @@ from sim.virtual.world import observed
 # their queries, at 30 ms each, when the last read came.
 # an-older-disk-that-another-fault-starts-early: a false alarm. The node was reminded, and voted, while the fault `older disk`
 # believed it to be down. The fault then gave it its newest disk back, which lacked the vote.
+# a-slow-piece-of-a-snapshot-outlasts-the-repair: a false alarm. A piece that had begun at 2.5 KiB a second was still under way
+# when the time for catching up was over.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
