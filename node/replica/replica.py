@@ -155,6 +155,7 @@ class Replica:
         # Clients of a BFT cluster need equal answers from several nodes, so one node's cheaper answer would be useless.
         answering = replace(settings, cheaper=False) if signed else settings
         self.queries = QueryScheduler(settings.queries_in_queue, settings.barrier, settings.fresh, first, answering)
+        self.queries.may_overlap = plugin_check is None  # in a plugin, each new barrier may postpone the earlier ones
         self.writes = WriteBatcher(node, state, settings.max_command_bytes, first, settings.first_command)
         self.signed = SignedWrites(requests, self.writes, state)
         self.digests = digests = (ByzantineDigestWatch if signed else DigestWatch)(node, view.members)

@@ -202,6 +202,8 @@ class QueryScheduler:
         self._number = 0
         self._a_turn = QUERIES_A_TURN
         """Fewer with a large state (`node.machine.HasCostlyQueries`)."""
+        self.may_overlap = True
+        """Whether several barriers with queries may be in progress."""
         self.pace = pace
         self.fresh = fresh
         self.fresh_at: int | None = None
@@ -323,7 +325,7 @@ class QueryScheduler:
         latest = self._asked.get(self._token)
         if latest is None or latest.lazy:
             return self._not_before
-        return max(self._not_before, latest.asked_at + OVERLAP_US)
+        return max(self._not_before, latest.asked_at + OVERLAP_US) if self.may_overlap else NEVER
 
     def _is_wanted(self) -> bool:
         """Whether a query waits for a barrier to be requested."""
