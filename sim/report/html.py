@@ -251,6 +251,7 @@ def _shares(availability: Mapping[str, Any]) -> list[dict[str, str]]:
         }
         for kind, key in groups
         for name, count in availability[key].items()
+        if count
     ]
 
 

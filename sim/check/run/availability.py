@@ -229,7 +229,7 @@ def rank_availability(
     return Availability(
         requests=len(queries),
         failed=failures.total(),
-        by_tier=_count(o.tier or "none" if o.outcome == "ok" else "none" for o in queries),
+        by_tier=with_stale(_count(o.tier or "none" if o.outcome == "ok" else "none" for o in queries)),
         by_source=_count(o.source or "none" if o.outcome == "ok" else "none" for o in queries),
         by_consistency=_count(o.consistency or "?" for o in queries),
         by_node=_count(o.node or "?" for o in answered),
@@ -317,12 +317,17 @@ def _describe_gap(gap: Gap) -> str:
     return f"no write was acknowledged for {gap.gap_us / 1000:.0f} ms{'' if gap.ended else ' or more'}"
 
 
+def with_stale(by_tier: dict[str, int]) -> dict[str, int]:
+    """Return counts by tier for a verdict. Programs look up the stale answers, so that key is there even if its count is 0."""
+    return dict(sorted(({"stale": 0} | by_tier).items()))
+
+
 def check_ranking(operations: Sequence[Operation], availability: Availability, required: Requirements) -> Check:
     """Check that no more rank requests failed than allowed. `availability`: the statistics of `operations`."""
     failed = [o for o in operations if o.op == "query" and failure(o)]
     # An answer from a fallback counts as none: nobody knows when the model would have answered.
     delays = [delay_of(query, RANK_LIMIT_US, answered=not failure(query, limit_us=sys.maxsize)) for query in failed]
-    tiers = ", ".join(f"{count:,} {tier}" for tier, count in availability.by_tier.items())
+    tiers = ", ".join(f"{count:,} {tier}" for tier, count in availability.by_tier.items() if count)
     detail = f"{availability.failed:,} of {availability.requests:,} rank requests failed (answers: {tiers})"
     check = Check.of_time(
         "rank_requests_answered", delays, detail, availability.requests, tolerated=required.rank_requests_may_fail

@@ -10,6 +10,7 @@ from typing import Final
 
 from sim.check.delay import Delay, allowed_misses, delay_of, is_in_time
 from sim.check.history import Operation
+from sim.check.run.availability import with_stale
 from sim.check.verdict import Check, GoodputJson, Requirements
 
 MILLION: Final = 1_000_000
@@ -175,7 +176,7 @@ def as_json(found: Goodput) -> GoodputJson:
         "asked": found.asked,
         "in_time": found.in_time,
         "share": round(found.share, 5),
-        "by_tier": dict(sorted(found.by_tier.items())),
+        "by_tier": with_stale(found.by_tier),
         "oldest_ms": found.oldest_ms,
         "before": round(found.before, 4),
         "worst": round(found.worst, 4),
