@@ -254,6 +254,14 @@ def test_explore_says_whether_it_runs_compiled_modules_and_gives_the_same_result
     assert found[0]["marks"] == found[1]["marks"]
 
 
+def test_the_benchmark_of_sick_domains_runs_virtual_drills_although_there_is_a_build(tmp_path: Path) -> None:
+    options = ["--world", "virtual", "--system", "raft", "--row", "dead", "--domain-size", "1", "--out", str(tmp_path / "runs")]
+
+    out = python(str(ROOT / "scripts" / "bench.py"), "sickness", *options, "--json")
+
+    assert json.loads(out)["runs"][0]["latency"]["meets_target"]
+
+
 def test_a_second_build_of_the_same_sources_returns_the_first(built: Path) -> None:
     assert build() == built
     assert missing() == ""
