@@ -70,7 +70,7 @@ REQUIRE = "[require]\nmin_writes_per_s = 3\nmax_outage_ms = 2500\n"
 """Each client waits for its write before it starts the next one. So there are few requests while all nodes are dark."""
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 def test_members_rejoin_after_a_lost_and_a_rotten_disk_and_are_then_needed(tmp_path: Path, without_trace: None) -> None:
     verdict = run(scenario.load("bft-disks"), tmp_path / "run")
     assert exit_code(verdict) == PASSED, explained(verdict)

@@ -103,7 +103,7 @@ def has_ended(folder: Path) -> bool:
     return "n3" in Leader(folder).membership.names and not (folder / joining.FILE).exists()
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "after"),
     [
@@ -128,7 +128,7 @@ def test_repeating_a_killed_change_of_a_local_cluster_finishes_it(
     assert ended == 1, "only a kill after the last step leaves nothing to repeat"
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "replaced", "after"),
     [("127.0.0.3=C", None, ["n1", "n2", "n3"]), ("127.0.0.3=B", "n2", ["n1", "n2", "n3"]), ("127.0.0.2=B", "n2", ["n1", "n3"])],

@@ -75,7 +75,7 @@ def load_all(folder: Path) -> None:
         client_file.load(path)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.parametrize("create", [init, deploy])
 def test_a_new_cluster_is_absent_or_complete(create: Callable[[Path], None], tmp_path: Path) -> None:
     create(tmp_path / "whole" / "c")
