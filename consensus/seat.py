@@ -41,7 +41,7 @@ class Seat:
         self.keyring = keyring
         """The bare keys, for a protocol whose signed bytes have a fixed format and name the cluster themselves."""
         self._caching = CachingKeyring(keyring, node)
-        self._on_sign = on_sign
+        self.on_sign = on_sign
         cluster = committee.cluster.encode()
         self._prefix = b"%s %d %d %s " % (DOMAIN, committee.epoch, len(cluster), cluster)
 
@@ -55,8 +55,8 @@ class Seat:
             raise TypeError(f"a statement must be bytes, not {type(statement).__name__}; call sign(slot, statement)")
         hash(slot)  # a list as a slot would otherwise fail only in the simulator, far from this call
         signature = self._caching.sign(self._prefix + statement)
-        if self._on_sign is not None:
-            self._on_sign(slot, statement, signature)
+        if self.on_sign is not None:
+            self.on_sign(slot, statement, signature)
         return signature
 
     def verify(self, member: NodeId, statement: bytes, signature: bytes) -> bool:

@@ -14,6 +14,7 @@ from sim.check.history import encode_operation
 from sim.explore.coverage import counted_as
 from sim.explore.request import Request, options_of_mutants
 from sim.explore.worker import run_plan
+from sim.faults.aimed import attacks
 from sim.faults.fault import Fault
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
@@ -49,7 +50,7 @@ class TracedRun:
         result, plan, world = self.result, self.result.plan, self.world
         violation = None
         if result.outcome != OK:
-            violation = Violation(result.oracle, result.at, result.text, result.nodes)
+            violation = Violation(result.oracle, result.at, "\n".join([result.text, *last_attack(result)]), result.nodes)
         options = {name: value for name, value in asdict(plan).items() if name != "schedule"}
         return RunFacts(
             seed=plan.seed,
@@ -70,6 +71,7 @@ class TracedRun:
         row["virtual_us"] = result.at
         names = ("messages", "dropped", "turns", "operations", "acknowledged", "recovery_us")
         row |= {name: getattr(result, name) for name in (*names, "bites", "details", "marks", "notes", "lost")}
+        row["last_attack"] = result.steps
         return {"seed": result.plan.seed, **row, "moments": len(self.trace.moments), "replay": self.command}
 
 
@@ -134,7 +136,13 @@ def verdict_lines(result: RunResult) -> list[str]:
             f"  However, {caveat.what}. {caveat.why}".rstrip() for name, caveat in CAVEATS.items() if result.notes.get(name)
         ]
         return [f"PASSED: the run passed every check. It ended after {seconds(result.at)}.", *caveats]
-    return [f"FAILED: the run ended in a {describe_failure(result)}:", *(f"  {line}" for line in result.text.splitlines())]
+    text = [f"  {line}" for line in result.text.splitlines()]
+    return [*last_attack(result), f"FAILED: the run ended in a {describe_failure(result)}:", *text]
+
+
+def last_attack(result: RunResult) -> list[str]:
+    """Returns what the fault `aimed` and the members did before a failure."""
+    return ["This happened in the last attack:", *(f"  {step}" for step in result.steps)] if result.steps else []
 
 
 def describe_failure(result: RunResult) -> str:
@@ -164,7 +172,7 @@ def describe_fault(fault: Fault) -> str:
     """Returns one line with a fault's time, kind and parameters."""
     kind = catalogue.KINDS.get(fault.kind)
     title = kind.title if kind else "unknown kind of fault"
-    params = _assignments(fault.params)
+    params = _assignments({key: value for key, value in fault.params.items() if (fault.kind, key) != (attacks.KIND, "attacks")})
     when = f"{fault.at / 1e6:8.3f} to {fault.until / 1e6:.3f} s"
     return f"{when}  #{fault.number} {counted_as(fault)}: {title}" + (f" ({params})" if params else "")
 
@@ -194,4 +202,8 @@ def describe_plan(plan: Plan) -> list[str]:
         lines.append("These values of the plan differ from the defaults (times are in microseconds):")
         lines += [f"  {name:17}  {_assignments(values)}" for name, values in tables.items() if values]
     lines.append(f"The plan has {counted(len(plan.schedule), 'fault')}:" if plan.schedule else "The plan has no faults.")
-    return [*lines, *map(describe_fault, plan.schedule)]
+    for fault in plan.schedule:
+        lines.append(describe_fault(fault))
+        if fault.kind == attacks.KIND:
+            lines += [f"    {line}" for line in attacks.describe(attacks.read(fault.params["attacks"]))]
+    return lines

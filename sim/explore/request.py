@@ -14,8 +14,10 @@ from sim.faults.fault import FaultError
 from sim.virtual import subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
+from sim.virtual.oracles.bft import BftLog
+from sim.virtual.oracles.byzantine import SignedLog
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, RunResult
+from sim.virtual.result import CRASH, VIOLATION, RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
@@ -201,11 +203,24 @@ def play(
     try:
         world = create_world(request, plan, trace, timeline)
         result = world.run()
+        if result.oracle == CRASH and request.on_crash == "stop" and world.protocol.byzantine:
+            _look_for_a_fork(request, result)
     except (SubjectError, FaultError):
         raise
     except Exception as error:
         result = harness_failed(plan, error, world)
     return result, world
+
+
+def _look_for_a_fork(request: Request, crashed: RunResult) -> None:
+    """A protocol's own assertion often sees a fork before two members have applied different entries. So run the plan again, and
+    let the other members go on after the exception. If they then disagree, the result says so instead."""
+    again, _ = play(replace(request, on_crash="go_on"), crashed.plan)
+    if again.outcome == VIOLATION and again.oracle in (SignedLog.name, BftLog.name):
+        crashed.text = (
+            f"{again.text}\nAn exception came first, and this is what follows if the others go on. It was {crashed.text}"
+        )
+        crashed.outcome, crashed.oracle, crashed.nodes, crashed.exception = VIOLATION, again.oracle, again.nodes, ""
 
 
 def harness_failed(plan: Plan, error: Exception, world: World | None) -> RunResult:

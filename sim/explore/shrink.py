@@ -17,6 +17,8 @@ from sim.explore import worker
 from sim.explore.failure_kinds import signature
 from sim.explore.request import HARNESS, Request, play
 from sim.explore.time_limit import Hung, limited
+from sim.faults.aimed import attacks
+from sim.faults.aimed.drawing import until_leader
 from sim.faults.fault import Fault
 from sim.report.divergence import Divergence, divergence
 from sim.virtual import subjects
@@ -134,6 +136,7 @@ class Shrinker:
         before = self._plan
         self._repeat(tails, max(self._other_seeds, OTHER_SEEDS[1]))
         self._fewer_faults()
+        self._repeat(fewer_attacks, self._other_seeds)
         self._repeat(shorter, self._other_seeds)
         self._repeat(fewer, self._other_seeds)
         self._repeat(plainer, 1)
@@ -276,6 +279,22 @@ def tails(plan: Plan) -> Iterator[tuple[str, Plan]]:
             yield (f"the last {count}, {ahead / 1e6:.3f} s earlier", _earlier(replace(plan, schedule=tuple(last)), ahead))
 
 
+def fewer_attacks(plan: Plan) -> Iterator[tuple[str, Plan]]:
+    """Yields plans in which the fault `aimed` has only one of its attacks. Often the earlier ones have merely made it the turn of
+    the right leader, so a step that waits for a leader is tried in their place."""
+    for place, fault in enumerate(plan.schedule):
+        if fault.kind != attacks.KIND or len(fault.params["attacks"]) < 2:
+            continue
+        waits: list[list[Any]] = [
+            [],
+            *([until_leader(plan.node_names, fault.params.get("twins", []), name)] for name in plan.node_names),
+        ]
+        for wait in waits:
+            for number, attack in enumerate(fault.params["attacks"], 1):
+                alone = replace(fault, params={**fault.params, "attacks": [{**attack, "steps": [*wait, *attack["steps"]]}]})
+                yield f"#{fault.number} with only attack {number}", _with_fault(plan, place, alone)
+
+
 def _earlier(plan: Plan, ahead: int) -> Plan:
     moved = [replace(fault, at=fault.at - ahead, until=fault.until - ahead) for fault in plan.schedule]
     return replace(plan, schedule=tuple(moved), duration=max(plan.duration - ahead, SHORTEST_US))
@@ -337,7 +356,7 @@ def _tolerable(plan: Plan) -> bool:
     for fault in plan.schedule:
         kind = KINDS[fault.kind]
         named = set(plan.node_names).intersection(map(str, fault.params.values()))
-        byzantine |= named if kind.lies else set()
+        byzantine |= named if kind.lies else set(fault.params.get("twins", ()))
         damaged |= named if kind.lies or kind.damages else set()
     return len(damaged) <= subject.budget(plan.nodes) and len(byzantine) <= subject.liars(plan.nodes)
 
@@ -389,8 +408,20 @@ def simpler_params(params: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, A
     one is missing cannot be run, and is ignored."""
     for key, value in params.items():
         yield f"without {key}", {other: one for other, one in params.items() if other != key}
+        if isinstance(value, list) and value and all(isinstance(one, dict) for one in value):
+            for description, tables in _simpler_tables(key, value):
+                yield description, {**params, key: tables}
+            continue
         for simple in _simpler(value):
             yield f"{key} {simple}", {**params, key: simple}
+
+
+def _simpler_tables(key: str, tables: list[dict[str, Any]]) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+    for place in reversed(range(len(tables))):
+        yield f"without {key}[{place}]", [*tables[:place], *tables[place + 1 :]]
+    for place, table in enumerate(tables):
+        for description, simple in simpler_params(table):
+            yield f"{key}[{place}] {description}", [*tables[:place], simple, *tables[place + 1 :]]
 
 
 def _simpler(value: Any) -> Iterator[Any]:

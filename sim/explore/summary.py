@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from sim.explore import dangers
 from sim.explore.coverage import (
     all_places,
     counted_as,
@@ -65,6 +66,8 @@ class Summary:
     """Other counts, such as elections and installed snapshots."""
     seeds_with_conflicts: int = 0
     """In how many seeds a Byzantine node sent two different signed statements for one slot."""
+    dangers: Counter[str] = field(default_factory=Counter)
+    """See `sim.explore.dangers`."""
     lost: int = 0
     """How many nodes refused to start."""
     operations: list[int] = field(default_factory=list)
@@ -122,6 +125,7 @@ class Summary:
         self.marks.update(result.marks)
         self.notes.update(result.notes)
         self.seeds_with_conflicts += CONFLICTS in result.notes
+        self.dangers.update(dangers.met_in(result))
         self.lost += len(result.lost)
         self.operations.append(result.operations)
         self.acknowledged += result.acknowledged
@@ -276,6 +280,7 @@ class Summary:
             "marks_never_reached": self.unreached(),
             "notes": dict(sorted(self.notes.items())),
             "seeds_with_conflicts": self.seeds_with_conflicts,
+            "near_danger": dangers.as_json(self.dangers) if self.byzantine else None,
             "nodes_lost": self.lost,
             "failure_kinds": kinds,
             "violations": rows[VIOLATION],

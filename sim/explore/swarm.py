@@ -11,8 +11,11 @@ from typing import Final
 
 from consensus.hashing import BLAKE3, SHA256
 from consensus.quorum import max_witnesses
+from node.io.config.plugins import is_plugin
 from node.io.schema import suggest
 from sim.explore.machines import with_machine
+from sim.faults.aimed import drawing
+from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.themes import THEMES, Themes
@@ -56,6 +59,11 @@ PULSES_SHARE: Final = 0.1
 """Share of Raft's runs with the rule for slow leaders. Its pulses make a run take up to twice as long."""
 SICK_ROUNDS_SHARE: Final = 0.4
 """Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
+AIMED_SHARE_OF_PLUGINS: Final = 0.25
+"""Share of the runs of a Byzantine plugin that have only the fault `aimed`, with up to `AIMED_ATTACKS` attacks."""
+AIMED_SHARE: Final = 0.05
+"""The same for the built-in BFT protocol, which also meets strategies that know its messages."""
+AIMED_ATTACKS: Final = 8
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 _WITH_STRATEGY: Final = "byzantine "
@@ -167,6 +175,8 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     if options.themes:
         return _themed(plan, rng, topology, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)
+    if all_faults and Streams(seed).fresh(AIMED).random() < _aimed_share(options):
+        return _aimed(plan, rng, topology)
     themes = subject.themes or THEMES
     if all_faults and topology.damageable and rng.random() < themes.share:  # most themes damage a node
         plan = _themed(plan, rng, topology, themes)
@@ -195,7 +205,7 @@ def drawable(options: Options) -> list[str]:
     nodes = options.nodes or subject.nodes(Random(0))
     found = _allowed(_topology(Random(0), Plan(0, nodes=nodes), options), options)
     if _all_faults(options, nodes):
-        found.append(LIMP)
+        found += [LIMP, AIMED] if _aimed_share(options) else [LIMP]
     if subject.rejoins and _all_faults(options, nodes) and subject.budget(nodes):
         found.append(OLDER_DISK)
     if not subject.changes_members:
@@ -319,6 +329,18 @@ def _with_commit_domains(plan: Plan, most: int) -> Plan:
     return plan
 
 
+def _aimed_share(options: Options) -> float:
+    if not subjects.protocol(options.protocol).byzantine:
+        return 0.0
+    return AIMED_SHARE_OF_PLUGINS if is_plugin(options.protocol) else AIMED_SHARE
+
+
+def _aimed(plan: Plan, rng: Random, topology: Topology) -> Plan:
+    """Replace the plan's schedule by attacks that follow the steps of the protocol. Other faults would only spoil their aim."""
+    fault = Fault(0, AIMED, CALM_US, plan.duration, drawing.draw(rng, topology, AIMED_ATTACKS))
+    return replace(plan, schedule=(fault,), load=replace(plan.load, beat=0, sleep=0.0))
+
+
 def _with_limp(plan: Plan, topology: Topology) -> Plan:
     """In a share of the runs, let one node limp for as long as a group of faults and the calm after it last."""
     rng = Streams(plan.seed).fresh(LIMP)
@@ -419,12 +441,12 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 
 def _allowed(topology: Topology, options: Options) -> list[str]:
     """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members or
-    the leader, older disks and limping nodes are among them only if the user asks for these kinds."""
+    the leader, older disks, limping nodes and aimed attacks are among them only if the user asks for these kinds."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, MOVE_LEADER, OLDER_DISK, OUT_OF_REACH)]
     if not options.kinds:
-        known = [name for name in known if name not in (LIMP, *subjects.protocol(options.protocol).left_out)]
+        known = [name for name in known if name not in (LIMP, AIMED, *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:

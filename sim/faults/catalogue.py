@@ -19,6 +19,7 @@ from typing import Any, Final, Literal
 
 from node.io.schema import shown, suggest, texts
 from sim.faults import shapes, twins
+from sim.faults.aimed import attacks
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.fault import MAX_US, FaultError, Params, Topology
 from sim.faults.rules import (
@@ -442,6 +443,14 @@ ENTRIES: Final = (
         AMNESIA, "disk", "a node forgets its disk again and again, and goes on signing. It counts as Byzantine",
         params={"node": NAME, "pace": required(PACE, "time between two restarts with an empty journal")},
         lies=True, note=_OF_PLUGINS,
+    ),
+    Entry(
+        attacks.KIND, "network", "partitions change, and members lose power, just when somebody signs, stores or commits",
+        params={
+            "twins": optional(Rule(attacks.problem_of_twins), "the members that run twice, and so are Byzantine"),
+            "attacks": required(Rule(attacks.problem), "a list of [attacks](aimed-attacks.md), each with its steps"),
+        },
+        note="If it is the only fault of a plan, the time with faults ends with its last attack",
     ),
 )
 # fmt: on

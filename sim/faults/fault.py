@@ -68,6 +68,8 @@ def label(fault: Fault) -> str:
 
 
 def _as_text(value: Any) -> str:
+    if isinstance(value, list) and value and isinstance(value[0], dict):
+        return str(len(value))  # the attacks of the fault `aimed` would fill a page
     return ",".join(map(_as_text, value)) if isinstance(value, list) else str(value)
 
 

@@ -38,13 +38,20 @@ def problem(value: Any, params: Params, topology: Topology | None) -> str:
     if not isinstance(value, list) or not value or not all(type(one) is str for one in value):
         return f"""{shown(value)} is not a list of partitions such as "n1 n2 | n3 n4 n1'\""""
     for place, partition in enumerate(value):
-        names = partition.replace("|", " ").split()
-        if len(set(names)) < len(names):
-            return f"[{place}]: {partition!r} names an instance twice"
-        known = names if topology is None else [*topology.nodes, f"{params.get('node')}{PRIME}"]
-        for name in names:
-            if name not in known:
-                return f"[{place}]: there is no instance {name!r}; the instances are {' '.join(known)}"
+        if wrong := problem_of_partition(partition, [str(params.get("node"))], topology):
+            return f"[{place}]: {wrong}"
+    return ""
+
+
+def problem_of_partition(partition: str, doubled: Sequence[str], topology: Topology | None) -> str:
+    """Returns what is wrong with one partition, or an empty text. `doubled`: the members that run twice."""
+    names = partition.replace("|", " ").split()
+    if len(set(names)) < len(names):
+        return f"{partition!r} names an instance twice"
+    known = names if topology is None else [*topology.nodes, *(name + PRIME for name in doubled)]
+    for name in names:
+        if name not in known:
+            return f"there is no instance {name!r}; the instances are {' '.join(known)}"
     return ""
 
 

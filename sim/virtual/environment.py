@@ -83,6 +83,10 @@ class Environment:
         computed from this list and `history`."""
         self.notes: Counter[str] = Counter()
         """Events of the run -> how often they happened, for reports."""
+        self.steps: list[str] = []
+        """See `RunResult.steps`."""
+        self.blank_signatures = 0
+        """How many of them Byzantine nodes have made (`sim.faults.byzantine.keys.Notary.blank_signature`)."""
         self.history: list[Operation] = []
         self.overrides = Overrides()
         self.unplanned_faults: dict[int, str] = {}

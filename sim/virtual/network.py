@@ -84,6 +84,7 @@ class Link:
         "delayed",
         "deliver",
         "dest",
+        "gate",
         "host",
         "loss",
         "number",
@@ -122,6 +123,7 @@ class Link:
         self.conditions: list[Condition] = []
         self.delayed: list[Any] = []
         """Messages that wait until a clog ends."""
+        self.gate: Callable[[Link, Any, int], None] | None = None
         self.plain = False
         """Whether `send` can use the fast path: the link has no fault or shaper, and the run is neither traced nor `coded`."""
         self._update_plain()
@@ -145,6 +147,24 @@ class Link:
         if by in self.cuts:
             self.cuts.remove(by)
         self._update_plain()
+
+    def set_gate(self, gate: Callable[[Link, Any, int], None] | None) -> None:
+        """From now on, call `gate(link, message, number)` in place of delivering a message. The gate then calls `admit` or
+        `refuse`, at once or later."""
+        self.gate = gate
+        self._update_plain()
+
+    def admit(self, message: Any, number: int) -> None:
+        """Deliver a message that has arrived, unless the link is cut."""
+        if self.cuts:
+            self._drop(message, number, "cut", self.cuts[-1], "dropped")
+            return
+        if self.world.trace is not None:
+            self.world.trace.tell(self._timeline.now, "deliver", self.source, self.dest, id=number)
+        self._arrive(message)
+
+    def refuse(self, message: Any, number: int, by: ActiveFault) -> None:
+        self._drop(message, number, "cut", by, "dropped")
 
     def lay(self, condition: Condition) -> None:
         """Add a condition to the link."""
@@ -202,7 +222,8 @@ class Link:
 
     def _update_plain(self) -> None:
         world = self.world
-        self.plain = not (self.cuts or self.conditions or self._shaper is not None or world.coded or world.trace is not None)
+        is_controlled = self._shaper is not None or self.gate is not None
+        self.plain = not (self.cuts or self.conditions or is_controlled or world.coded or world.trace is not None)
 
     # -------------------------------------------------------------------------------------------------- messages
 
@@ -257,6 +278,8 @@ class Link:
         if self._backlog is not None:
             self._backlog[number] = (message, bulk)
             self._timeline.at(due, self._leave_backlog, number)
+        elif self.gate is not None:
+            self._timeline.at(due, self._reach_gate, (message, number))
         elif self.world.trace is None:
             self._timeline.at(due, self._arrived, message)
         else:
@@ -273,13 +296,13 @@ class Link:
             self.deliver(message)
 
     def _arrive_traced(self, carried: tuple[Any, int]) -> None:
-        message, number = carried
-        if self.cuts:
-            self._drop(message, number, "cut", self.cuts[-1], "dropped")
-            return
-        if self.world.trace is not None:
-            self.world.trace.tell(self._timeline.now, "deliver", self.source, self.dest, id=number)
-        self._arrive(message)
+        self.admit(carried[0], carried[1])
+
+    def _reach_gate(self, carried: tuple[Any, int]) -> None:
+        if self.gate is None:
+            self.admit(carried[0], carried[1])
+        else:
+            self.gate(self, carried[0], carried[1])
 
     def _passes(self, message: Any, number: int, bulk: int) -> bool:
         """Apply the conditions to a message. Returns True if the caller must deliver it. Otherwise it was dropped, is delayed, or

@@ -28,6 +28,13 @@ ANSWERS_JUDGED: Final = "ranking answers judged"
 CONFLICTS: Final = "conflicting signatures"
 """In `RunResult.notes`, this counts the slots, such as the vote in one round, for which a Byzantine node has sent two different
 statements with valid signatures."""
+NEAR_FORK: Final = "near fork"
+"""In `RunResult.notes`, this marks a run in which one correct member decided, while enough others for a quorum went on to a later
+round without that decision (`sim.virtual.oracles.byzantine.NearForks`)."""
+AIMED_RESTARTS: Final = "aimed restarts"
+"""In `RunResult.notes`, this counts the power cuts of the fault `aimed`."""
+FORGERIES: Final = "forgeries"
+"""In `RunResult.notes`, this counts the messages that the twins of the fault `aimed` have forged."""
 SIGNATURES_SEEN: Final = "signatures seen"
 """In `RunResult.notes`, this counts the signatures of a plugin protocol that were seen in a message of their signer."""
 
@@ -80,6 +87,8 @@ class RunResult:
     client had made progress, in microseconds. 0 if no progress was required."""
     exception: str = ""
     """For a crash: the class of the exception, and the source file if that helps to tell bugs apart: `KeyError leader.py`."""
+    steps: list[str] = field(default_factory=list)
+    """If the run failed: what happened during the last attack of the fault `aimed`, in sentences."""
 
     @property
     def passed(self) -> bool:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from random import Random
 
 from consensus import marks
+from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.fault import Fault
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
@@ -114,7 +115,7 @@ class World(BaseWorld):
 
     def _play(self, result: RunResult) -> None:
         self.begin()
-        self.timeline.run(self.plan.duration)
+        self._run_faults()
         for running in self.running:
             self.end_fault(running)
         if self.at_risk is not None:
@@ -144,6 +145,15 @@ class World(BaseWorld):
                 healing.check_full_recovery()
             healing.check_handover()
         self._check_run()
+
+    def _run_faults(self) -> None:
+        if [fault.kind for fault in self.plan.schedule] != [AIMED]:
+            self.timeline.run(self.plan.duration)
+            return
+        # Nobody can tell in advance how long the attacks take, so the plan's duration is only a limit.
+        attacks = self.running[0]
+        self.timeline.run(min(attacks.fault.at, self.plan.duration))
+        self.timeline.run_until(self.plan.duration, lambda: attacks.course is None)
 
     def begin(self) -> None:
         """Start every node with an empty disk, and schedule the faults.
@@ -197,6 +207,7 @@ class World(BaseWorld):
                 result.details[key] = result.details.get(key, 0) + count
         result.marks = dict(marks.reached())
         result.notes = dict(self.notes)
+        result.steps = list(self.steps) if result.outcome != OK else []
         result.lost = self.lost()
         result.trace_hash = trace_hash(self.ledger, self.history)
 

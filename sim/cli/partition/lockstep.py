@@ -22,6 +22,7 @@ from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import add_mutant_option
 from sim.cli.partition.output import fail, say
 from sim.engine import cores
+from sim.explore import dangers
 from sim.explore.lockstep import byzzfuzz as fuzzing
 from sim.explore.lockstep import campaign as campaigns
 from sim.explore.lockstep import twins as twinning
@@ -29,7 +30,8 @@ from sim.explore.lockstep.byzzfuzz import SCOPES
 from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Task, TwinsTask, space_of
 from sim.explore.lockstep.lockstep import LockstepResult
 from sim.explore.lockstep.scenarios import ScenarioError
-from sim.explore.lockstep.simulated_twins import PARTITION_US, SimulatedPlayer
+from sim.explore.lockstep.simulated_twins import AIMED_SCENARIOS, ATTACKS, PARTITION_US, ROUNDS, SimulatedPlayer, aimed_numbers
+from sim.explore.replay import counted
 from sim.explore.request import Request, check_plan, options_of_mutants
 from sim.virtual import plan as plans
 from sim.virtual import subjects
@@ -84,7 +86,13 @@ def campaign_options(command: Command) -> Command:
 @click.command("twins")
 @click.option("--protocol", default=BFT, show_default=True, metavar="bft|MODULE:CLASS", help="What to test.")
 @click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True, help="Number of nodes.")
-@click.option("--rounds", type=click.IntRange(1, 64), default=6, show_default=True, help="Rounds with partitions.")
+@click.option(
+    "--aimed/--no-aimed", default=None,
+    help="Change partitions, cut the power and forge messages when members sign or commit.  [default: for a protocol of your own]",
+)  # fmt: skip
+@click.option(
+    "--rounds", type=click.IntRange(1, 64), help="Rounds with partitions, or aimed attacks.  [default: 6, or 3 attacks]"
+)
 @click.option(
     "--twins",
     "twins_",
@@ -103,30 +111,39 @@ def campaign_options(command: Command) -> Command:
 )
 @click.option(
     "--save", type=click.Path(path_type=Path), metavar="PLAN.json",
-    help="Write the plan of --scenario to a file, for `shrink`, `replay` and `debug`. Only for a protocol of your own.",
+    help="Write the plan of --scenario to a file, for `shrink`, `replay` and `debug`. With bft, it needs --aimed.",
 )  # fmt: skip
 @click.option("--over-budget", is_flag=True, help="Allow more twins than nodes may be Byzantine.")
 @campaign_options
 def twins(
-    protocol: str, nodes: int, rounds: int, twins_: int | None, sides: int, plain: bool, count: int | None, seed: int, first: int,
+    protocol: str, nodes: int, aimed: bool | None, rounds: int | None, twins_: int | None, sides: int, plain: bool,
+    count: int | None, seed: int, first: int,
     number: int | None, save: Path | None, over_budget: bool, minutes: float | None, jobs: int | None, stop_after: int,
     stop: int | None, lie: int | None, as_json: bool,
 ) -> None:  # fmt: skip
     """Test a Byzantine protocol with nodes that run twice under the same key, while partitions change.
 
     Every scenario has a number, with which it can be repeated. With the built-in protocol, a scenario also chooses the leader of
-    each round, and who receives its votes. A protocol of your own runs in the simulator, with one twin. The exit codes are those
-    of `explore`."""
-    simulated = is_plugin(protocol)
+    each round, and who receives its votes. A protocol of your own runs in the simulator, under aimed attacks. The exit codes are
+    those of `explore`."""
+    if aimed is None:
+        # The number of a scenario says which kind it is, so the numbers of timed scenarios need no --no-aimed.
+        first_aimed = aimed_numbers(twinning.Shape(nodes=nodes, rounds=rounds or ROUNDS, sides=sides))[0]
+        aimed = is_plugin(protocol) and (number is None or number >= first_aimed)
+    rounds = rounds or (ATTACKS if aimed else ROUNDS)
+    simulated = aimed or is_plugin(protocol)
+    timed = simulated and not aimed
     if save is not None and (number is None or not simulated):
-        raise click.UsageError("--save needs --scenario NUMBER, and a protocol of your own")
+        raise click.UsageError("--save needs --scenario NUMBER, and a protocol of your own or --aimed")
     try:
         if not subjects.protocol(protocol).byzantine:
             raise ScenarioError(f"{protocol} does not tolerate Byzantine nodes; a class declares that with `byzantine = True`")
         stop, lie = _budget(nodes, stop, lie)
-        doubled = (min(lie, 1) if simulated else lie) if twins_ is None else twins_
-        if simulated and (doubled != 1 or not lie):
-            raise ScenarioError("a protocol of your own is tested with exactly one twin, and so with at least 4 --nodes")
+        doubled = (min(lie, 1) if timed else lie) if twins_ is None else twins_
+        if timed and (doubled != 1 or not lie):
+            raise ScenarioError("without --aimed, a protocol of your own needs exactly one twin, and so at least 4 --nodes")
+        if aimed and not lie and twins_ is None:
+            raise ScenarioError("this cluster tolerates no twin; it takes 4 --nodes, and no --stop 0 or --lie 0")
         if doubled > lie and not over_budget:
             raise ScenarioError(
                 f"{doubled} nodes run twice, but only {lie} of {nodes} may be Byzantine; add --over-budget to run it nevertheless"
@@ -135,35 +152,47 @@ def twins(
             raise ScenarioError(f"{doubled} of {nodes} nodes run twice: --twins must leave at least one honest node")
         deaf = not (plain or simulated)
         shape = twinning.Shape(
-            nodes=nodes, rounds=rounds, twins=doubled, stop=stop, lie=lie, sides=sides, deaf=deaf, protocol=protocol
+            nodes=nodes, rounds=rounds, twins=doubled, stop=stop, lie=lie, sides=sides, deaf=deaf, protocol=protocol, aimed=aimed
         )
-        committee, space = shape.committee(), space_of(shape)
-        if number is not None:
-            space.scenario(number)
+        committee = shape.committee()
+        total, told_apart = (AIMED_SCENARIOS,) * 2 if aimed else (space_of(shape).total, space_of(shape).plain_total)
         if simulated:
-            _prepare_plan(shape, number or 0, save)
+            _prepare_plan(shape, TwinsTask(shape, seed).number(0) if number is None else number, save)
+        elif number is not None:
+            space_of(shape).scenario(number)
     except (ScenarioError, CommitteeError, PluginError) as error:
         fail(str(error), as_json)
     words = [*["--protocol", protocol] * simulated, "--nodes", nodes, "--rounds", rounds, "--twins", doubled, "--sides", sides]
     words += ["--stop", stop, "--lie", lie, *["--plain"] * plain, *["--over-budget"] * over_budget, *options_of_mutants()]
-    words.append("--scenario")
-    left = max(0, space.total - first)
+    words += ["--aimed", "--scenario"] if aimed else ["--scenario"]
+    left = max(0, total - first)
     most = min(left, count or (FOR_EVER if minutes else USUAL))
-    lasts = f" of {PARTITION_US / 1e6:g} s" if simulated else ""
     beginning = [
         f"Twins runs {doubled} of {nodes} nodes twice. {_members(committee)}",
-        f"Each of the {space.total:,} scenarios has {rounds} rounds{lasts}, each with a partition of at most {sides} sides."
-        + (" In each round, some nodes also receive no votes." if deaf else ""),
+        _describe_scenarios(shape, total),
         f"Running {f'for {minutes:g} minutes' if minutes and not count else f'{most:,} scenarios'}, in the order of seed {seed}"
         + (f", from position {first:,}." if first else "."),
     ]
-    totals = {"total": space.total, "total_told_apart": space.plain_total}
+    totals = {"total": total, "total_told_apart": told_apart}
     facts = {**asdict(shape), "seed": seed, "first": first, **totals}
     line = invocation.line("partition", "twins", *words)
     asked = LockstepRequest(TwinsTask(shape, seed), beginning, facts, line, "scenario", doubled > 0, simulated)
     if number is not None:
         run_one(asked, number, as_json)
     campaign(asked=asked, most=most, first=first, minutes=minutes, jobs=jobs, stop_after=stop_after, as_json=as_json)
+
+
+def _describe_scenarios(shape: twinning.Shape, total: int) -> str:
+    if shape.aimed:
+        return (
+            f"Each scenario has {counted(shape.rounds, 'attack')}, in which the partition changes when a member signs or commits."
+        )
+    lasts = f" of {PARTITION_US / 1e6:g} s" if is_plugin(shape.protocol) else ""
+    votes = " In each round, some nodes also receive no votes." if shape.deaf else ""
+    return (
+        f"Each of the {total:,} scenarios has {shape.rounds} rounds{lasts}, each with a partition of at most {shape.sides} sides."
+        + votes
+    )
 
 
 def _prepare_plan(shape: twinning.Shape, number: int, save: Path | None) -> None:
@@ -274,12 +303,15 @@ def campaign(
         stop_after=stop_after,
         first=first,
         watch=watch,
+        batch_size=campaigns.SIMULATED_BATCH if asked.simulated else campaigns.BATCH,
     )
     code = tally.exit_code(asked.byzantine)
     say(_ending(tally, asked), as_json)
     if as_json:
         rows = [_row(asked, found) for found in tally.findings]
         facts = {**asked.facts, **tally.as_json(), "findings": rows, "void": tally.void(asked.byzantine)}
+        if asked.simulated:
+            facts["near_danger"] = dangers.as_json(tally.dangers)
         echo(json.dumps({**facts, "exit_code": code}))
     sys.exit(code)
 
@@ -297,8 +329,10 @@ def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
     yield ""
     yield f"Ran {tally.played:,} {asked.one}s in {tally.wall_s:.1f} s. The network dropped {tally.cut:,} messages."
     misbehaved = "the twins sent conflicting messages" if asked.one == "scenario" else "the Byzantine node changed a message"
-    yield f"In {tally.lied:,} of them {misbehaved}, and in {tally.early:,} something was committed before the links were healed."
-    if not asked.simulated:
+    if asked.simulated:
+        yield from dangers.lines(tally.dangers)
+    else:
+        yield f"In {tally.lied:,} of them {misbehaved}, and in {tally.early:,} something was committed before the links were healed."
         yield f"In {tally.blamed:,} of them, a correct node held evidence against the Byzantine one."
     if tally.rounds and not asked.simulated:
         mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / tally.rounds.total()
@@ -323,6 +357,7 @@ def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
     elif tally.void(asked.byzantine):
         yield f"VOID: nothing failed, but the runs prove nothing, because {'; '.join(tally.void(asked.byzantine))}"
     elif not tally.interrupted:
+        yield from dangers.warning(tally.dangers) if asked.simulated else ()
         yield f"PASSED: all {tally.played:,} {asked.one}s passed every check"
 
 

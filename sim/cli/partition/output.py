@@ -16,6 +16,7 @@ from node.admin.console import Console
 from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
 from sim.cli import command_line
+from sim.explore import dangers
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.coverage import all_places
 from sim.explore.failure_kinds import GRAVEST_FIRST, examples
@@ -179,7 +180,8 @@ def _conflicts(summary: Summary) -> list[str]:
         return []
     lines = [
         f"A Byzantine node sent conflicting signed messages in {summary.seeds_with_conflicts:,} of the seeds, for "
-        f"{counted(summary.notes[CONFLICTS], 'slot')} in all."
+        f"{counted(summary.notes[CONFLICTS], 'slot')} in all.",
+        *dangers.lines(summary.dangers),
     ]
     if is_plugin(summary.request.options.protocol) and not summary.notes[SIGNATURES_SEEN]:
         lines.append("Not checked: whether a member signs twice for one slot, because no message held the bytes of a signature.")
@@ -299,4 +301,6 @@ def _verdict(summary: Summary) -> list[str]:
     void = summary.void()
     if void:
         return [*lines, "VOID: nothing failed, but the campaign proves nothing, because", *(f"  {reason}" for reason in void)]
+    if summary.byzantine:
+        lines += dangers.warning(summary.dangers)
     return [*lines, f"PASSED: all {summary.seeds:,} seeds passed every check{loss_clause(summary.notes)}"]

@@ -41,7 +41,7 @@ def stays(fault: Fault) -> bool:
     """Whether a fault must not be added to other plans, because it can damage a node permanently, make it Byzantine, or change
     the members. In each plan, the damaged nodes are a minority of the members. An added fault could change that."""
     kind = KINDS[fault.kind]
-    return kind.damages or kind.lies or fault.kind == MEMBERS
+    return kind.damages or kind.lies or fault.kind == MEMBERS or bool(fault.params.get("twins"))
 
 
 def _most_restricted(plans: Sequence[Plan]) -> Plan:

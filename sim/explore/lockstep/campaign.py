@@ -20,12 +20,14 @@ from sim.explore.failure_kinds import Signature, by_kind, examples
 from sim.explore.lockstep import byzzfuzz, twins
 from sim.explore.lockstep.lockstep import CRASH, TERMINATION, LockstepResult
 from sim.explore.lockstep.scenarios import Order, Space
-from sim.explore.lockstep.simulated_twins import SimulatedPlayer
+from sim.explore.lockstep.simulated_twins import AIMED_SCENARIOS, SimulatedPlayer, aimed_numbers
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
 from sim.virtual.result import LIVENESS, VIOLATION
 
 BATCH: Final = 50
 """Tests per batch. A worker process returns its results after each batch."""
+SIMULATED_BATCH: Final = 4
+"""The same for runs of the whole simulator, which take much longer."""
 KEPT: Final = 50
 """How many failures are kept in full. The kinds of failure share this number."""
 FOR_EVER: Final = 1 << 200
@@ -57,7 +59,7 @@ def space_of(shape: twins.Shape) -> Space:
 
 @lru_cache(maxsize=4)
 def _order(shape: twins.Shape, seed: int) -> Order:
-    return Order(space_of(shape).total, seed)
+    return Order(AIMED_SCENARIOS if shape.aimed else space_of(shape).total, seed)
 
 
 @dataclass(slots=True, frozen=True)
@@ -68,10 +70,15 @@ class TwinsTask:
     seed: int
 
     def player(self) -> Player:
-        return SimulatedPlayer(self.shape) if is_plugin(self.shape.protocol) else twins.Player(self.shape)
+        return SimulatedPlayer(self.shape) if self._is_simulated else twins.Player(self.shape)
 
     def number(self, place: int) -> int:
-        return _order(self.shape, self.seed)[place]
+        drawn = _order(self.shape, self.seed)[place]
+        return aimed_numbers(self.shape)[drawn] if self.shape.aimed else drawn
+
+    @property
+    def _is_simulated(self) -> bool:
+        return self.shape.aimed or is_plugin(self.shape.protocol)
 
 
 @dataclass(slots=True, frozen=True)
@@ -103,6 +110,7 @@ class Tally:
     cut: int = 0
     rounds: Counter[int] = field(default_factory=Counter)
     found: Counter[str] = field(default_factory=Counter)
+    dangers: Counter[str] = field(default_factory=Counter)
     findings: list[LockstepResult] = field(default_factory=list)
     core_s: float = 0.0
     wall_s: float = 0.0
@@ -117,6 +125,7 @@ class Tally:
         self.early += run.counts.early > 0
         self.messages += run.counts.messages
         self.cut += run.counts.cut
+        self.dangers.update(run.dangers)
         if run.oracle:
             self.found[run.oracle] += 1
             self._keep([run])
@@ -128,6 +137,7 @@ class Tally:
         for name in ("played", "lied", "blamed", "early", "messages", "cut", "core_s"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.rounds += other.rounds
+        self.dangers += other.dangers
         self.found += other.found
         self._keep(other.findings)
 
@@ -220,15 +230,17 @@ def run(
     stop_after: int = 0,
     first: int = 0,
     watch: Callable[[Tally], None] = lambda _: None,
+    batch_size: int = 0,
 ) -> Tally:
     """Run up to `most` tests, starting at position `first`. `jobs`: number of processes. `seconds`: end after this time (0: no
     limit). `stop_after`: end after this many failures (0: never). Batches that were already given to a process are still
     finished. `watch` is called with the results so far after each batch. After Ctrl-C, returns the results so far."""
     tally = Tally()
     began = time.perf_counter()
-    jobs = max(1, min(jobs, -(-most // BATCH)))  # more processes would have nothing to do
-    starts = itertools.takewhile(lambda at: at < first + most, itertools.count(first, BATCH))
-    batches = (range(at, min(at + BATCH, first + most)) for at in starts)
+    size = batch_size or BATCH
+    jobs = max(1, min(jobs, -(-most // size)))  # more processes would have nothing to do
+    starts = itertools.takewhile(lambda at: at < first + most, itertools.count(first, size))
+    batches = (range(at, min(at + size, first + most)) for at in starts)
 
     def over() -> bool:
         late = bool(seconds) and time.perf_counter() - began >= seconds

@@ -148,6 +148,8 @@ class LockstepResult(Assertable):
     lied: bool = False
     evidence: int = 0
     counts: Counts = field(default_factory=Counts)
+    dangers: tuple[str, ...] = ()
+    """For a simulated run, see `sim.explore.dangers`."""
 
     @property
     def passed(self) -> bool:

@@ -73,7 +73,7 @@ class Space:
         self.nodes, self.twins, self.rounds, self.deaf = nodes, twins, rounds, deaf
         self.instances = nodes + twins
         self._leaders = nodes if led else 1
-        partitions = _stirling_sum(self.instances, sides)
+        partitions = count_partitions(self.instances, sides)
         choices = partitions + ((1 << self.instances) if deaf else 1) + nodes
         twin_symmetries = factorial(twins) << twins
         if choices * twin_symmetries > MAX_IMAGES:
@@ -225,7 +225,7 @@ class Space:
         return word
 
 
-def _stirling_sum(instances: int, sides: int) -> int:
+def count_partitions(instances: int, sides: int) -> int:
     """Returns the number of rows of `_partitions`: the sum of the Stirling numbers of the second kind for up to `sides` sides."""
     ways = [1] + [0] * sides
     for _ in range(instances):

@@ -26,7 +26,8 @@ class Shape:
     """The parameters of a set of scenarios. `nodes`: the size of the cluster. `rounds`: how many rounds (one proposal and the
     votes on it) have a partition. `twins`: how many nodes run twice. `stop`: how many nodes may fail. `lie`: how many of those
     may be Byzantine. `sides`: the largest number of sides of a partition. `deaf`: in addition, each round chooses which nodes
-    receive no votes. `protocol`: the built-in one, or a plugin, whose leaders and votes a scenario cannot choose."""
+    receive no votes. `protocol`: the built-in one, or a plugin, whose leaders and votes a scenario cannot choose. `aimed`:
+    the scenarios are those of `simulated_twins.aimed_plan`, and `rounds` is the number of their attacks."""
 
     nodes: int = 4
     rounds: int = 6
@@ -36,6 +37,7 @@ class Shape:
     sides: int = 2
     deaf: bool = True
     protocol: str = BFT
+    aimed: bool = False
 
     def space(self) -> Space:
         """Returns all scenarios with these parameters. Raises ScenarioError if the parameters are invalid, or allow too many

@@ -42,6 +42,9 @@ class ByzantineContext:
     new_request: Callable[[], tuple[int, bytes]] | None = None
     """See `ByzantineStrategy.new_request`. None if the nodes run without clients."""
     on_sign: OnSign | None = None
+    blank_signature: Callable[[], bytes] | None = None
+    """Returns the node's signature of a statement that it does not know yet (`keys.Notary.blank_signature`). None on real
+    nodes."""
 
     @property
     def peers(self) -> list[NodeId]:

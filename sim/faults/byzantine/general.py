@@ -10,6 +10,8 @@ from consensus import wire
 from consensus.core import NodeId
 from node.protocol import Answer, Code, Outcome, QueryRefused, Refused, SessionOpened
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
+from sim.faults.byzantine.forger import Forger, RecentMessages, numbers_in
+from sim.faults.byzantine.message_tree import messages_of, signatures_in, tree_of
 
 REMEMBERED: Final = 512
 """How many messages `Echo` keeps."""
@@ -105,6 +107,73 @@ class Garbling(ByzantineStrategy):
         return value
 
 
+class Forging(ByzantineStrategy):
+    """Sends changed copies of signed messages, both of its own and of those that it hears, and passes its votes off as those of a
+    quorum. In the simulator, it signs the copies again."""
+
+    name = "forgery"
+
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        self._forger, self._recent = Forger(own), RecentMessages()
+
+    def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
+        return [*self._forgeries(message, share=0.7), (dest, message)]
+
+    def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
+        for peer, forged in self._forgeries(message, share=0.1):
+            self.send(peer, forged)
+        return [(sender, message)]
+
+    def _forgeries(self, message: Any, share: float) -> list[Send]:
+        rng, forger, earlier = self.rng, self._forger, self._recent.like(message)
+        if message in earlier:  # the same message for the next peer
+            return []
+        self._recent.add(message)
+        tree = tree_of(message)
+        if not signatures_in(tree) or rng.random() >= share:
+            return []
+        tree = forger.changed(tree, tree_of(rng.choice(earlier)))
+        if rng.random() < 0.8:  # otherwise it hopes that the signature does not cover the change
+            tree = forger.signed_again(tree, lambda _: True)
+        if rng.random() < 0.3:
+            tree = forger.padded(tree, rng.choice((None, lambda _, signature: signature)))
+        return [(peer, forged) for forged in messages_of(type(message), tree) for peer in self.own.peers]
+
+
+class Impostor(ByzantineStrategy):
+    """Gets ahead of every leader: in each round, it sends an old proposal again, as that of the next round."""
+
+    name = "impostor"
+
+    def __init__(self, own: ByzantineContext) -> None:
+        super().__init__(own)
+        self._forger, self._recent = Forger(own), RecentMessages()
+        self._proposal: Any = None
+        self._numbers = self.rng.choice((1, 1, 2))
+        """It guesses that a signed message begins with a round, or with a height and a round."""
+        self._round: list[int] = []
+
+    def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
+        self._recent.add(message)
+        if self._recent.is_proposal(message):
+            self._proposal = message
+        tree = tree_of(message)
+        round = [parent[place] for parent, place in numbers_in(tree)[: self._numbers]]
+        if self._proposal is not None and signatures_in(tree) and round > self._round:
+            self._round = round
+            self._propose([*round[:-1], round[-1] + 1])
+        return [(sender, message)]
+
+    def _propose(self, round: list[int]) -> None:
+        tree = tree_of(self._proposal)
+        for (parent, place), number in zip(numbers_in(tree), round, strict=False):
+            parent[place] = number
+        for forged in messages_of(type(self._proposal), self._forger.signed_again(tree, lambda _: True)):
+            for peer in self.own.peers:
+                self.send(peer, forged)
+
+
 class LiesToClients(ByzantineStrategy):
     """Sends clients wrong outcomes, answers or sessions, refuses commands that were applied, or does not reply."""
 
@@ -144,3 +213,5 @@ class LiesToClients(ByzantineStrategy):
 GENERAL: Final[tuple[type[ByzantineStrategy], ...]] = (Silent, Dawdling, Echo, Garbling, LiesToClients)
 """The strategies that every plugin protocol meets. Against the built-in protocol, `late`, `replay` and `garbage` are the names of
 strategies that know its messages."""
+FORGERS: Final[tuple[type[ByzantineStrategy], ...]] = (Forging, Impostor)
+"""Every plugin protocol meets these, too, unless it has a strategy of its own under the same name."""

@@ -59,6 +59,8 @@ class Notary:
         """Public key of a client -> its secret."""
         self.nonce_keys: set[bytes] = set()
         """The public keys of `nonce_signer`."""
+        self._blanks: dict[tuple[NodeId, bytes], bytes | None] = {}
+        """(member, one of its blank signatures) -> the data that it is valid for, or None while that is open."""
 
     def _secret_of(self, role: str, name: str) -> bytes:
         return blake2b(f"{role}/{name}".encode(), key=self._seed, digest_size=32).digest()
@@ -84,10 +86,25 @@ class Notary:
         self.nonce_keys.add(signer.public)
         return signer
 
+    def blank_signature(self, node: NodeId, number: int) -> bytes:
+        """Returns a signature of a Byzantine member that is valid for the first data with which somebody verifies it, and for no
+        other. A real attacker knows the protocol, so it could work out these data and sign them. This gives a forger the same
+        power without that knowledge. Runs share a notary, and each counts `number` from 1, so this also makes the signature of an
+        earlier run blank again."""
+        signature = _signature(self._secret_of("blank", node), b"%d" % number)
+        self._blanks[node, signature] = None
+        return signature
+
     def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
         """Whether `signature` is this member's signature of `data`."""
         secret = self._members.get(node)
-        return secret is not None and _signature(secret, data) == signature
+        if secret is not None and _signature(secret, data) == signature:
+            return True
+        if (node, signature) not in self._blanks:
+            return False
+        if self._blanks[node, signature] is None:
+            self._blanks[node, signature] = data
+        return self._blanks[node, signature] == data
 
     def verify_key(self, key: bytes, data: bytes, signature: bytes) -> bool:
         """Whether `signature` is the signature of `data` by the owner of this public key."""

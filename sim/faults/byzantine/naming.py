@@ -12,7 +12,7 @@ from node.io.config.plugins import PluginError
 from node.io.schema import suggest
 from sim.faults.byzantine.base import ByzantineStrategy
 from sim.faults.byzantine.client_lies import STRATEGIES
-from sim.faults.byzantine.general import GENERAL
+from sim.faults.byzantine.general import FORGERS, GENERAL
 
 
 class ByzantineSetupError(ValueError):
@@ -34,7 +34,7 @@ def strategies_of(protocol: str) -> Mapping[str, type[ByzantineStrategy]]:
                 f"{', '.join([ByzantineStrategy.name, *found])}"
             )
         found[kind.name] = kind
-    return found
+    return {kind.name: kind for kind in (*GENERAL, *FORGERS)} | found
 
 
 def strategy_name(text: str, protocol: str = BFT) -> str:

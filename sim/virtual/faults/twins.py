@@ -10,18 +10,14 @@ from __future__ import annotations
 from itertools import cycle, permutations
 from typing import Any
 
-from consensus.core import Core, NodeId, Out
+from consensus.core import NodeId
 from consensus.sendable import as_received
-from node.disk import DiskError
-from node.storage.disk_contents import read_disk
-from node.storage.journal import JournalError
-from node.storage.snapshot import SnapshotError
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
 from sim.faults.twins import KIND, PRIME, are_connected, read
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.memory_disk import MemoryDisk
-from sim.virtual.environment import ActiveFault, Course, Verdict
-from sim.virtual.host import RESERVE_BYTES, Host
+from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.faults.second_core import SecondCore
+from sim.virtual.host import Host
 
 
 class Twin(ByzantineStrategy):
@@ -30,12 +26,11 @@ class Twin(ByzantineStrategy):
     name = KIND
     every = 4_000
 
-    def __init__(self, own: ByzantineContext, host: Host, core: Core) -> None:
+    def __init__(self, own: ByzantineContext, host: Host, core: SecondCore) -> None:
         super().__init__(own)
         self.sides: dict[str, int] = {}
         self._host = host
-        self._core: Core | None = core
-        self._out = Out()
+        self._core = core
         self._led_round = -1
         self._give("start")
 
@@ -52,58 +47,26 @@ class Twin(ByzantineStrategy):
         return [(sender, message)] if are_connected(self.sides, self.own.node, sender) else []
 
     def tick(self, now: int) -> list[Send]:
-        if self._core is not None and self._core.deadline <= self._host.clock.read(now):
+        if self._core.deadline <= self._host.clock.read(now):
             self._give("timeout")
-        view = self._core.observe() if self._core is not None else None
+        view = self._core.observe()
         if view is not None and view.facts.get("leader") == self.own.node and view.term > self._led_round:
             self._led_round = view.term
             self.diverge()  # the request from the beginning of the partition may be committed by now
         return []
 
     def _give(self, method: str, *arguments: Any) -> None:
-        """Call a method of the second core, and carry out its output. Its records count as durable at once."""
-        core, out = self._core, self._out
-        if core is None:
-            return
-        local = self._host.clock.read(self._host.world.timeline.now)
-        try:
-            getattr(core, method)(*arguments, local, out)
-            while out.records:
-                out.records.clear()
-                core.persisted(out.ticket, local, out)
-        except Verdict:
-            raise
-        except Exception as error:
-            # A protocol may rightly raise when it meets its own signature on something that it has never signed. That is no
-            # failure, but the node has no twin from then on, so the run's notes say it.
-            self._host.world.count(f"twins that stopped with {type(error).__name__}")
-            self._core = None
-            return
-        for dest, message in (*out.now, *out.wait):
+        for dest, message in self._core.give(method, *arguments):
             if are_connected(self.sides, self.own.node + PRIME, dest):
                 self.send(dest, message)
-        out.clear()
-
-
-def _second_core(world: BaseWorld, running: ActiveFault, host: Host) -> Core | None:
-    """Returns a core that has recovered from a copy of the node's disk, or None if that disk is damaged."""
-    core = world.protocol.core(host.name, world.names, running.rng, world.plan, host.has_signed)
-    copy = MemoryDisk()
-    copy.restore(host.disk.image())
-    try:
-        found = read_disk(copy, host.identity, core, archive=False, reserve=RESERVE_BYTES, entropy=running.rng.randbytes)
-        core.recover(found.recovered.records, found.newest[0] if found.newest else None)
-    except (DiskError, JournalError, SnapshotError, ValueError):
-        return None
-    return core
 
 
 def run_twice(world: BaseWorld, running: ActiveFault, host: Host, own: ByzantineContext) -> Course:
     """Let a node run twice. The parameter `partitions` lists partitions (`sim.faults.twins`), which take turns. Each lasts
     `pace` microseconds."""
     params = running.fault.params
-    core = _second_core(world, running, host)
-    if core is None:
+    core = SecondCore(host, world.protocol.core(host.name, world.names, running.rng, world.plan, host.has_signed), running.rng)
+    if not core.is_running:
         return
     twin = Twin(own, host, core)
     host.lie(twin, running)

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgpack
 
-from consensus.core import EntryKind, entry_payload, entry_position
+from consensus.core import CoreView, EntryKind, entry_payload, entry_position
 from node.protocol import Answer
 from node.state.blocks import FIRST, LIMITS, NEEDS
 from sim.check.history import Operation
@@ -16,6 +16,7 @@ from sim.virtual.host import Host
 from sim.virtual.oracles.bft_reader import COMMANDS, OPENING, Reader
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.standard import CommittedLog, is_strong
+from sim.virtual.result import NEAR_FORK
 from sim.virtual.timeline import MILLION
 
 
@@ -116,3 +117,40 @@ class TrueAges(Oracle):
                 f"of index {floor} before that time",
                 host.name,
             )
+
+
+class NearForks(Oracle):
+    """Never fails, but counts the runs in which agreement was at stake. In such a run, one correct member has decided, and others
+    go on to a later round without that decision. Together with the Byzantine members they are a quorum, so only the protocol's
+    rules of safety, such as its locks, keep them from deciding something else."""
+
+    name = "near forks"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._decided_in: list[int] = []
+        """For each log entry, the highest round of a correct member when the first of them applied it."""
+        self._applied: dict[str, int] = {}
+        """The highest index of each correct member, which a restart does not lower."""
+
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
+        self._applied[host.name] = max(index, self._applied.get(host.name, 0))
+        if index > len(self._decided_in) and NEAR_FORK not in self.world.notes:
+            # The decider is left out, because with the decision it may have begun a new height, whose rounds count otherwise.
+            others = [view.term for view in self._views() if view.node != host.name]
+            self._decided_in += [max(others, default=0)] * (index - len(self._decided_in))
+
+    def synced(self, host: Host, job: int) -> None:
+        world, decided_in = self.world, self._decided_in
+        needed = world.quorum - len(world.byzantine)
+        if host.applied >= len(decided_in) or NEAR_FORK in world.notes:
+            return
+        went_on = 0
+        for view in self._views():
+            known = max(view.commit_index, self._applied.get(view.node, 0))
+            went_on += known < len(decided_in) and view.term > decided_in[known]
+        if went_on >= max(needed, 1):
+            world.count(NEAR_FORK)
+
+    def _views(self) -> list[CoreView]:
+        return [host.replica.core.observe() for host in self.world.hosts.values() if host.replica is not None and not host.lied]

@@ -9,12 +9,14 @@ from random import Random
 
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
+from consensus.bft.signing import Keyring
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
-from consensus.seat import Seat
+from consensus.seat import OnSign, Seat
 from node.io.config.config import BFT as NAME
 from node.io.config.plugins import ProtocolDescription
 from sim.faults import twins
+from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.base import ByzantineStrategy, Statement
 from sim.faults.byzantine.committee import EPOCH, notary
@@ -22,6 +24,7 @@ from sim.faults.catalogue import AMNESIA
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.oracles.bft import BFT_ORACLES
+from sim.virtual.oracles.byzantine import NearForks
 from sim.virtual.plan import Plan
 from sim.virtual.stock import byzantine
 
@@ -33,16 +36,33 @@ def timing(plan: Plan) -> Timing:
     return replace(found, probation_height=plan.timing.get("probation_height", 0), probe=plan.timing.get("probe", 0))
 
 
+class WatchedKeyring:
+    """Reports the signatures of the built-in protocol, which names no slots."""
+
+    def __init__(self, keyring: Keyring, on_sign: OnSign) -> None:
+        self._keyring, self._on_sign = keyring, on_sign
+
+    def sign(self, data: bytes) -> bytes:
+        signature = self._keyring.sign(data)
+        self._on_sign(None, data, signature)
+        return signature
+
+    def verify(self, node: NodeId, data: bytes, signature: bytes) -> bool:
+        return self._keyring.verify(node, data, signature)
+
+
 def seated(
     seat: Seat, rng: Random, times: Timing | None = None, draw_nonce: Callable[[], tuple[int, bytes]] | None = None
 ) -> Core:
-    return BftCore(seat.node, seat.committee, seat.keyring, rng, times, seat.check, draw_nonce)
+    keyring = seat.keyring if seat.on_sign is None else WatchedKeyring(seat.keyring, seat.on_sign)
+    return BftCore(seat.node, seat.committee, keyring, rng, times, seat.check, draw_nonce)
 
 
-def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan) -> Core:
+def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on_sign: OnSign | None = None) -> Core:
     """Returns the core of a node with the settings of a plan and simulated keys. Raises SubjectError if the plan has an unknown
     timing, or an invalid committee (how many nodes may fail, and how many of these may be Byzantine)."""
-    seat = byzantine.seat_of(node, members, plan)
+    is_watched = any(fault.kind == AIMED for fault in plan.schedule)  # in other runs, that would only cost time
+    seat = byzantine.seat_of(node, members, plan, on_sign if is_watched else None)
     seat.committee = _with_domains(seat.committee, plan)
     return seated(seat, rng, timing(plan), lambda: byzantine.new_request(members, plan, rng))  # each process has its own `rng`
 
@@ -100,7 +120,8 @@ BFT = replace(
     byzantine.common(ProtocolDescription(NAME, make, seated=seated)),
     make=make,
     planned=planned,
-    oracles=BFT_ORACLES,
+    watched=planned,
+    oracles=(*BFT_ORACLES, NearForks),
     least=2,
     timing=draws,
     themes=BFT_THEMES,

@@ -22,7 +22,7 @@ from sim.faults.byzantine_themes import PLUGIN_THEMES
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.bft_client import BftClient
-from sim.virtual.oracles.byzantine import SignedLog, TrueAges
+from sim.virtual.oracles.byzantine import NearForks, SignedLog, TrueAges
 from sim.virtual.oracles.slots import OneValuePerSlot
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject, SubjectError
@@ -79,6 +79,11 @@ def leader(world: BaseWorld) -> NodeId | None:
 def context_of(world: BaseWorld, node: NodeId, rng: Random) -> ByzantineContext:
     """Returns what a Byzantine node can use."""
     names, plan = world.names, world.plan
+
+    def blank_signature() -> bytes:
+        world.blank_signatures += 1
+        return notary(tuple(names), plan.clients).blank_signature(node, world.blank_signatures)
+
     return ByzantineContext(
         node,
         committee_of(names, plan),
@@ -86,6 +91,7 @@ def context_of(world: BaseWorld, node: NodeId, rng: Random) -> ByzantineContext:
         rng,
         new_request=lambda: new_request(names, plan, rng),
         on_sign=world.hosts[node].has_signed,
+        blank_signature=blank_signature,
     )
 
 
@@ -147,7 +153,7 @@ def subject_of(found: ProtocolDescription) -> ProtocolSubject:
     return replace(
         common(found),
         watched=watched,
-        oracles=(SignedLog, OneValuePerSlot, TrueAges),
+        oracles=(SignedLog, OneValuePerSlot, TrueAges, NearForks),
         timing=lambda rng: {},
         themes=PLUGIN_THEMES,
         # Without snapshots, states are never compared or sent, so these faults would have no effect or go unnoticed.

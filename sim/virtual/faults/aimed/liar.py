@@ -1,0 +1,266 @@
+"""The second instance of a twin during one attack, with the lies of `sim.faults.aimed.attacks.LIES`.
+
+The best forger of a protocol's messages is the protocol's own code. So where it can, the liar deceives its own core, and lets the
+core do the rest: a core that takes itself for a quorum makes well-formed certificates, and builds on them. The other lies change
+the core's messages on their way out. A liar has no key but that of its own member.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Hashable
+from dataclasses import replace
+from typing import Any, Final
+
+from consensus import wire
+from consensus.bft.committee import Committee
+from consensus.core import NEVER, Core
+from consensus.seat import Seat
+from consensus.sendable import Unsendable, as_received
+from node.io.config.plugins import is_plugin
+from sim.faults.aimed import attacks
+from sim.faults.byzantine.base import ByzantineContext
+from sim.faults.byzantine.forger import Forger, RecentMessages, is_vote, single_signatures, with_old_claims
+from sim.faults.byzantine.message_tree import Tree, messages_of, signatures_in, tree_of
+from sim.faults.twins import PRIME
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.faults.aimed.signatures import Signatures
+from sim.virtual.faults.aimed.switchboard import Delivery, Switchboard
+from sim.virtual.faults.second_core import SecondCore
+from sim.virtual.host import TURN_US
+from sim.virtual.result import FORGERIES
+
+MAX_SIGNATURES: Final = 400
+"""A second core stops after this many signatures. One that takes itself for a quorum might otherwise never wait for anybody."""
+MAX_REQUESTS: Final = 4
+"""How many requests of its own a second core gets in one step."""
+VARIANTS: Final = 3
+"""How many changed copies of a message are sent before the message itself. A member acts on the first that it accepts."""
+_WITH_SMALL_QUORUM: Final = frozenset((attacks.TOO_FEW_SIGNERS, attacks.REPEATED_SIGNERS, attacks.INVENTED_SIGNERS))
+
+
+class TooManySignatures(Exception):
+    """See `MAX_SIGNATURES`."""
+
+
+class CredulousKeyring:
+    """The keys of a second core, which accepts the forgeries that its liar shows it."""
+
+    def __init__(self, own: ByzantineContext, accepts_all: bool) -> None:
+        self._real, self._accepts_all = own.keyring, accepts_all
+        self.accepted: set[bytes] = set()
+
+    def sign(self, data: bytes) -> bytes:
+        return self._real.sign(data)
+
+    def verify(self, node: str, data: bytes, signature: bytes) -> bool:
+        return self._accepts_all or signature in self.accepted or self._real.verify(node, data, signature)
+
+
+class Liar:
+    def __init__(
+        self, world: BaseWorld, own: ByzantineContext, lies: tuple[str, ...], board: Switchboard, signatures: Signatures,
+        recent: RecentMessages,
+    ) -> None:  # fmt: skip
+        self.name = own.node + PRIME
+        self.is_signing = False
+        """Whether a signature that is being reported for the member comes from this instance."""
+        self._world, self._own, self._lies = world, own, lies
+        self._board, self._signatures, self._recent = board, signatures, recent
+        self._host = world.hosts[own.node]
+        self._is_plugin = is_plugin(world.plan.protocol)
+        self._forger = Forger(own)
+        self._keyring = CredulousKeyring(own, attacks.OTHER_NAMES in lies or attacks.OUT_OF_TURN in lies)
+        self._signed = self._requests = 0
+        self._round = -1
+        self._timer_at = NEVER
+        self._forged: dict[bytes, list[Any]] = {}
+        """An encoded message -> what is sent in its place. All receivers get the same, or no quorum could agree on it."""
+        self._copied_votes: dict[bytes, tuple[list[Any], list[str]]] = {}
+        """A member's signature -> the same vote of the liar, and who has got it."""
+        self._is_changed: dict[type, bool] = {}
+        self._numbers_of_a_round = own.rng.choice((1, 1, 2))
+        self._invents_strangers = own.rng.random() < 0.2
+        self._core = SecondCore(self._host, self._new_core(), own.rng)
+
+    # --------------------------------------------------------------------------------------------------------- the core
+
+    def _new_core(self) -> Core:
+        own, world = self._own, self._world
+        if not self._lies:
+            return world.protocol.core(own.node, world.names, own.rng, world.plan, self._has_signed)
+        assert world.protocol.seated is not None
+        return world.protocol.seated(Seat(own.node, self._false_committee(), self._keyring, on_sign=self._has_signed), own.rng)
+
+    def _false_committee(self) -> Committee:
+        committee, rng = copy.copy(self._own.committee), self._own.rng
+        if attacks.OUT_OF_TURN in self._lies:
+            shift = rng.randrange(1, len(committee.members))
+            committee = replace(committee, members=committee.members[shift:] + committee.members[:shift])
+        if _WITH_SMALL_QUORUM.intersection(self._lies):
+            # No valid committee has such a quorum, so it cannot be given to the constructor.
+            object.__setattr__(committee, "quorum", rng.choice((1, max(1, committee.quorum - 1))))
+        return committee
+
+    def _has_signed(self, slot: Hashable, statement: bytes, signature: bytes) -> None:
+        self._signed += 1
+        if self._signed > MAX_SIGNATURES:
+            raise TooManySignatures
+        self.is_signing = True
+        self._host.has_signed(slot, statement, signature)
+        self.is_signing = False
+
+    def start(self) -> None:
+        self._give("start")
+
+    def stop(self) -> None:
+        self._core.is_running = False
+
+    def begin_step(self) -> None:
+        self._requests = 0
+
+    def _give(self, method: str, *arguments: Any) -> None:
+        signed_before = self._signed
+        for dest, message in self._core.give(method, *arguments):
+            if self._recent.is_proposal(message) and (self._signed > signed_before or self._leads()):
+                self._board.starves = False
+            for sent in self._in_place_of(message):
+                self._send(dest, sent)
+        view = self._core.observe()
+        if view is not None and view.term != self._round and self._requests < MAX_REQUESTS:
+            self._round = view.term
+            self._requests += 1
+            self._give("propose", [self._new_request()])  # so that the blocks of its side differ from those of the other
+        self._set_timer()
+
+    def _new_request(self) -> tuple[int, bytes]:
+        assert self._own.new_request is not None
+        kind, payload = self._own.new_request()
+        if attacks.UNSIGNED_REQUEST in self._lies:
+            self._world.count(FORGERIES)
+            return kind, payload[:-1] + bytes([payload[-1] ^ 1])
+        return kind, payload
+
+    def _set_timer(self) -> None:
+        if self._core.deadline < NEVER:
+            timeline = self._world.timeline
+            due = max(self._host.clock.when(self._core.deadline), timeline.now + TURN_US)
+            if due < self._timer_at:
+                self._timer_at = due
+                timeline.at(due, self._timer_fired, due)
+
+    def _timer_fired(self, due: int) -> None:
+        if due != self._timer_at:
+            return
+        self._timer_at = NEVER
+        if self._core.deadline <= self._host.clock.read(due):
+            self._give("timeout")
+        else:
+            self._set_timer()
+
+    def _send(self, dest: str, message: Any) -> None:
+        try:
+            sent = as_received(message) if self._is_plugin else message
+        except Unsendable:
+            return  # a deceived core may compute anything, such as a negative round
+        self._board.send_as_second_instance(self._own.node, dest, sent)
+
+    # ---------------------------------------------------------------------------------------------------- what it hears
+
+    def hear(self, delivery: Delivery) -> None:
+        sender, message = delivery.link.source, delivery.message
+        if attacks.IGNORED_CLAIMS in self._lies and self._board.reveals(message, self.name):
+            for harmless in self._without_news(message):
+                self._give("receive", sender, harmless)
+            return
+        self._give("receive", sender, as_received(message) if self._is_plugin else message)
+        if attacks.OTHER_NAMES in self._lies and sender not in self._world.byzantine:
+            for name, vote in self._in_other_names(message, sender):
+                self._give("receive", name, vote)
+
+    def _without_news(self, message: Any) -> list[Any]:
+        """Returns the message with the claims of an earlier one, which says nothing about the other side."""
+        harmless = [one for one in self._recent.like(message) if not self._board.reveals(one, self.name)]
+        if not harmless or self._recent.is_proposal(message):
+            return []
+        tree = with_old_claims(tree_of(message), tree_of(harmless[-1]), self._numbers_of_a_round)
+        self._keyring.accepted.update(parent[place] for parent, place in single_signatures(tree))
+        return messages_of(type(message), tree)
+
+    def overhear(self, sender: str, dest: str, message: Any) -> None:
+        """See a message of a correct member, whoever it is for."""
+        if attacks.ANY_VOTE not in self._lies or not self._board.are_connected(sender, self.name):
+            return
+        tree = tree_of(message)
+        if not is_vote(tree) or self._own.blank_signature is None:
+            return
+        [(parent, place)] = single_signatures(tree)
+        signature = parent[place]
+        if self._signatures.signer(signature) != sender or self._board.reveals(message, self.name):
+            return
+        if signature not in self._copied_votes:
+            blank = self._own.blank_signature()
+            own_vote = self._forger.renamed(tree, sender, self._own.node, lambda *_: blank)
+            self._copied_votes[signature] = (messages_of(type(message), own_vote), [])
+        votes, receivers = self._copied_votes[signature]
+        for receiver in (dest, sender):
+            if receiver not in receivers and self._board.are_connected(receiver, self.name):
+                receivers.append(receiver)
+                for vote in votes:
+                    self._send(receiver, vote)
+
+    # ---------------------------------------------------------------------------------------------------- what it sends
+
+    def _in_place_of(self, message: Any) -> list[Any]:
+        if not self._lies:
+            return [message]
+        key = wire.encode(message)
+        if key not in self._forged:
+            self._forged[key] = sent = self._forge(message)
+            if sent and sent != [message]:
+                self._world.count(FORGERIES)
+        return self._forged[key]
+
+    def _forge(self, message: Any) -> list[Any]:
+        tree, lies = tree_of(message), self._lies
+        is_signed = bool(signatures_in(tree))
+        if attacks.CHANGED_PROPOSAL in lies and self._recent.is_proposal(message):
+            return [*self._variants(message, tree), message]
+        if attacks.CHANGED_PROPOSAL in lies and attacks.ANY_VOTE in lies and is_vote(tree) and self._leads():
+            return []  # the core would vote for its own proposal, and members may count only the first vote of the liar
+        if attacks.CHANGED_CLAIM in lies and self._is_changed.setdefault(type(message), self._own.rng.random() < 0.4):
+            return [*self._variants(message, tree), message]
+        if attacks.REPEATED_SIGNERS in lies and is_signed:
+            repeats = self._own.committee.quorum if is_vote(tree) else 1
+            return [*self._signed_again(message, tree, self._forger.padded(tree, None)), *[message] * repeats]
+        if attacks.INVENTED_SIGNERS in lies and is_signed:
+            padded = self._forger.padded(tree, self._signatures.in_name_of, self._invents_strangers)
+            return [*self._signed_again(message, tree, padded), message]
+        if attacks.OTHER_NAMES in lies:
+            return [message, *(vote for _, vote in self._in_other_names(message, self._own.node) if vote != message)]
+        return [message]
+
+    def _leads(self) -> bool:
+        view = self._core.observe()
+        return view is not None and view.facts.get("leader") == self._own.node
+
+    def _variants(self, message: Any, tree: Tree) -> list[Any]:
+        earlier = self._own.rng.choices(self._recent.like(message) or [message], k=VARIANTS)
+        return self._signed_again(message, tree, *(self._forger.changed(tree, tree_of(one)) for one in earlier))
+
+    def _signed_again(self, message: Any, tree: Tree, *changed: Tree) -> list[Any]:
+        def is_own(signature: bytes) -> bool:
+            return self._signatures.signer(signature) == self._own.node
+
+        return messages_of(type(message), *(self._forger.signed_again(one, is_own) for one in changed if one != tree))
+
+    def _in_other_names(self, message: Any, signer: str) -> list[tuple[str, Any]]:
+        tree = tree_of(message)
+        if len(single_signatures(tree)) != 1:
+            return []
+        return [
+            (name, forged)
+            for name in self._own.peers
+            if name != signer
+            for forged in messages_of(type(message), self._forger.renamed(tree, signer, name, self._signatures.in_name_of))
+        ]

@@ -1,0 +1,131 @@
+"""Decides, during one attack, which message reaches which instance, and when.
+
+A message is judged when it arrives, not when it is sent, and each instance gets one message in a turn. So a partition can fall
+between any two messages, even if both were already under way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sim.faults import twins
+from sim.faults.aimed.attacks import Attack, Step
+from sim.faults.byzantine.forger import RecentMessages
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.environment import ActiveFault
+from sim.virtual.faults.aimed.signatures import Signatures
+from sim.virtual.host import JOURNAL_SYNC_US, TURN_US
+from sim.virtual.network import Link
+
+MAX_HELD: Final = 24
+"""At most this many messages of one class wait on their way from one instance to another. Later ones are lost."""
+
+
+@dataclass(slots=True)
+class Delivery:
+    """A message on its way between two instances. `number` names it in the trace."""
+
+    source: str
+    dest: str
+    message: Any
+    link: Link
+    number: int
+
+
+class Switchboard:
+    def __init__(
+        self, world: BaseWorld, running: ActiveFault, attack: Attack, signatures: Signatures, recent: RecentMessages
+    ) -> None:
+        self._world, self._running, self._attack = world, running, attack
+        self._signatures, self._recent = signatures, recent
+        self.second_instances: dict[str, Callable[[Delivery], None]] = {}
+        """The name of a second instance -> what takes its messages."""
+        self.restarting: list[str] = []
+        """Members that hear nothing more before they lose power."""
+        self.heard: tuple[str, ...] = ()
+        self.starves = False
+        self._sides: dict[str, int] = {}
+        self._sent_by_second_instances: set[int] = set()
+        self._held: list[Delivery] = []
+        self._held_by_kind: dict[tuple[str, str, type], list[Any]] = {}
+        self._free_at: dict[str, int] = {}
+        links = world.plan.weather
+        self._lag_us = 2 * (links.low + links.spread + sum(JOURNAL_SYNC_US))
+        """Pivots hear everything this much later, so the others can complete a phase of the protocol before they do."""
+
+    def connect(self, step: Step | None) -> None:
+        """Change to the partition of a step, or heal all links."""
+        self._sides = twins.read(step.partition) if step else {}
+        self.heard = step.heard if step else ()
+        self.starves = step is not None and step.starve
+        if step is None:  # the second instances are gone, and with them all that only they have stored
+            self._held = [delivery for delivery in self._held if delivery.source == delivery.link.source]
+        self.release()
+
+    def release(self) -> None:
+        """Deliver the waiting messages that may pass now."""
+        held, self._held, self._held_by_kind = self._held, [], {}
+        for delivery in held:
+            self._route(delivery)
+
+    def send_as_second_instance(self, member: str, dest: str, message: Any) -> None:
+        """Both instances use the links of their member, so their messages are told apart by their numbers."""
+        host = self._world.hosts[member]
+        if dest in host.sender.links:
+            for hook in self._world.observers.overheard.get(type(message), ()):
+                hook(host, dest, message)
+            host.sender.links[dest].send(message)
+            self._sent_by_second_instances.add(self._world.sent)
+
+    def arrive(self, link: Link, message: Any, number: int) -> None:
+        source = link.source + twins.PRIME * (number in self._sent_by_second_instances)
+        self._route(Delivery(source, link.dest, message, link, number))
+        if link.dest + twins.PRIME in self.second_instances:
+            self._route(Delivery(source, link.dest + twins.PRIME, message, link, number))
+
+    def are_connected(self, one: str, other: str) -> bool:
+        return twins.are_connected(self._sides, one, other)
+
+    def reveals(self, message: Any, dest: str) -> bool:
+        """Whether a message has a signature that was made only by instances that `dest` cannot hear."""
+        return any(not any(self.are_connected(maker, dest) for maker in makers) for makers in self._signatures.makers_in(message))
+
+    def _passes(self, delivery: Delivery) -> bool:
+        if delivery.dest in self.restarting:
+            return False
+        if delivery.source in self.heard:
+            return not (self._attack.censor and self.reveals(delivery.message, delivery.dest))
+        return self.are_connected(delivery.source, delivery.dest)
+
+    def _route(self, delivery: Delivery) -> None:
+        if not self._passes(delivery):
+            self._hold(delivery)
+            return
+        timeline, dest = self._world.timeline, delivery.dest
+        due = max(timeline.now + self._lag_us * (dest in self.heard), self._free_at.get(dest, 0))
+        self._free_at[dest] = due + TURN_US + 1
+        timeline.at(due, self._deliver, delivery)
+
+    def _deliver(self, delivery: Delivery) -> None:
+        if not self._passes(delivery):
+            self._hold(delivery)
+        elif self.starves and self._recent.is_proposal(delivery.message) and delivery.source not in self.second_instances:
+            self._lose(delivery)
+        elif delivery.dest == delivery.link.dest:
+            delivery.link.admit(delivery.message, delivery.number)
+        elif delivery.dest in self.second_instances:
+            self.second_instances[delivery.dest](delivery)
+
+    def _hold(self, delivery: Delivery) -> None:
+        alike = self._held_by_kind.setdefault((delivery.source, delivery.dest, type(delivery.message)), [])
+        if not self._attack.lose and len(alike) < MAX_HELD and delivery.message not in alike:
+            alike.append(delivery.message)
+            self._held.append(delivery)
+        else:
+            self._lose(delivery)
+
+    def _lose(self, delivery: Delivery) -> None:
+        if delivery.dest == delivery.link.dest:
+            delivery.link.refuse(delivery.message, delivery.number, self._running)
