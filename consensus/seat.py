@@ -21,6 +21,11 @@ OnSign = Callable[[Hashable, bytes, bytes], None]
 """Is told (slot, statement, signature) whenever a member signs."""
 
 
+class ForkError(ValueError):
+    """A core raises this if it finds that two conflicting blocks are final. The simulator reports it as a violation of agreement,
+    not as a crash. A real node stops, as after any other exception of its core."""
+
+
 def accept_any(kind: int, payload: bytes) -> None:
     """The `PayloadCheck` of cores that run without clients."""
 

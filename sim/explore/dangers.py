@@ -36,5 +36,5 @@ def warning(runs: Counter[str]) -> list[str]:
     count = runs[NEAR_FORK]
     if count >= FEW_NEAR_FORKS:
         return []
-    few = f"Hardly any run came near a fork ({count})" if count else "No run came near a fork"
-    return [f"{few}, so this says little about safety. Run more, or use `partition twins --aimed`."]
+    few = f"Hardly any runs came near a fork (only {count})" if count else "No run came near a fork"
+    return [f"{few}, so this says little about safety. It takes at least {FEW_NEAR_FORKS} such runs."]

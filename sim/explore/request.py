@@ -11,10 +11,9 @@ from node.io.config import plugins
 from sim.explore.machines import usual_machine
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
-from sim.virtual import subjects
+from sim.virtual import hidden_forks, subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
-from sim.virtual.oracles.bft import BftLog
 from sim.virtual.oracles.byzantine import SignedLog
 from sim.virtual.plan import Plan
 from sim.virtual.result import CRASH, VIOLATION, RunResult
@@ -203,8 +202,8 @@ def play(
     try:
         world = create_world(request, plan, trace, timeline)
         result = world.run()
-        if result.oracle == CRASH and request.on_crash == "stop" and world.protocol.byzantine:
-            _look_for_a_fork(request, result)
+        if result.oracle == CRASH and world.protocol.byzantine and plugins.is_plugin(plan.protocol):
+            _look_for_a_fork(result)
     except (SubjectError, FaultError):
         raise
     except Exception as error:
@@ -212,15 +211,11 @@ def play(
     return result, world
 
 
-def _look_for_a_fork(request: Request, crashed: RunResult) -> None:
-    """A protocol's own assertion often sees a fork before two members have applied different entries. So run the plan again, and
-    let the other members go on after the exception. If they then disagree, the result says so instead."""
-    again, _ = play(replace(request, on_crash="go_on"), crashed.plan)
-    if again.outcome == VIOLATION and again.oracle in (SignedLog.name, BftLog.name):
-        crashed.text = (
-            f"{again.text}\nAn exception came first, and this is what follows if the others go on. It was {crashed.text}"
-        )
-        crashed.outcome, crashed.oracle, crashed.nodes, crashed.exception = VIOLATION, again.oracle, again.nodes, ""
+def _look_for_a_fork(crashed: RunResult) -> None:
+    """Turn a crash into a violation of agreement if a fork is behind it."""
+    if fork := hidden_forks.find(crashed.plan):
+        crashed.text = f"{fork}\nThe protocol itself noticed that first: {crashed.text}"
+        crashed.outcome, crashed.oracle, crashed.exception = VIOLATION, SignedLog.name, ""
 
 
 def harness_failed(plan: Plan, error: Exception, world: World | None) -> RunResult:

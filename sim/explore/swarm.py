@@ -338,7 +338,7 @@ def _aimed_share(options: Options) -> float:
 def _aimed(plan: Plan, rng: Random, topology: Topology) -> Plan:
     """Replace the plan's schedule by attacks that follow the steps of the protocol. Other faults would only spoil their aim."""
     fault = Fault(0, AIMED, CALM_US, plan.duration, drawing.draw(rng, topology, AIMED_ATTACKS))
-    return replace(plan, schedule=(fault,), load=replace(plan.load, beat=0, sleep=0.0))
+    return replace(plan, schedule=(fault,), quorum=0, patience=drawing.PATIENCE_US, load=replace(plan.load, beat=0, sleep=0.0))
 
 
 def _with_limp(plan: Plan, topology: Topology) -> Plan:

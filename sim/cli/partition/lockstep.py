@@ -88,7 +88,7 @@ def campaign_options(command: Command) -> Command:
 @click.option("--nodes", type=click.IntRange(2, 31), default=4, show_default=True, help="Number of nodes.")
 @click.option(
     "--aimed/--no-aimed", default=None,
-    help="Change partitions, cut the power and forge messages when members sign or commit.  [default: for a protocol of your own]",
+    help="Change partitions, cut the power and forge messages when members sign or commit.  [default: unless --protocol is bft]",
 )  # fmt: skip
 @click.option(
     "--rounds", type=click.IntRange(1, 64), help="Rounds with partitions, or aimed attacks.  [default: 6, or 3 attacks]"
@@ -332,7 +332,8 @@ def _ending(tally: Tally, asked: LockstepRequest) -> Iterable[str]:
     if asked.simulated:
         yield from dangers.lines(tally.dangers)
     else:
-        yield f"In {tally.lied:,} of them {misbehaved}, and in {tally.early:,} something was committed before the links were healed."
+        early = f"in {tally.early:,} something was committed before the links were healed"
+        yield f"In {tally.lied:,} of them {misbehaved}, and {early}."
         yield f"In {tally.blamed:,} of them, a correct node held evidence against the Byzantine one."
     if tally.rounds and not asked.simulated:
         mean = sum(rounds * runs for rounds, runs in tally.rounds.items()) / tally.rounds.total()

@@ -22,7 +22,7 @@ from sim.explore.request import Request
 from sim.explore.worker import run_plan
 from sim.faults import twins
 from sim.faults.aimed import attacks
-from sim.faults.aimed.drawing import draw_attack
+from sim.faults.aimed.drawing import PATIENCE_US, draw_attack
 from sim.faults.fault import Fault
 from sim.virtual import result as outcomes
 from sim.virtual.plan import MAX_SEED, Load, Plan
@@ -58,7 +58,7 @@ def aimed_plan(shape: Shape, seed: int) -> Plan:
     doubled = sorted(rng.sample(names, shape.twins))
     drawn = [draw_attack(rng, names, doubled, shape.committee().quorum, shape.sides) for _ in range(shape.rounds)]
     fault = Fault(0, attacks.KIND, 0, len(drawn) * ATTACK_US, {"twins": doubled, "attacks": drawn})
-    return replace(_plan_with(fault, shape, seed, AIMED_LOAD), over_budget=shape.twins > shape.lie)
+    return replace(_plan_with(fault, shape, seed, AIMED_LOAD), patience=PATIENCE_US, over_budget=shape.twins > shape.lie)
 
 
 def _plan_with(fault: Fault, shape: Shape, seed: int, load: Load) -> Plan:

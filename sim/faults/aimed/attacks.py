@@ -57,10 +57,18 @@ class Step:
     restart: tuple[str, ...] = ()
     """Members that lose power for a moment when the step begins, as soon as their latest message has left."""
     starve: bool = False
-    """Whether the proposals of correct members are lost until a second instance has proposed, so that its turn comes first."""
+    """Whether new proposals of correct members are lost until a second instance has proposed, so that its turn comes first."""
     until: str
     """A member and one of `EVENTS`."""
     times: Annotated[int, Whole(1, 1_000)] = 1
+
+    @property
+    def member(self) -> str:
+        return self.until.partition(" ")[0]
+
+    @property
+    def event(self) -> str:
+        return self.until.partition(" ")[2]
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -120,11 +128,10 @@ def problem(value: Any, params: Params, topology: Topology | None) -> str:
 
 
 def _problem_of_step(step: Step, doubled: list[str], topology: Topology | None) -> str:
-    member, _, event = step.until.partition(" ")
-    if event not in EVENTS:
+    if step.event not in EVENTS:
         return f'until must be a node and one of {", ".join(EVENTS)}, as in "n2 signs", not {shown(step.until)}'
     wrong = twins.problem_of_partition(step.partition, doubled, topology)
-    return wrong or _unknown([member, *step.heard, *step.restart], topology)
+    return wrong or _unknown([step.member, *step.heard, *step.restart], topology)
 
 
 def _unknown(names: list[str], topology: Topology | None) -> str:

@@ -17,6 +17,9 @@ from sim.faults.aimed import attacks
 from sim.faults.aimed.attacks import COMMITS, LEADS, SIGNS, STORES
 from sim.faults.fault import Params, Topology
 
+PATIENCE_US: Final = 12_000_000
+"""The time that members get to recover. An attack wastes rounds on purpose, so their time-outs may have doubled several times."""
+
 FIRST, SECOND, ALONE = 0, 1, 2
 """Where the pivots can be. The second side has the second instances of the twins, which are those that lie."""
 
@@ -104,7 +107,8 @@ class Cast:
 
 def hidden_decision(cast: Cast) -> list[Params]:
     """One side decides, and the pivots leave it before they learn that."""
-    return [cast.until_commit(FIRST), cast.until_commit(SECOND)]
+    # In a protocol with a pipeline, the first commits are of blocks that both sides know.
+    return [cast.until_commit(FIRST) | {"times": cast.rng.choice((1, 1, 2))}, cast.until_commit(SECOND)]
 
 
 def interrupted_round(cast: Cast) -> list[Params]:

@@ -132,15 +132,13 @@ class Forger:
     def changed(self, tree: Tree, earlier: Tree) -> Tree:
         """Change a claim. `earlier` is another message of the same class."""
         tree, rng = copied(tree), self._rng
-        how = rng.choices(("old values", "number", "shorter", "request"), (5, 3, 1, 1))[0]
+        how = rng.choices(("old values", "number", "signers"), (4, 3, 3))[0]
         if how == "old values":
             self._take_old_values(tree, copied(earlier))
         elif how == "number":
             self._change_a_number(tree)
-        elif how == "shorter":
-            self._shorten(tree)
-        if how == "request" or rng.random() < 0.5:
-            self._replace_a_request(tree)
+        else:
+            self._change_signers(tree)
         return tree
 
     def _take_old_values(self, tree: Tree, earlier: Tree) -> None:
@@ -163,20 +161,24 @@ class Forger:
             value = rng.choice((parent[place] + 1, parent[place] - 1, parent[place] + 2, other[at], other[at] - 1, 0))
             parent[place] = min(max(value, 0), wire.MAX_INT)
 
-    def _shorten(self, tree: Tree) -> None:
-        """Remove one signer from a certificate, or all of them."""
+    def _change_signers(self, tree: Tree) -> None:
+        """Leave one signer out of a certificate, or all of them, or let one stand in for the others."""
         if found := places(tree, _is_list_of_signers):
             parent, place = self._rng.choice(found)
-            signer = self._rng.randrange(len(parent[place]))
-            gone = self._rng.choice((slice(signer, signer + 1), slice(None)))
+            count = len(parent[place])
+            one = self._rng.randrange(count)
+            kept = self._rng.choice(([other for other in range(count) if other != one], [], [one] * count))
             for column in self._columns(parent, place):
-                del column[gone]
+                column[:] = [copied(column[signer]) for signer in kept]
 
-    def _replace_a_request(self, tree: Tree) -> None:
+    def with_new_request(self, tree: Tree) -> Tree:
+        """Replace the first request of a client, if there is one, by another valid one."""
+        tree = copied(tree)
         found = requests_in(tree)
         if found and self._own.new_request is not None:
             parent, place = found[0]
             parent[place] = Request(self._own.new_request()[1])
+        return tree
 
 
 def with_old_claims(tree: Tree, earlier: Tree, numbers: int) -> Tree:

@@ -134,6 +134,8 @@ class Forging(ByzantineStrategy):
         if not signatures_in(tree) or rng.random() >= share:
             return []
         tree = forger.changed(tree, tree_of(rng.choice(earlier)))
+        if rng.random() < 0.5:
+            tree = forger.with_new_request(tree)
         if rng.random() < 0.8:  # otherwise it hopes that the signature does not cover the change
             tree = forger.signed_again(tree, lambda _: True)
         if rng.random() < 0.3:

@@ -28,7 +28,12 @@ ACTS_A_MEMBER: Final = 4
 """A step whose event does not come ends when one member has signed this many times for each member, which gives every member
 a turn as the leader. In a protocol without signatures, writes to the journal count instead."""
 QUIET_TIMEOUTS: Final = 3
-"""A step also ends when no correct member has done anything for this many of the protocol's time-outs."""
+"""A step also ends when no correct member has done anything for this many of the protocol's time-outs. As time-outs grow,
+the longest pause in the attack so far counts as one, too, up to `LONGEST_PAUSE_US`."""
+LONGEST_PAUSE_US: Final = 600_000
+TIMEOUTS_AN_ATTACK: Final = 20
+"""After this many time-outs, an attack begins no further step, or growing time-outs would keep the members from recovering."""
+WRITES_A_STEP: Final = 4
 TIMEOUT_US: Final = (200_000, 2_000_000)
 """The protocol's time-out is read from the deadlines of the cores, and taken to lie in this range."""
 
@@ -41,7 +46,7 @@ class Adversary:
         self._script = self._attacks()
         self._board: Switchboard | None = None
         self._liars: list[Liar] = []
-        self._timeout_us = 0
+        self._timeout_us = self._longest_pause_us = 0
 
         self._wait = 0
         """The number of the present wait. Timers of earlier waits are ignored."""
@@ -52,6 +57,7 @@ class Adversary:
         self._applied: dict[str, int] = {}
         """The highest index that each member has applied. After a restart it applies old entries again, which is no commit."""
         self._top_index = 0
+        self._rounds_with_writes: set[int] = set()
 
     def start(self) -> None:
         for hooks, hook in self._hooks():
@@ -86,9 +92,11 @@ class Adversary:
             if not self._is_done():
                 break  # the members do not recover, which the checks of liveness will explain
             self._begin_attack(attack)
+            ends_at = self._world.timeline.now + TIMEOUTS_AN_ATTACK * self._timeout_us
             for step in attack.steps:
-                self._begin_step(step)
-                yield
+                if self._world.timeline.now < ends_at:
+                    self._begin_step(step)
+                    yield
             self._heal()
             self._tell("All links heal.")
         self._world.end_fault(self._running)
@@ -96,6 +104,7 @@ class Adversary:
     def _begin_attack(self, attack: Attack) -> None:
         world = self._world
         self._timeout_us = self._timeout_us or self._longest_timer()
+        self._longest_pause_us = 0
         self._signatures.makers.clear()
         self._board = board = Switchboard(world, self._running, attack, self._signatures, self._recent)
         world.steps.clear()
@@ -171,7 +180,11 @@ class Adversary:
         self._top_index = max(self._applied[host.name] for host in self._correct())
         self._active_at = self._world.timeline.now
         self._end_if_quiet(self._wait)
-        self._send_a_write(step.until.partition(" ")[0] if step else self._running.rng.choice(self._correct()).name)
+        self._rounds_with_writes.clear()
+        if step is None:
+            self._send_a_write(self._running.rng.choice(self._correct()).name)
+        else:
+            self._write_in_each_round(step.member)
 
     def _send_a_write(self, member: str) -> None:
         """Empty blocks make no log entries, so neither a commit nor a fork of them could be seen."""
@@ -186,21 +199,36 @@ class Adversary:
         if wait != self._wait:
             return
         timeline = self._world.timeline
-        patience_us = QUIET_TIMEOUTS * self._timeout_us if self._step else self._world.plan.patience
+        timeout_us = max(self._timeout_us, min(self._longest_pause_us, LONGEST_PAUSE_US))
+        patience_us = QUIET_TIMEOUTS * timeout_us if self._step else self._world.plan.patience // 2
         if timeline.now < self._active_at + patience_us:
             timeline.at(self._active_at + patience_us, self._end_if_quiet, wait)
         else:
             next(self._script, None)
 
     def _end_if_done(self, wait: int) -> None:
-        if wait == self._wait and self._is_done():
+        if wait != self._wait:
+            return
+        if self._is_done():
             next(self._script, None)
+        elif self._step is not None:
+            self._write_in_each_round(self._step.member)
+
+    def _write_in_each_round(self, member: str) -> None:
+        core, board = self._world.core(member), self._board
+        if core is None or board is None or len(self._rounds_with_writes) >= WRITES_A_STEP:
+            return
+        if any(board.are_connected(member, liar.name) for liar in self._liars):
+            return  # a second instance brings requests of its own
+        if (round := core.observe().term) not in self._rounds_with_writes:
+            self._rounds_with_writes.add(round)
+            self._send_a_write(member)
 
     def _is_done(self) -> bool:
         step, correct = self._step, self._correct()
         if step is None:
             return all(host.applied > self._top_index for host in correct if host.running)
-        member, _, event = step.until.partition(" ")
+        member, event = step.member, step.event
         if self._events[member, event] >= step.times or (event == LEADS and self._world.leader() == member):
             return True
         most = step.times + ACTS_A_MEMBER * len(self._world.names)
@@ -214,6 +242,7 @@ class Adversary:
     def _note(self, host: Host, event: str) -> None:
         self._events[host.name, event] += 1
         if self._step is not None and host.name not in self._doubled and event in (self._acts, COMMITS):
+            self._longest_pause_us = max(self._longest_pause_us, self._world.timeline.now - self._active_at)
             self._active_at = self._world.timeline.now
         self._world.timeline.after(0, self._end_if_done, self._wait)  # the member is in the middle of its turn
 
@@ -225,6 +254,8 @@ class Adversary:
         elif self._board is not None:
             self._tell(f"{instance} signs." if slot is None else f"{instance} signs for the slot {slot!r:.60}.")
         if instance == host.name:
+            for liar in self._liars:
+                liar.see_signature(host.name, signature)
             self._note(host, SIGNS)
 
     def _recorded(self, host: Host, records: Sequence[Record]) -> None:
@@ -236,7 +267,8 @@ class Adversary:
         self._applied[host.name] = index
         if self._step is not None:
             self._tell(f"{host.name} commits up to index {index}.")
-        self._note(host, COMMITS)
+        if index >= self._top_index:  # until then it is only catching up, and may still contradict the others
+            self._note(host, COMMITS)
 
     def _arrive(self, link: Link, message: Any, number: int) -> None:
         if self._doubled:

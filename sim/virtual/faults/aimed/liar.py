@@ -34,7 +34,7 @@ MAX_SIGNATURES: Final = 400
 """A second core stops after this many signatures. One that takes itself for a quorum might otherwise never wait for anybody."""
 MAX_REQUESTS: Final = 4
 """How many requests of its own a second core gets in one step."""
-VARIANTS: Final = 3
+VARIANTS: Final = 10
 """How many changed copies of a message are sent before the message itself. A member acts on the first that it accepts."""
 _WITH_SMALL_QUORUM: Final = frozenset((attacks.TOO_FEW_SIGNERS, attacks.REPEATED_SIGNERS, attacks.INVENTED_SIGNERS))
 
@@ -78,6 +78,7 @@ class Liar:
         """An encoded message -> what is sent in its place. All receivers get the same, or no quorum could agree on it."""
         self._copied_votes: dict[bytes, tuple[list[Any], list[str]]] = {}
         """A member's signature -> the same vote of the liar, and who has got it."""
+        self._signed_on_this_side: set[tuple[str, bytes]] = set()
         self._is_changed: dict[type, bool] = {}
         self._numbers_of_a_round = own.rng.choice((1, 1, 2))
         self._invents_strangers = own.rng.random() < 0.2
@@ -187,6 +188,11 @@ class Liar:
         self._keyring.accepted.update(parent[place] for parent, place in single_signatures(tree))
         return messages_of(type(message), tree)
 
+    def see_signature(self, member: str, signature: bytes) -> None:
+        """A pivot may repeat its votes for the other side later, and the liar must not help these to a quorum."""
+        if self._board.are_connected(member, self.name):
+            self._signed_on_this_side.add((member, signature))
+
     def overhear(self, sender: str, dest: str, message: Any) -> None:
         """See a message of a correct member, whoever it is for."""
         if attacks.ANY_VOTE not in self._lies or not self._board.are_connected(sender, self.name):
@@ -196,7 +202,7 @@ class Liar:
             return
         [(parent, place)] = single_signatures(tree)
         signature = parent[place]
-        if self._signatures.signer(signature) != sender or self._board.reveals(message, self.name):
+        if (sender, signature) not in self._signed_on_this_side or self._board.reveals(message, self.name):
             return
         if signature not in self._copied_votes:
             blank = self._own.blank_signature()
@@ -246,7 +252,10 @@ class Liar:
 
     def _variants(self, message: Any, tree: Tree) -> list[Any]:
         earlier = self._own.rng.choices(self._recent.like(message) or [message], k=VARIANTS)
-        return self._signed_again(message, tree, *(self._forger.changed(tree, tree_of(one)) for one in earlier))
+        changed = [self._forger.changed(tree, tree_of(one)) for one in earlier]
+        # Another request alone comes last, because that is often valid, and members would then ignore the rest.
+        variants = [*(one for one in changed if one != tree), tree]
+        return self._signed_again(message, tree, *map(self._forger.with_new_request, variants))
 
     def _signed_again(self, message: Any, tree: Tree, *changed: Tree) -> list[Any]:
         def is_own(signature: bytes) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from consensus import wire
@@ -57,3 +58,11 @@ class Signatures:
         """Returns the `makers` of each such signature in a message."""
         data = wire.encode(message)
         return [makers for signature, makers in self.makers.items() if signature in data]
+
+    def count(self) -> int:
+        return len(self._made)
+
+    def has_one_since(self, count: int, message: Any) -> bool:
+        """Whether a message has a signature that is not among the first `count`."""
+        data = wire.encode(message)
+        return any(signature in data for signature in islice(reversed(self._made), len(self._made) - count))

@@ -46,6 +46,7 @@ class Switchboard:
         """Members that hear nothing more before they lose power."""
         self.heard: tuple[str, ...] = ()
         self.starves = False
+        self._signed_before = 0
         self._sides: dict[str, int] = {}
         self._sent_by_second_instances: set[int] = set()
         self._held: list[Delivery] = []
@@ -60,6 +61,7 @@ class Switchboard:
         self._sides = twins.read(step.partition) if step else {}
         self.heard = step.heard if step else ()
         self.starves = step is not None and step.starve
+        self._signed_before = self._signatures.count()
         if step is None:  # the second instances are gone, and with them all that only they have stored
             self._held = [delivery for delivery in self._held if delivery.source == delivery.link.source]
         self.release()
@@ -111,12 +113,18 @@ class Switchboard:
     def _deliver(self, delivery: Delivery) -> None:
         if not self._passes(delivery):
             self._hold(delivery)
-        elif self.starves and self._recent.is_proposal(delivery.message) and delivery.source not in self.second_instances:
+        elif self.starves and self._is_new_proposal(delivery):
             self._lose(delivery)
         elif delivery.dest == delivery.link.dest:
             delivery.link.admit(delivery.message, delivery.number)
         elif delivery.dest in self.second_instances:
             self.second_instances[delivery.dest](delivery)
+
+    def _is_new_proposal(self, delivery: Delivery) -> bool:
+        """Older proposals must pass, because a second instance may need them as the ancestors of its own."""
+        if delivery.source in self.second_instances or not self._recent.is_proposal(delivery.message):
+            return False
+        return self._signatures.has_one_since(self._signed_before, delivery.message)
 
     def _hold(self, delivery: Delivery) -> None:
         alike = self._held_by_kind.setdefault((delivery.source, delivery.dest, type(delivery.message)), [])

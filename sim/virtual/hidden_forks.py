@@ -1,0 +1,106 @@
+"""Finds out whether a fork is the reason why a member of a Byzantine plugin has raised an exception.
+
+A protocol's own assertion often sees a fork first: a member has one block as final, and refuses to apply a conflicting one. No
+two logs differ then, and the text of the exception is not for us to interpret. So two experiments decide:
+
+1. The run is repeated, and the other members go on after the exception. One of them may apply the other block.
+2. A new core gets the signed messages of the run, except for those that make the latest entries final. If it then commits other
+   entries in their place, the messages prove two logs. It has the seat of a Byzantine member, so its own votes add nothing that
+   the protocol need not tolerate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Any, Final
+
+from consensus import wire
+from consensus.core import Out, entry_position
+from consensus.sendable import as_received
+from sim.faults.byzantine.message_tree import signatures_in, tree_of
+from sim.virtual.base_world import BaseWorld
+from sim.virtual.host import Host
+from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.oracle import Oracle, Violation
+from sim.virtual.plan import Plan
+from sim.virtual.world import World
+
+GO_ON_US: Final = 2_000_000
+"""How long the other members go on."""
+MAX_WITHHELD: Final = 24
+"""How many messages are withheld from the new core at most. Each costs one more pass over the others."""
+
+
+class SignedMessages(Oracle):
+    """Collects what is sent until the first exception, and ends the run a little later."""
+
+    name = "signed messages"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self.sent: dict[bytes, tuple[str, Any]] = {}
+
+    def message_classes(self) -> Sequence[type]:
+        return wire.plugin_classes()
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        if not self.world.core_error:
+            self.sent.setdefault(wire.encode(message), (host.name, message))
+
+    def overheard(self, host: Host, dest: str, message: Any) -> None:
+        self.said(host, dest, message)
+
+    def crashed(self, host: Host, text: str) -> None:
+        self.world.timeline.after(GO_ON_US, self._end)
+
+    def _end(self, _nothing: None) -> None:
+        raise Violation(self.name, "the others have gone on for long enough")
+
+
+def find(plan: Plan) -> str:
+    """Returns a description of the fork behind the exception with which a plan ends, or an empty text if none is found."""
+    world = World(plan, [SignedLog, SignedMessages], on_crash="go_on")
+    result = world.run()
+    if result.oracle == SignedLog.name:
+        return result.text
+    if not world.byzantine:
+        return ""
+    log, collected = world.observers.oracles
+    assert isinstance(log, SignedLog)
+    assert isinstance(collected, SignedMessages)
+    entries = log.log()
+    messages = [(sender, message) for sender, message in collected.sent.values() if signatures_in(tree_of(message))]
+    for _ in range(MAX_WITHHELD + 1):
+        commits = _commits_of_a_new_core(world, messages)
+        for (_, entry), applied in zip(commits, entries, strict=False):
+            if entry != applied:
+                return f"the messages of this run make two different entries final at index {entry_position(entry)[0]}"
+        if not commits:
+            break
+        del messages[commits[-1][0]]
+    return ""
+
+
+def _commits_of_a_new_core(world: World, messages: list[tuple[str, Any]]) -> list[tuple[int, bytes]]:
+    """Returns each entry that the core commits, with the position of the message after which it does so."""
+    member = next(iter(world.byzantine))
+    peer = next(name for name in world.names if name != member)
+    core, out = world.protocol.core(member, world.names, Random(0), world.plan), Out()
+    commits: list[tuple[int, bytes]] = []
+    try:
+        core.recover([], None)
+        core.start(0, out)
+        # In the second pass it takes what came too early, such as the second block of a leader before the votes for it.
+        for place, (sender, message) in 2 * list(enumerate(messages)):
+            if sender == member:
+                sender = peer  # as if that one had passed it on, because a core takes no message from itself
+            core.receive(sender, as_received(message), 0, out)
+            while out.records:
+                out.records.clear()
+                core.persisted(out.ticket, 0, out)
+            commits += [(place, entry) for entry in out.committed]
+            out.clear()
+    except Exception:  # most likely the same assertion
+        return commits
+    return commits
