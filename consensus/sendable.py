@@ -13,9 +13,8 @@ from functools import cache
 from typing import Any, Final, get_args, get_origin
 
 from consensus import wire
+from consensus.nesting import MAX_DEPTH, MAX_NESTED_VALUES
 
-MAX_DEPTH: Final = 100
-"""How deeply lists and dicts may be nested in a field of any type. msgpack has a higher limit, which depends on its version."""
 _PACKED_INTS: Final = range(-(1 << 63), 1 << 64)
 _OVERHEAD_BYTES: Final = 9
 """msgpack needs at most this much for a number, or for the header of any other value."""
@@ -36,8 +35,9 @@ _Check = Callable[[Any], int]
 """Returns an upper bound on the encoded size of a value, so that only very long messages must be encoded. Raises _BadValue."""
 
 
-def check_message(message: Any) -> None:
-    """Check the class, the fields and the length of a message to a peer. Raises Unsendable."""
+def check_message(message: Any, untrusted: bool = False) -> None:
+    """Check the class, the fields and the length of a message to a peer. `untrusted`: whether the receiver unpacks it within
+    limits, as members of a Byzantine protocol do. Raises Unsendable."""
     cls: type = type(message)
     max_bytes = 2 * _OVERHEAD_BYTES
     for name, check in _checks_of(cls):
@@ -47,8 +47,21 @@ def check_message(message: Any) -> None:
             raise Unsendable(f"{cls.__name__}.{name}{bad.path} is {show(bad.value)}, but {bad.rule}") from None
         except AttributeError:
             raise Unsendable(f"{cls.__name__}.{name} is not set, but every field is sent") from None
-    if max_bytes <= wire.MAX_FRAME_BYTES:
-        return
+    if max_bytes > wire.MAX_FRAME_BYTES:
+        _check_length(message)
+    if untrusted and max_bytes > _OVERHEAD_BYTES * MAX_NESTED_VALUES:  # every value has added its overhead
+        _check_number_of_values(message)
+
+
+def _check_number_of_values(message: Any) -> None:
+    try:
+        wire.decode(wire.encode(message), {wire.kind_of(message)})
+    except wire.WireError as error:
+        raise Unsendable(f"the receiver would refuse {type(message).__name__} ({error}): send it in parts") from None
+
+
+def _check_length(message: Any) -> None:
+    cls: type = type(message)
     size = len(wire.encode(message))
     if size > wire.MAX_FRAME_BYTES:
         longest = max(wire.field_types(cls) or (), key=lambda name: len(wire.pack(getattr(message, name))))
@@ -58,9 +71,9 @@ def check_message(message: Any) -> None:
         )
 
 
-def as_received(message: Any) -> Any:
-    """Returns the message as a peer gets it: an equal one that shares no list with it. Raises Unsendable."""
-    check_message(message)
+def as_received(message: Any, untrusted: bool = False) -> Any:
+    """Returns the message as a peer gets it: an equal one that shares no list with it. Raises Unsendable, as `check_message`."""
+    check_message(message, untrusted)
     cls: type = type(message)
     try:
         received = cls(*[_copied(getattr(message, name)) for name, _ in _checks_of(cls)])

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Collection, Mapping
-from itertools import islice
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
 import msgpack
+
+from consensus.nesting import MAX_DEPTH, FieldReader, depth_of, read_flat_list
 
 VERSION: Final = 8
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
@@ -47,7 +48,7 @@ SMALL: Final = 2048
 """Encoded data inside an untrusted message (`unpack_arrays`) is unpacked without further limits if it has up to this many bytes.
 The limit is higher than `SHORT_BYTES`, because such data is rarer."""
 LONGEST_LIST: Final = 1 << 16
-"""Maximum number of elements of a list in an untrusted message."""
+"""Maximum number of elements of a list in an untrusted message of a built-in kind. For plugins see `consensus.nesting`."""
 
 T = TypeVar("T")
 _ONLY_BYTES: Final = {bytes}
@@ -73,6 +74,8 @@ _since: dict[type, int] = {}
 """Message class -> the version that added it."""
 _lists_of: dict[int, tuple[bool, ...] | None] = {}
 """For each kind: which of its fields are lists; None if one of them may be a map or of any type."""
+_depths_of: dict[type, tuple[int, ...]] = {}
+"""Message class -> how many levels of containers each field may have."""
 
 
 def _int(value: Any) -> bool:
@@ -174,6 +177,7 @@ def register(
         _by_kind[kind] = (cls, _decoder(cls, [hints[name] for name in names], checks), checks, names)
         _kind_of[cls], _since[cls] = kind, since
         _types_of[cls] = {name: hints[name] for name in names}
+        _depths_of[cls] = tuple(depth_of(hints[name]) for name in names)
         if added:
             _added[cls] = dict(added)
         origins = [get_origin(hints[name]) for name in names]
@@ -255,7 +259,7 @@ def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:
     None if the sender is trusted. Messages of untrusted senders are unpacked within limits, so an invalid one takes no longer
     than a valid one."""
     try:
-        value = _unpack(body) if accepted is None or len(body) <= SHORT_BYTES else _unpack_long(body, accepted)
+        value = _unpack(body) if accepted is None else _unpack_untrusted(body, accepted)
     except WireError:
         raise
     except Exception as error:
@@ -289,10 +293,16 @@ def _refuse_container(value: Any) -> Any:
     raise ValueError("an array or map where a single value belongs")
 
 
-def unpack_arrays(data: bytes, most: int) -> Any:
+def _refuse_extension(code: int, data: bytes) -> Any:
+    raise ValueError("an extension type")
+
+
+def unpack_arrays(data: bytes, most: int, strict: bool = False) -> Any:
     """Unpack msgpack data from an untrusted sender. Raises ValueError or one of msgpack's exceptions if it is malformed, or
-    if it contains a map or more than `most` arrays. Data of up to `SMALL` bytes may contain any number of both. With these
-    limits, invalid data takes no longer than valid data of the same length."""
+    if it contains a map or more than `most` arrays. Data of up to `SMALL` bytes may contain any number of both.
+
+    `strict` also refuses extension types and false lengths at once, of which a few MiB would take seconds. Machines do not use
+    it, because it changes the errors, and a stored command must keep its result."""
     if len(data) <= SMALL:
         return _unpack(data)
     left = most
@@ -304,19 +314,41 @@ def unpack_arrays(data: bytes, most: int) -> Any:
             raise ValueError(f"more than {most} arrays")
         return value
 
-    return msgpack.unpackb(data, raw=False, use_list=True, max_map_len=0, list_hook=count, object_hook=_refuse_container)
+    if not strict:
+        return msgpack.unpackb(data, raw=False, use_list=True, max_map_len=0, list_hook=count, object_hook=_refuse_container)
+    # msgpack allocates an array as soon as it reads its length. Skipping allocates nothing, and finds lengths that are false.
+    skipper = msgpack.Unpacker(read_size=len(data), max_buffer_size=len(data))
+    skipper.feed(data)
+    skipper.skip()
+    return msgpack.unpackb(
+        data, max_map_len=0, max_ext_len=0, list_hook=count, object_hook=_refuse_container, ext_hook=_refuse_extension
+    )
 
 
-def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
-    """Unpack a long body field by field and return [kind, *fields]. Only list fields may hold several values, and their
+def _unpack_untrusted(body: bytes, accepted: Collection[int]) -> Any:
+    if len(body) > SHORT_BYTES:
+        return _unpack_fields(body, accepted)
+    value = _unpack(body)
+    if type(value) is not list or not value or type(value[0]) is not int or value[0] < FIRST_PLUGIN_KIND:
+        return value
+    # No later check looks into a dict or a field of any type, and even a short one can be too deep.
+    depths = _depths_of[_entry(value[0], len(value), accepted)[0]]
+    return _unpack_fields(body, accepted) if any(depth >= MAX_DEPTH for depth in depths) else value
+
+
+def _unpack_fields(body: bytes, accepted: Collection[int]) -> Any:
+    """Unpack a body field by field and return [kind, *fields]. Only list fields may hold several values, and their
     elements must not be containers. Otherwise 4 MiB of empty or nested arrays would take seconds to unpack. msgpack's
-    own limits do not prevent that, because they apply to each container separately."""
+    own limits do not prevent that, because they apply to each container separately. The fields of a plugin's message may
+    nest, within the limits of `consensus.nesting`."""
     unpacker = msgpack.Unpacker(
         raw=False,
         read_size=len(body),
         max_buffer_size=len(body),
         max_array_len=0,
         max_map_len=0,
+        max_ext_len=0,
+        ext_hook=_refuse_extension,
         list_hook=_refuse_container,
         object_hook=_refuse_container,
     )
@@ -325,23 +357,16 @@ def _unpack_long(body: bytes, accepted: Collection[int]) -> Any:
     if not length:
         return []
     value = [unpacker.unpack()]
-    _entry(value[0], length, accepted)
-    if value[0] >= FIRST_PLUGIN_KIND:
-        # Only members may send these. They may nest, because what passes in the simulator must also pass on real nodes.
-        return _unpack(body)
+    cls = _entry(value[0], length, accepted)[0]
+    count = length - 1  # a sender of an older version leaves out the last fields
     lists = _lists_of[value[0]]
-    if lists is None:
+    if value[0] >= FIRST_PLUGIN_KIND:
+        reader = FieldReader(body, unpacker)
+        value += [reader.field(depth) for depth in _depths_of[cls][:count]]
+    elif lists is None:
         raise WireError(f"a message of kind {value[0]} may have at most {SHORT_BYTES} bytes, got {len(body)}")
-    for is_list in lists[: length - 1]:  # a sender of an older version leaves out the last fields
-        if is_list:
-            count = unpacker.read_array_header()
-            if count > LONGEST_LIST:
-                raise ValueError(f"a list of {count} elements; the limit is {LONGEST_LIST}")
-            value.append(list(islice(unpacker, count)))
-            if len(value[-1]) != count:
-                raise ValueError("the body ends within a list")
-        else:
-            value.append(unpacker.unpack())
+    else:
+        value += [read_flat_list(unpacker, LONGEST_LIST) if is_list else unpacker.unpack() for is_list in lists[:count]]
     if unpacker.tell() != len(body):
         raise ValueError("extra bytes after the message")
     return value

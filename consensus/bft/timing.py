@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+MAX_PAYLOAD_BYTES: Final = (4 << 20) + 4096
+"""The default of `Timing.batch_bytes`. `Seat.check` sets the same limit for plugins."""
 SLOW_US: Final = 8_000
 """The default of `Timing.slow`."""
 
@@ -47,7 +49,7 @@ class Timing:
     too."""
     block_bytes: int = 2 << 20
     """(*) Maximum total bytes of the batches of a block, if it has several. If it has only one, `batch_bytes` is the limit."""
-    batch_bytes: int = (4 << 20) + 4096
+    batch_bytes: int = MAX_PAYLOAD_BYTES
     """(*) Maximum bytes of a batch. A command may have up to 4 MiB, and its signature and sequence number need some more."""
     turns: int = 16
     """(*) The list of the members that lead rounds in turn is computed again after this many blocks, and at once if a round was

@@ -51,9 +51,11 @@ def check_pairs(messages: Sequence[Any]) -> None:
 
 
 class MessageCheck:
-    """The check of a simulated node: every broken rule is an error."""
+    """The check of a simulated node: every broken rule is an error. `byzantine`: whether the protocol tolerates Byzantine
+    members, whose messages have further limits."""
 
-    def __init__(self, node: NodeId, members: Collection[NodeId]) -> None:
+    def __init__(self, node: NodeId, members: Collection[NodeId], byzantine: bool = False) -> None:
+        self._byzantine = byzantine
         self._peers = [name for name in members if name != node]
 
     def check(self, effects: Effects) -> None:
@@ -68,7 +70,7 @@ class MessageCheck:
         for dest, message in messages:
             try:
                 self._check_receiver(dest, message)
-                copies.append((dest, as_received(message)))
+                copies.append((dest, as_received(message, untrusted=self._byzantine)))
             except Unsendable as error:
                 raise ProtocolError(f"cannot send a message: {error}") from None
         return copies
@@ -83,8 +85,8 @@ class RealMessageCheck(MessageCheck):
     """The check of a real node. It stops the node only for a message that no receiver could read. The node survives one that is
     too long or has no receiver (it is lost), or that arrives with other types, and emits the event `bad_message`."""
 
-    def __init__(self, node: NodeId, members: Collection[NodeId]) -> None:
-        super().__init__(node, members)
+    def __init__(self, node: NodeId, members: Collection[NodeId], byzantine: bool = False) -> None:
+        super().__init__(node, members, byzantine)
         self._reported: set[type] = set()
 
     def check(self, effects: Effects) -> None:
@@ -94,7 +96,7 @@ class RealMessageCheck(MessageCheck):
         for dest, message in effects.peers:
             try:
                 if message is not checked:  # the same one often goes to all peers
-                    check_message(message)
+                    check_message(message, untrusted=self._byzantine)
                     checked = message
                 self._check_receiver(dest, message)
             except Unsendable as error:

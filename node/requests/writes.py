@@ -25,6 +25,8 @@ from node.state.state import OpenedSession, ReplicatedState
 BLOCK_BYTES: Final = 512 << 10
 """Maximum bytes of commands in a block, if the state machine does not set its own limit
 (`node.machine.LargeMachine.block_bytes`)."""
+MAX_BLOCK_BYTES: Final = 2 << 20
+"""The highest limit that a machine can set. Sizes are estimates, and the encoded block must still pass `Seat.check`."""
 OPENINGS_A_CLIENT: Final = 64
 """Maximum number of sessions that one client may be opening at the same time. The limit matters while there is no quorum, because
 openings then accumulate."""
@@ -77,7 +79,7 @@ class WriteBatcher:
         self._check = state.callee.check
         self._max_command_bytes = max_command_bytes
         sized = state.abilities.block_size
-        self._block_bytes = BLOCK_BYTES if sized is None else sized.block_bytes
+        self._block_bytes = BLOCK_BYTES if sized is None else min(sized.block_bytes, MAX_BLOCK_BYTES)
         self._nonce = first_nonce
         self.term = 0
         """The current term of the protocol core."""

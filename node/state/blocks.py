@@ -111,7 +111,7 @@ def decode_block(payload: bytes, max_arrays: int = 0) -> list[list[Any]]:
     ValueError if the block is malformed. `max_arrays`: the maximum number of arrays, for a block that may come from a Byzantine
     node; 0 means no limit."""
     try:
-        groups = unpack_arrays(payload, max_arrays) if max_arrays else msgpack.unpackb(payload)
+        groups = unpack_arrays(payload, max_arrays, strict=True) if max_arrays else msgpack.unpackb(payload)
     except Exception as error:
         raise ValueError(f"the block is not valid msgpack: {error}") from None
     if type(groups) is not list:

@@ -848,7 +848,7 @@ class Lies:
     def _as_received(self, message: Any) -> Any:
         """Returns a copy, because a real attacker could neither share an object with its victim nor send one of a wrong type."""
         try:
-            return as_received(message)
+            return as_received(message, untrusted=True)
         except Unsendable as error:
             text = f"{self._host.name}: the strategy {self.strategy.name!r} cannot send a message: {error}"
             raise CoreFailed(text, type(error).__name__) from None
@@ -1029,6 +1029,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
     else:
         state = ReplicatedState(machine, world.first_limits, host.settings.witness)
     requests = None if world.protocol.requests is None else world.protocol.requests(world.plan)
+    message_check = MessageCheck(host.name, world.names, byzantine=world.protocol.byzantine)
     replica = Replica(
         node=host.name,
         identity=host.identity,
@@ -1041,7 +1042,7 @@ def recover(host: Host) -> tuple[Replica, list[Record], list[str]]:
         settings=host.settings,
         requests=requests,
         domains=world.plan.power_domains,
-        plugin_check=MessageCheck(host.name, world.names) if is_plugin(world.plan.protocol) else None,
+        plugin_check=message_check if is_plugin(world.plan.protocol) else None,
     )
     host.healing = bool(found.recovered.after_damage)
     return replica, core.state_records() if host.healing else found.recovered.records, found.notes

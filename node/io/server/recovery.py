@@ -142,7 +142,8 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         _begin_with_first_state(state, config.source.parent if config.source else Path(), config.first_state.root)
     plugin_check = None
     if plugins.is_plugin(config.protocol):
-        plugin_check = RealMessageCheck(config.node, [member.id for member in config.members])
+        members = [member.id for member in config.members]
+        plugin_check = RealMessageCheck(config.node, members, byzantine=config.committee is not None)
     try:
         return Replica(
             node=config.node,
