@@ -57,7 +57,7 @@ def _check_number_of_values(message: Any) -> None:
     try:
         wire.decode(wire.encode(message), {wire.kind_of(message)})
     except wire.WireError as error:
-        raise Unsendable(f"the receiver would refuse {type(message).__name__} ({error}): send it in parts") from None
+        raise Unsendable(f"the receiver would refuse {error}; send it in parts") from None
 
 
 def _check_length(message: Any) -> None:

@@ -362,7 +362,10 @@ def _unpack_fields(body: bytes, accepted: Collection[int]) -> Any:
     lists = _lists_of[value[0]]
     if value[0] >= FIRST_PLUGIN_KIND:
         reader = FieldReader(body, unpacker)
-        value += [reader.field(depth) for depth in _depths_of[cls][:count]]
+        try:
+            value += [reader.field(depth) for depth in _depths_of[cls][:count]]
+        except ValueError as error:
+            raise WireError(f"{cls.__name__}: {error}") from None
     elif lists is None:
         raise WireError(f"a message of kind {value[0]} may have at most {SHORT_BYTES} bytes, got {len(body)}")
     else:

@@ -36,6 +36,7 @@ from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.script.leaders import switch_leaders
 from sim.virtual.scenario_plan import plan_of
+from tests.support import wordy_simplex
 
 SIMPLEX = "sim.examples.simplex:Simplex"
 SETTINGS = {"storage": {"reserve_bytes": 0}, "timing": {"round_ms": 200, "idle_ms": 40}}
@@ -142,6 +143,21 @@ def test_real_nodes_keep_their_writes_through_power_cuts_while_one_of_them_equiv
         report = cluster.verify()
         assert report.passed
         assert set(report.nodes) == {"n1", "n3", "n4"}
+
+
+@pytest.mark.slow
+def test_real_nodes_go_on_after_messages_that_are_far_too_large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(Path(wordy_simplex.__file__).parent)  # plugins are searched in the current folder
+    protocol = "wordy_simplex:Attacked"
+    with LocalCluster(tmp_path / "c", protocol=protocol, machine="kv", settings=SETTINGS, byzantine={"n2": "wordy"}) as cluster:
+        lies = 3 * wordy_simplex.MESSAGES
+        cluster.wait_for(lambda status: sum((status.nodes["n2"].lies_told or {}).values()) == lies, timeout=90, what="all lies")
+
+        with cluster.client() as client:
+            client.submit(put(b"after", b"new"), deadline_s=30)
+
+        cluster.down()
+        assert cluster.verify().passed
 
 
 DRILL = f"""
