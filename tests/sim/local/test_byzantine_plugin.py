@@ -159,6 +159,11 @@ def test_real_nodes_go_on_after_messages_that_are_far_too_large(tmp_path: Path, 
         cluster.down()
         assert cluster.verify().passed
 
+    logs = "".join(path.read_text() for path in tmp_path.rglob("log.jsonl"))
+    assert "nested" in logs
+    # The write alone proves little, because the liar would order it even if no correct leader could send its block.
+    assert logs.count("bad_message") == 0
+
 
 DRILL = f"""
 seconds = 3
