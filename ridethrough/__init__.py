@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from consensus.core import EntryKind, entry_position
     from consensus.marks import sometimes
     from consensus.quorum import has_majority
-    from consensus.seat import Seat
+    from consensus.seat import ForkError, Seat
     from node import Consistency, Disk, Machine, QueryError, StateMachine, command, query
     from node.io.client import (
         BadCommand,
@@ -91,15 +91,15 @@ __all__ = [
     "NEVER", "TURN", "TURN_US", "UNTIL_THE_END", "ActiveFault", "BadCommand", "BadQuery", "ByzantineContext", "ByzantineStrategy",
     "CampaignResult", "Changed", "Client", "ClientError", "ClientSettings", "ClusterError", "ClusterStatus", "CommandFailed",
     "Consistency", "Core", "CoreView", "Course", "CrashResult", "CrashTestError", "Declined", "Disk", "DrillResult", "EntryKind",
-    "Failure", "Fault", "Feed", "GridResult", "Host", "InvariantViolated", "Kind", "KvMachine", "LocalCluster", "Machine",
-    "MachineSubject", "ModelSettings", "NoDiskSpace", "NotDone", "Operation", "Oracle", "Out", "OutcomeUnknown", "Overloaded",
-    "Params", "Plan", "ProtocolSubject", "QueryError", "QueryFailed", "Ranking", "RankingMachine", "RankingSettings", "Record",
-    "Refusal", "RefusalCode", "Refused", "Role", "Running", "Scenario", "ScenarioError", "Seat", "SessionLost", "Signing",
-    "SnapshotMeta", "StateMachine", "SyncClient", "SyncFeed", "System", "SystemNode", "Theme", "Topology", "Verification",
-    "VirtualCluster", "WaitTimeout", "World", "__version__", "audit_folders", "check_history", "command", "decode_result",
-    "encode_call", "encode_entry", "entry_position", "export_run", "has_majority", "load_history", "load_scenario", "open_client",
-    "open_feed", "query", "reached_by_majority", "read_history", "read_verdict", "register", "run_campaign", "run_crash_test",
-    "run_drill", "run_grid", "sometimes",
+    "Failure", "Fault", "Feed", "ForkError", "GridResult", "Host", "InvariantViolated", "Kind", "KvMachine", "LocalCluster",
+    "Machine", "MachineSubject", "ModelSettings", "NoDiskSpace", "NotDone", "Operation", "Oracle", "Out", "OutcomeUnknown",
+    "Overloaded", "Params", "Plan", "ProtocolSubject", "QueryError", "QueryFailed", "Ranking", "RankingMachine",
+    "RankingSettings", "Record", "Refusal", "RefusalCode", "Refused", "Role", "Running", "Scenario", "ScenarioError", "Seat",
+    "SessionLost", "Signing", "SnapshotMeta", "StateMachine", "SyncClient", "SyncFeed", "System", "SystemNode", "Theme",
+    "Topology", "Verification", "VirtualCluster", "WaitTimeout", "World", "__version__", "audit_folders", "check_history",
+    "command", "decode_result", "encode_call", "encode_entry", "entry_position", "export_run", "has_majority", "load_history",
+    "load_scenario", "open_client", "open_feed", "query", "reached_by_majority", "read_history", "read_verdict", "register",
+    "run_campaign", "run_crash_test", "run_drill", "run_grid", "sometimes",
 ]  # fmt: skip
 
 if not TYPE_CHECKING:  # or type checkers would accept any name

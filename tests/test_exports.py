@@ -44,7 +44,7 @@ OF_MODULES = {
     "consensus.core": "EntryKind entry_position",
     "consensus.marks": "sometimes",
     "consensus.quorum": "has_majority",
-    "consensus.seat": "Seat",
+    "consensus.seat": "ForkError Seat",
     "sim.faults.byzantine.base": "ByzantineContext ByzantineStrategy",
 }
 """Public names that only `ridethrough` exports, by the module that defines them."""

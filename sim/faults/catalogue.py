@@ -445,7 +445,7 @@ ENTRIES: Final = (
         lies=True, note=_OF_PLUGINS,
     ),
     Entry(
-        attacks.KIND, "network", "partitions change, and members lose power, just when somebody signs, stores or commits",
+        attacks.KIND, "links", "partitions change, and members lose power, just when somebody signs, stores or commits",
         params={
             "twins": optional(Rule(attacks.problem_of_twins), "the members that run twice, and so are Byzantine"),
             "attacks": required(Rule(attacks.problem), "a list of [attacks](aimed-attacks.md), each with its steps"),

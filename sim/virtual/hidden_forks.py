@@ -12,6 +12,7 @@ two logs differ then, and the text of the exception is not for us to interpret. 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
@@ -28,8 +29,9 @@ from sim.virtual.world import World
 
 GO_ON_US: Final = 2_000_000
 """How long the other members go on."""
+PASSES: Final = 3
 MAX_WITHHELD: Final = 24
-"""How many messages are withheld from the new core at most. Each costs one more pass over the others."""
+"""How many messages are withheld from the new core at most. For each, another core reads all the others."""
 
 
 class SignedMessages(Oracle):
@@ -72,35 +74,47 @@ def find(plan: Plan) -> str:
     entries = log.log()
     messages = [(sender, message) for sender, message in collected.sent.values() if signatures_in(tree_of(message))]
     for _ in range(MAX_WITHHELD + 1):
-        commits = _commits_of_a_new_core(world, messages)
-        for (_, entry), applied in zip(commits, entries, strict=False):
+        witness = Witness(world)
+        witness.read(messages)
+        for entry, applied in zip(witness.entries, entries, strict=False):
             if entry != applied:
                 return f"the messages of this run make two different entries final at index {entry_position(entry)[0]}"
-        if not commits:
+        if witness.decisive is None:
             break
-        del messages[commits[-1][0]]
+        del messages[witness.decisive]
     return ""
 
 
-def _commits_of_a_new_core(world: World, messages: list[tuple[str, Any]]) -> list[tuple[int, bytes]]:
-    """Returns each entry that the core commits, with the position of the message after which it does so."""
-    member = next(iter(world.byzantine))
-    peer = next(name for name in world.names if name != member)
-    core, out = world.protocol.core(member, world.names, Random(0), world.plan), Out()
-    commits: list[tuple[int, bytes]] = []
-    try:
-        core.recover([], None)
-        core.start(0, out)
-        # In the second pass it takes what came too early, such as the second block of a leader before the votes for it.
-        for place, (sender, message) in 2 * list(enumerate(messages)):
-            if sender == member:
-                sender = peer  # as if that one had passed it on, because a core takes no message from itself
-            core.receive(sender, as_received(message), 0, out)
-            while out.records:
-                out.records.clear()
-                core.persisted(out.ticket, 0, out)
-            commits += [(place, entry) for entry in out.committed]
-            out.clear()
-    except Exception:  # most likely the same assertion
-        return commits
-    return commits
+class Witness:
+    """The new core of the second experiment. Its time stands still, so it never gives up a round."""
+
+    def __init__(self, world: World) -> None:
+        self._member = next(iter(world.byzantine))
+        self._peer = next(name for name in world.names if name != self._member)
+        self._core, self._out = world.protocol.core(self._member, world.names, Random(0), world.plan), Out()
+        self.entries: list[bytes] = []
+        self.decisive: int | None = None
+        """The position of the last message after which more entries were final."""
+
+    def read(self, messages: list[tuple[str, Any]]) -> None:
+        with suppress(Exception):  # most likely the same assertion
+            self._core.recover([], None)
+            self._core.start(0, self._out)
+            # In later passes it takes what came too early, such as the second block of a leader before the votes for it.
+            for place, (sender, message) in PASSES * list(enumerate(messages)):
+                before = self._core.observe().commit_index
+                try:
+                    self._receive(sender, message)
+                finally:
+                    if self._core.observe().commit_index > before:
+                        self.decisive = place
+
+    def _receive(self, sender: str, message: Any) -> None:
+        core, out = self._core, self._out
+        # A core takes no message from itself, so such a message comes as if a peer had passed it on.
+        core.receive(self._peer if sender == self._member else sender, as_received(message), 0, out)
+        while out.records:
+            out.records.clear()
+            core.persisted(out.ticket, 0, out)
+        self.entries += out.committed
+        out.clear()

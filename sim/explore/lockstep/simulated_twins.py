@@ -44,6 +44,8 @@ AIMED_LOAD: Final = Load(
     pause=(400_000, 1_200_000), batch=1, queries=1.0, wander=0.0, patience=(400_000, 600_000), patience_most=600_000
 )
 """The attacks send writes when they need them, and further requests would mostly cost time."""
+AIMED_BARRIER_US: Final = 600_000
+"""For the same reason, nodes check the age of their state less often than usual."""
 
 
 def aimed_numbers(shape: Shape) -> range:
@@ -58,7 +60,12 @@ def aimed_plan(shape: Shape, seed: int) -> Plan:
     doubled = sorted(rng.sample(names, shape.twins))
     drawn = [draw_attack(rng, names, doubled, shape.committee().quorum, shape.sides) for _ in range(shape.rounds)]
     fault = Fault(0, attacks.KIND, 0, len(drawn) * ATTACK_US, {"twins": doubled, "attacks": drawn})
-    return replace(_plan_with(fault, shape, seed, AIMED_LOAD), patience=PATIENCE_US, over_budget=shape.twins > shape.lie)
+    return replace(
+        _plan_with(fault, shape, seed, AIMED_LOAD),
+        patience=PATIENCE_US,
+        settings={"barrier": AIMED_BARRIER_US},
+        over_budget=shape.twins > shape.lie,
+    )
 
 
 def _plan_with(fault: Fault, shape: Shape, seed: int, load: Load) -> Plan:

@@ -36,7 +36,7 @@ LIES: Final = {
     ANY_VOTE: "signs whatever the members on its side sign",
     IGNORED_CLAIMS: "ignores what members report about the other side, such as their locks",
     CHANGED_PROPOSAL: "changes its proposals, and signs them again",
-    CHANGED_CLAIM: "changes one other kind of its messages, and signs them again",
+    CHANGED_CLAIM: "changes its certificates and some other messages, and signs them again",
     TOO_FEW_SIGNERS: "makes certificates with too few signers",
     REPEATED_SIGNERS: "repeats its votes, and the signers of its certificates",
     INVENTED_SIGNERS: "fills its certificates with signers who have not signed them",

@@ -30,7 +30,7 @@ _LIES: Final[dict[tuple[str, ...], int]] = {
     (attacks.IGNORED_CLAIMS,): 2,
     (attacks.IGNORED_CLAIMS, attacks.ANY_VOTE): 2,
     (attacks.CHANGED_PROPOSAL, attacks.ANY_VOTE): 6,
-    (attacks.CHANGED_CLAIM,): 2,
+    (attacks.CHANGED_CLAIM,): 3,
     (attacks.OUT_OF_TURN, attacks.ANY_VOTE): 1,
     (attacks.UNSIGNED_REQUEST,): 1,
     **{(lie,): 1 for lie in _FORGED_CERTIFICATES},
@@ -51,8 +51,7 @@ class Cast:
     def __init__(self, rng: Random, nodes: Sequence[str], doubled: Sequence[str], quorum: int) -> None:
         self.rng, self.nodes, self.doubled = rng, nodes, doubled
         self.correct = [name for name in nodes if name not in doubled]
-        # With more pivots than two quorums must share, the rest of a side would not be short of a quorum by just one member.
-        size = max(0, min(quorum - len(doubled) - 1, (len(self.correct) - 1) // 2))
+        size = min(len(nodes) - quorum, (len(self.correct) - 1) // 2)  # a quorum can do without the whole other side
         order = rng.sample(self.correct, len(self.correct))
         self.sides = (order[:size], order[size : 2 * size])
         self.pivots = order[2 * size :]

@@ -39,6 +39,9 @@ class RecentMessages:
         self._kept: dict[type, deque[Any]] = {}
         self._proposals: type | None = None
 
+    def __iter__(self) -> Iterator[Any]:
+        return (message for kept in self._kept.values() for message in kept)
+
     def is_proposal(self, message: Any) -> bool:
         """Proposals are recognized by their class. It is that of the first message with both a request and a signature."""
         return type(message) is self._proposals
@@ -60,8 +63,8 @@ class RecentMessages:
 class Forger:
     """Each method returns a changed copy of the tree that it is given."""
 
-    def __init__(self, own: ByzantineContext) -> None:
-        self._own, self._rng = own, own.rng
+    def __init__(self, own: ByzantineContext, recent: RecentMessages) -> None:
+        self._own, self._rng, self._recent = own, own.rng, recent
         self._members = own.committee.members
 
     def signed_again(self, tree: Tree, is_own: Callable[[bytes], bool]) -> Tree:
@@ -132,11 +135,13 @@ class Forger:
     def changed(self, tree: Tree, earlier: Tree) -> Tree:
         """Change a claim. `earlier` is another message of the same class."""
         tree, rng = copied(tree), self._rng
-        how = rng.choices(("old values", "number", "signers"), (4, 3, 3))[0]
+        how = rng.choices(("old values", "number", "signers", "word"), (4, 3, 3, 2))[0]
         if how == "old values":
             self._take_old_values(tree, copied(earlier))
         elif how == "number":
             self._change_a_number(tree)
+        elif how == "word":
+            self._change_a_word(tree)
         else:
             self._change_signers(tree)
         return tree
@@ -157,9 +162,23 @@ class Forger:
     def _change_a_number(self, tree: Tree) -> None:
         if numbers := numbers_in(tree):
             rng = self._rng
-            (parent, place), (other, at) = rng.choice(numbers), rng.choice(numbers)
-            value = rng.choice((parent[place] + 1, parent[place] - 1, parent[place] + 2, other[at], other[at] - 1, 0))
+            parent, place = rng.choice(numbers + places(tree, lambda value: value is None))  # None often means "no round"
+            other, at = rng.choice(numbers)
+            old = parent[place] or 0
+            value = rng.choice((old + 1, old - 1, old + 2, other[at], other[at] - 1, 0))
             parent[place] = min(max(value, 0), wire.MAX_INT)
+
+    def _change_a_word(self, tree: Tree) -> None:
+        """A text that names no member mostly names a phase, so this passes the votes of one phase off as those of another."""
+
+        def is_word(value: Any) -> bool:
+            return type(value) is str and value not in self._members
+
+        if found := places(tree, is_word):
+            parent, place = self._rng.choice(found)
+            known = [one[at] for message in self._recent for one, at in places(tree_of(message), is_word)]
+            if others := [word for word in known if word != parent[place]]:
+                parent[place] = self._rng.choice(others)
 
     def _change_signers(self, tree: Tree) -> None:
         """Leave one signer out of a certificate, or all of them, or let one stand in for the others."""

@@ -115,7 +115,8 @@ class Forging(ByzantineStrategy):
 
     def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
-        self._forger, self._recent = Forger(own), RecentMessages()
+        self._recent = RecentMessages()
+        self._forger = Forger(own, self._recent)
 
     def outgoing(self, dest: NodeId, message: Any, now: int) -> list[Send]:
         return [*self._forgeries(message, share=0.7), (dest, message)]
@@ -150,7 +151,8 @@ class Impostor(ByzantineStrategy):
 
     def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
-        self._forger, self._recent = Forger(own), RecentMessages()
+        self._recent = RecentMessages()
+        self._forger = Forger(own, self._recent)
         self._proposal: Any = None
         self._numbers = self.rng.choice((1, 1, 2))
         """It guesses that a signed message begins with a round, or with a height and a round."""

@@ -128,8 +128,8 @@ class NearForks(Oracle):
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
-        self._decided_in: list[int] = []
-        """For each log entry, the highest round of a correct member when the first of them applied it."""
+        self._decided_in: list[tuple[int, list[Any]]] = []
+        """For each log entry, the highest round of the others when the first correct member applied it, and their leaders."""
         self._applied: dict[str, int] = {}
         """The highest index of each correct member, which a restart does not lower."""
 
@@ -137,8 +137,10 @@ class NearForks(Oracle):
         self._applied[host.name] = max(index, self._applied.get(host.name, 0))
         if index > len(self._decided_in) and NEAR_FORK not in self.world.notes:
             # The decider is left out, because with the decision it may have begun a new height, whose rounds count otherwise.
-            others = [view.term for view in self._views() if view.node != host.name]
-            self._decided_in += [max(others, default=0)] * (index - len(self._decided_in))
+            others = [view for view in self._views() if view.node != host.name]
+            round = max([view.term for view in others], default=0)
+            leaders = [view.facts.get("leader") for view in others]
+            self._decided_in += [(round, leaders)] * (index - len(self._decided_in))
 
     def synced(self, host: Host, job: int) -> None:
         world, decided_in = self.world, self._decided_in
@@ -148,7 +150,10 @@ class NearForks(Oracle):
         went_on = 0
         for view in self._views():
             known = max(view.commit_index, self._applied.get(view.node, 0))
-            went_on += known < len(decided_in) and view.term > decided_in[known]
+            if known < len(decided_in):
+                round, leaders = decided_in[known]
+                # A protocol may report its height as the round. Only a new leader shows a later round then.
+                went_on += view.term > round or (view.term == round and view.facts.get("leader") not in leaders)
         if went_on >= max(needed, 1):
             world.count(NEAR_FORK)
 

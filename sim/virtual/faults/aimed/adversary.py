@@ -24,7 +24,7 @@ from sim.virtual.host import SLOW_JOURNAL_SYNC_US, Host
 from sim.virtual.network import Link
 from sim.virtual.result import AIMED_RESTARTS
 
-ACTS_A_MEMBER: Final = 4
+ACTS_A_MEMBER: Final = 3
 """A step whose event does not come ends when one member has signed this many times for each member, which gives every member
 a turn as the leader. In a protocol without signatures, writes to the journal count instead."""
 QUIET_TIMEOUTS: Final = 3
@@ -32,7 +32,7 @@ QUIET_TIMEOUTS: Final = 3
 the longest pause in the attack so far counts as one, too, up to `LONGEST_PAUSE_US`."""
 LONGEST_PAUSE_US: Final = 600_000
 TIMEOUTS_AN_ATTACK: Final = 20
-"""After this many time-outs, an attack begins no further step, or growing time-outs would keep the members from recovering."""
+"""An attack ends after about this many time-outs, or growing time-outs would keep the members from recovering."""
 WRITES_A_STEP: Final = 4
 TIMEOUT_US: Final = (200_000, 2_000_000)
 """The protocol's time-out is read from the deadlines of the cores, and taken to lie in this range."""
@@ -46,7 +46,7 @@ class Adversary:
         self._script = self._attacks()
         self._board: Switchboard | None = None
         self._liars: list[Liar] = []
-        self._timeout_us = self._longest_pause_us = 0
+        self._timeout_us = self._longest_pause_us = self._attack_ends_at = 0
 
         self._wait = 0
         """The number of the present wait. Timers of earlier waits are ignored."""
@@ -92,9 +92,8 @@ class Adversary:
             if not self._is_done():
                 break  # the members do not recover, which the checks of liveness will explain
             self._begin_attack(attack)
-            ends_at = self._world.timeline.now + TIMEOUTS_AN_ATTACK * self._timeout_us
             for step in attack.steps:
-                if self._world.timeline.now < ends_at:
+                if self._world.timeline.now < self._attack_ends_at:
                     self._begin_step(step)
                     yield
             self._heal()
@@ -104,6 +103,7 @@ class Adversary:
     def _begin_attack(self, attack: Attack) -> None:
         world = self._world
         self._timeout_us = self._timeout_us or self._longest_timer()
+        self._attack_ends_at = world.timeline.now + TIMEOUTS_AN_ATTACK * self._timeout_us
         self._longest_pause_us = 0
         self._signatures.makers.clear()
         self._board = board = Switchboard(world, self._running, attack, self._signatures, self._recent)
@@ -230,6 +230,8 @@ class Adversary:
             return all(host.applied > self._top_index for host in correct if host.running)
         member, event = step.member, step.event
         if self._events[member, event] >= step.times or (event == LEADS and self._world.leader() == member):
+            return True
+        if self._world.timeline.now >= self._attack_ends_at:
             return True
         most = step.times + ACTS_A_MEMBER * len(self._world.names)
         return any(self._events[host.name, self._acts] > most for host in correct)

@@ -69,7 +69,7 @@ class Liar:
         self._board, self._signatures, self._recent = board, signatures, recent
         self._host = world.hosts[own.node]
         self._is_plugin = is_plugin(world.plan.protocol)
-        self._forger = Forger(own)
+        self._forger = Forger(own, recent)
         self._keyring = CredulousKeyring(own, attacks.OTHER_NAMES in lies or attacks.OUT_OF_TURN in lies)
         self._signed = self._requests = 0
         self._round = -1
@@ -161,7 +161,7 @@ class Liar:
 
     def _send(self, dest: str, message: Any) -> None:
         try:
-            sent = as_received(message) if self._is_plugin else message
+            sent = as_received(message, untrusted=True) if self._is_plugin else message
         except Unsendable:
             return  # a deceived core may compute anything, such as a negative round
         self._board.send_as_second_instance(self._own.node, dest, sent)
@@ -234,7 +234,7 @@ class Liar:
             return [*self._variants(message, tree), message]
         if attacks.CHANGED_PROPOSAL in lies and attacks.ANY_VOTE in lies and is_vote(tree) and self._leads():
             return []  # the core would vote for its own proposal, and members may count only the first vote of the liar
-        if attacks.CHANGED_CLAIM in lies and self._is_changed.setdefault(type(message), self._own.rng.random() < 0.4):
+        if attacks.CHANGED_CLAIM in lies and self._changes(message, tree):
             return [*self._variants(message, tree), message]
         if attacks.REPEATED_SIGNERS in lies and is_signed:
             repeats = self._own.committee.quorum if is_vote(tree) else 1
@@ -245,6 +245,11 @@ class Liar:
         if attacks.OTHER_NAMES in lies:
             return [message, *(vote for _, vote in self._in_other_names(message, self._own.node) if vote != message)]
         return [message]
+
+    def _changes(self, message: Any, tree: Tree) -> bool:
+        """A liar that spoils all its own votes gets nowhere, so it changes only some classes, and every bare certificate."""
+        is_certificate = bool(signatures_in(tree)) and not single_signatures(tree)
+        return is_certificate or self._is_changed.setdefault(type(message), self._own.rng.random() < 0.3)
 
     def _leads(self) -> bool:
         view = self._core.observe()

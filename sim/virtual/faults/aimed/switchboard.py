@@ -53,7 +53,7 @@ class Switchboard:
         self._held_by_kind: dict[tuple[str, str, type], list[Any]] = {}
         self._free_at: dict[str, int] = {}
         links = world.plan.weather
-        self._lag_us = 2 * (links.low + links.spread + sum(JOURNAL_SYNC_US))
+        self._lag_us = 2 * (links.low + links.spread + sum(JOURNAL_SYNC_US) + 2 * len(world.names) * TURN_US)
         """Pivots hear everything this much later, so the others can complete a phase of the protocol before they do."""
 
     def connect(self, step: Step | None) -> None:
