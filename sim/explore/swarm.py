@@ -59,10 +59,10 @@ PULSES_SHARE: Final = 0.1
 """Share of Raft's runs with the rule for slow leaders. Its pulses make a run take up to twice as long."""
 SICK_ROUNDS_SHARE: Final = 0.4
 """Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
-AIMED_SHARE_OF_PLUGINS: Final = 0.25
-"""Share of the runs of a Byzantine plugin that have only the fault `aimed`, with up to `AIMED_ATTACKS` attacks."""
 AIMED_SHARE: Final = 0.05
-"""The same for the built-in BFT protocol, which also meets strategies that know its messages."""
+"""Share of the runs whose schedule is the fault `aimed`, with up to `AIMED_ATTACKS` attacks."""
+AIMED_SHARE_OF_BYZANTINE_PLUGINS: Final = 0.25
+"""It is higher for these, because no oracle knows their rules, and often no strategy knows their messages."""
 AIMED_ATTACKS: Final = 8
 WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
 """Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
@@ -175,7 +175,7 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     if options.themes:
         return _themed(plan, rng, topology, Themes(1.0, tuple(map(subjects.theme, options.themes))))
     all_faults = _all_faults(options, nodes)
-    if all_faults and Streams(seed).fresh(AIMED).random() < _aimed_share(options):
+    if _is_aimed(seed, options, all_faults):
         return _aimed(plan, rng, topology)
     themes = subject.themes or THEMES
     if all_faults and topology.damageable and rng.random() < themes.share:  # most themes damage a node
@@ -205,7 +205,7 @@ def drawable(options: Options) -> list[str]:
     nodes = options.nodes or subject.nodes(Random(0))
     found = _allowed(_topology(Random(0), Plan(0, nodes=nodes), options), options)
     if _all_faults(options, nodes):
-        found += [LIMP, AIMED] if _aimed_share(options) else [LIMP]
+        found += [LIMP] if options.members else [LIMP, AIMED]
     if subject.rejoins and _all_faults(options, nodes) and subject.budget(nodes):
         found.append(OLDER_DISK)
     if not subject.changes_members:
@@ -329,10 +329,12 @@ def _with_commit_domains(plan: Plan, most: int) -> Plan:
     return plan
 
 
-def _aimed_share(options: Options) -> float:
-    if not subjects.protocol(options.protocol).byzantine:
-        return 0.0
-    return AIMED_SHARE_OF_PLUGINS if is_plugin(options.protocol) else AIMED_SHARE
+def _is_aimed(seed: int, options: Options, all_faults: bool) -> bool:
+    if options.members:
+        return False  # the sides of an attack are chosen for fixed members
+    is_byzantine_plugin = is_plugin(options.protocol) and subjects.protocol(options.protocol).byzantine
+    share = AIMED_SHARE_OF_BYZANTINE_PLUGINS if is_byzantine_plugin else AIMED_SHARE
+    return options.kinds == (AIMED,) or (all_faults and Streams(seed).fresh(AIMED).random() < share)
 
 
 def _aimed(plan: Plan, rng: Random, topology: Topology) -> Plan:

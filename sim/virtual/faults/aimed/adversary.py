@@ -33,6 +33,8 @@ the longest pause in the attack so far counts as one, too, up to `LONGEST_PAUSE_
 LONGEST_PAUSE_US: Final = 600_000
 TIMEOUTS_AN_ATTACK: Final = 20
 """An attack ends after about this many time-outs, or growing time-outs would keep the members from recovering."""
+SLOWNESS: Final = 5
+"""The syncs of a member that will lose power take this many times as long, so a vote that does not wait for them gets ahead."""
 WRITES_A_STEP: Final = 4
 TIMEOUT_US: Final = (200_000, 2_000_000)
 """The protocol's time-out is read from the deadlines of the cores, and taken to lie in this range."""
@@ -108,6 +110,9 @@ class Adversary:
         self._signatures.makers.clear()
         self._board = board = Switchboard(world, self._running, attack, self._signatures, self._recent)
         world.steps.clear()
+        for host in world.hosts.values():
+            if host.slowness == 1 and any(host.name in step.restart for step in attack.steps):
+                host.slowed_by, host.slowness = self._running, SLOWNESS
         for name in self._doubled:
             assert world.protocol.context is not None
             own = world.protocol.context(world, name, Random(f"{attack.seed}/{name}"))
@@ -162,6 +167,9 @@ class Adversary:
             self._board.restarting.clear()
             self._board.second_instances.clear()
             self._board.connect(None)
+        for host in self._world.hosts.values():
+            if host.slowed_by is self._running:
+                host.slowness = 1
         self._board, self._step, self._liars = None, None, []
 
     def _tell(self, text: str) -> None:
