@@ -137,6 +137,8 @@ class Shrinker:
         self._repeat(tails, max(self._other_seeds, OTHER_SEEDS[1]))
         self._fewer_faults()
         self._repeat(fewer_attacks, self._other_seeds)
+        if [fault.kind for fault in self._plan.schedule] == [attacks.KIND]:
+            self._repeat(simpler_faults, OTHER_SEEDS[0])  # here the parameters are the schedule, so these reductions are large
         self._repeat(shorter, self._other_seeds)
         self._repeat(fewer, self._other_seeds)
         self._repeat(plainer, 1)

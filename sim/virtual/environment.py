@@ -136,6 +136,12 @@ class Environment:
         """Increment a counter in `notes`."""
         self.notes[what] += 1
 
+    def tell_step(self, text: str) -> None:
+        """Add a sentence to `steps`, and to the trace."""
+        self.steps.append(f"{self.timeline.now / 1e6:.6f} s: {text}")
+        if self.trace is not None:
+            self.trace.tell(self.timeline.now, "event", name="attack", text=text)
+
     def tell_phase(self, name: str, text: str) -> None:
         """Set the current part of the run (`phase`). `text` describes it in the trace."""
         self.phase, self.phase_began = name, self.timeline.now

@@ -147,15 +147,19 @@ class NearForks(Oracle):
         needed = world.quorum - len(world.byzantine)
         if host.applied >= len(decided_in) or NEAR_FORK in world.notes:
             return
-        went_on = 0
+        went_on = []
         for view in self._views():
             known = max(view.commit_index, self._applied.get(view.node, 0))
             if known < len(decided_in):
                 round, leaders = decided_in[known]
                 # A protocol may report its height as the round. Only a new leader shows a later round then.
-                went_on += view.term > round or (view.term == round and view.facts.get("leader") not in leaders)
-        if went_on >= max(needed, 1):
-            world.count(NEAR_FORK)
+                if view.term > round or (view.term == round and view.facts.get("leader") not in leaders):
+                    went_on.append(view.node)
+        if len(went_on) < max(needed, 1):
+            return
+        world.count(NEAR_FORK)
+        if world.steps:
+            world.tell_step(f"Without that decision, {' and '.join(went_on)} go on to a later round, and can form a quorum.")
 
     def _views(self) -> list[CoreView]:
         return [host.replica.core.observe() for host in self.world.hosts.values() if host.replica is not None and not host.lied]

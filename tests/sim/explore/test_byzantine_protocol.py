@@ -100,7 +100,7 @@ def test_campaigns_draw_twins_and_amnesia_for_a_plugin_and_only_on_request_for_t
     assert {"twins", "amnesia", "byzantine"} <= set(drawable(Options(protocol=SIMPLEX, nodes=4)))
     assert not {"twins", "amnesia"} & set(drawable(Options(protocol="bft", nodes=4)))
     assert drawable(Options(protocol="bft", nodes=4, kinds=("twins",))) == ["twins"]
-    drawn = [draw(seed, Options(protocol=SIMPLEX, nodes=0)) for seed in range(60)]
+    drawn = [draw(seed, Options(protocol=SIMPLEX, nodes=0)) for seed in range(250)]
     variants = {fault.params["variant"] for plan in drawn for fault in plan.schedule if fault.kind == "byzantine"}
     assert variants == set(strategies_of(SIMPLEX))
     assert all(plans.loads(plans.dumps(plan)) == plan for plan in drawn[:20])
@@ -329,7 +329,7 @@ def test_a_scenario_of_twins_is_saved_as_a_plan_that_fails_in_the_same_way(tmp_p
         (["conform", "--protocol", SIMPLEX], "use `partition explore` and `partition twins`"),
         (["exhaust", "--protocol", SIMPLEX], "use `partition explore` and `partition twins`"),
         (["twins", "--protocol", "raft"], "does not tolerate Byzantine nodes"),
-        (["twins", "--protocol", SIMPLEX, "--nodes", "7", "--twins", "2"], "exactly one twin"),
+        (["twins", "--protocol", SIMPLEX, "--nodes", "7", "--twins", "2", "--no-aimed"], "exactly one twin"),
     ],
 )
 def test_what_a_byzantine_plugin_cannot_do_is_refused(tmp_path, words, problem):

@@ -99,7 +99,7 @@ class Adversary:
                     self._begin_step(step)
                     yield
             self._heal()
-            self._tell("All links heal.")
+            self._world.tell_step("All links heal.")
         self._world.end_fault(self._running)
 
     def _begin_attack(self, attack: Attack) -> None:
@@ -122,7 +122,7 @@ class Adversary:
             board.second_instances[liar.name] = liar.hear
             self._liars.append(liar)
             lies = "".join(f" It {LIES[lie]}." for lie in attack.lies)
-            self._tell(f"{liar.name} starts as a copy of {name}, with the same key.{lies}")
+            self._world.tell_step(f"{liar.name} starts as a copy of {name}, with the same key.{lies}")
         for liar in self._liars:
             liar.start()
 
@@ -136,9 +136,9 @@ class Adversary:
         assert self._board is not None
         self._running.took_effect("steps")
         heard = f", and every side hears {', '.join(step.heard)}" if step.heard else ""
-        self._tell(f"The partition is {{{step.partition}}}{heard}." if step.partition else "There is no partition.")
+        self._world.tell_step(f"The partition is {{{step.partition}}}{heard}." if step.partition else "There is no partition.")
         if step.starve:
-            self._tell("The proposals of correct members are lost until a second instance proposes.")
+            self._world.tell_step("The proposals of correct members are lost until a second instance proposes.")
         self._sent_before = self._world.sent
         self._board.restarting = list(step.restart)
         for name in step.restart:
@@ -154,7 +154,7 @@ class Adversary:
         self._board.restarting.remove(name)
         host = self._world.hosts[name]
         if host.running:
-            self._tell(f"{name} loses power, and starts again.")
+            self._world.tell_step(f"{name} loses power, and starts again.")
             self._world.count(AIMED_RESTARTS)
             host.cut_power(self._running)
             host.boot()
@@ -171,12 +171,6 @@ class Adversary:
             if host.slowed_by is self._running:
                 host.slowness = 1
         self._board, self._step, self._liars = None, None, []
-
-    def _tell(self, text: str) -> None:
-        world = self._world
-        world.steps.append(f"{world.timeline.now / 1e6:.6f} s: {text}")
-        if world.trace is not None:
-            world.trace.tell(world.timeline.now, "event", name=KIND, text=text)
 
     # ---------------------------------------------------------------------------------------------------------- waiting
 
@@ -262,7 +256,7 @@ class Adversary:
         if self._board is not None and instance not in self._board.heard:
             self._signatures.makers.setdefault(signature, []).append(instance)
         elif self._board is not None:
-            self._tell(f"{instance} signs." if slot is None else f"{instance} signs for the slot {slot!r:.60}.")
+            self._world.tell_step(f"{instance} signs." if slot is None else f"{instance} signs for the slot {slot!r:.60}.")
         if instance == host.name:
             for liar in self._liars:
                 liar.see_signature(host.name, signature)
@@ -276,7 +270,7 @@ class Adversary:
             return
         self._applied[host.name] = index
         if self._step is not None:
-            self._tell(f"{host.name} commits up to index {index}.")
+            self._world.tell_step(f"{host.name} commits up to index {index}.")
         if index >= self._top_index:  # until then it is only catching up, and may still contradict the others
             self._note(host, COMMITS)
 
