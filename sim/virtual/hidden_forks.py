@@ -11,6 +11,7 @@ two logs differ then, and the text of the exception is not for us to interpret. 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from random import Random
@@ -19,6 +20,7 @@ from typing import Any, Final
 from consensus import wire
 from consensus.core import Out, entry_position
 from consensus.sendable import as_received
+from sim.faults.byzantine.forger import RecentMessages
 from sim.faults.byzantine.message_tree import signatures_in, tree_of
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
@@ -29,7 +31,7 @@ from sim.virtual.world import World
 
 GO_ON_US: Final = 2_000_000
 """How long the other members go on."""
-PASSES: Final = 3
+REPEATED_PROPOSALS: Final = 24
 MAX_WITHHELD: Final = 24
 """How many messages are withheld from the new core at most. For each, another core reads all the others."""
 
@@ -92,6 +94,8 @@ class Witness:
         self._member = next(iter(world.byzantine))
         self._peer = next(name for name in world.names if name != self._member)
         self._core, self._out = world.protocol.core(self._member, world.names, Random(0), world.plan), Out()
+        self._recent = RecentMessages()
+        self._proposals: deque[tuple[str, Any]] = deque(maxlen=REPEATED_PROPOSALS)
         self.entries: list[bytes] = []
         self.decisive: int | None = None
         """The position of the last message after which more entries were final."""
@@ -100,14 +104,23 @@ class Witness:
         with suppress(Exception):  # most likely the same assertion
             self._core.recover([], None)
             self._core.start(0, self._out)
-            # In later passes it takes what came too early, such as the second block of a leader before the votes for it.
-            for place, (sender, message) in PASSES * list(enumerate(messages)):
-                before = self._core.observe().commit_index
+            for place, (sender, message) in enumerate(messages):
+                before = self._core.observe()
                 try:
-                    self._receive(sender, message)
+                    self._take(sender, message, before.term)
                 finally:
-                    if self._core.observe().commit_index > before:
+                    if self._core.observe().commit_index > before.commit_index:
                         self.decisive = place
+
+    def _take(self, sender: str, message: Any, round: int) -> None:
+        self._receive(sender, message)
+        if self._core.observe().term != round:
+            # A core may have ignored the second block of a leader, and want it now that it has seen the votes for it.
+            for proposal in self._proposals:
+                self._receive(*proposal)
+        self._recent.add(message)
+        if self._recent.is_proposal(message):
+            self._proposals.append((sender, message))
 
     def _receive(self, sender: str, message: Any) -> None:
         core, out = self._core, self._out

@@ -145,7 +145,7 @@ class Forging(ByzantineStrategy):
 
 
 class Impostor(ByzantineStrategy):
-    """Gets ahead of every leader: in each round, it sends an old proposal again, as that of the next round."""
+    """Gets ahead of every leader: in each round, it sends an old proposal again, as that of the next rounds."""
 
     name = "impostor"
 
@@ -166,7 +166,8 @@ class Impostor(ByzantineStrategy):
         round = [parent[place] for parent, place in numbers_in(tree)[: self._numbers]]
         if self._proposal is not None and signatures_in(tree) and round > self._round:
             self._round = round
-            self._propose([*round[:-1], round[-1] + 1])
+            for ahead in (1, 2):  # the next leader may learn of this round just as early
+                self._propose([*round[:-1], round[-1] + ahead])
         return [(sender, message)]
 
     def _propose(self, round: list[int]) -> None:
