@@ -321,7 +321,7 @@ class LeaderState:
                 out.now.append((asker, ReadReply(self._state.term, token, False, 0)))
 
     def check(self) -> None:
-        """Raise SafetyViolation unless each peer's match_index is below its next_index (invariant I3, for tests)."""
+        """Raise SafetyViolation unless each peer's match_index is below its next_index (invariant I3, for simulated runs)."""
         for peer, progress in self.progress.items():
             if progress.match_index >= progress.next_index:
                 raise SafetyViolation(f"{self._node}: match_index of {peer} is not below its next_index: {progress}")

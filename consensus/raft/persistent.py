@@ -475,7 +475,7 @@ class PersistentState:
         return True
 
     def check(self) -> None:
-        """Raise SafetyViolation if I1 is violated (for tests). I2 and I4 are checked where term, vote and log change."""
+        """Raise SafetyViolation if I1 is violated (for simulated runs). I2 and I4 are checked where the state changes."""
         if not self.delivered_index <= min(self.commit_index, self.durable_index) or not (
             max(self.commit_index, self.durable_index) <= self.log.last_index
         ):

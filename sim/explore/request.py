@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from node.io.config import plugins
+from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.machines import usual_machine
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
@@ -15,12 +16,12 @@ from sim.virtual import hidden_forks, subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
 from sim.virtual.oracles.byzantine import SignedLog
-from sim.virtual.plan import Plan
+from sim.virtual.plan import UNSUITED, Plan, with_project_client
 from sim.virtual.result import CRASH, VIOLATION, RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
-from sim.virtual.world import World, observed, oracles_of
+from sim.virtual.world import World, observed
 
 HARNESS: Final = "harness"
 """Used in place of a check's name (`RunResult.oracle`) if an exception came from the test harness (the simulator, a fault or a
@@ -40,18 +41,12 @@ class Request:
     on_crash: str = "stop"
     """If a node raises an exception: `stop` ends the run, `go_on` ends only that node's process."""
     project_client: bool = False
-    """Use the project's real client instead of a lightweight one: see `sim.virtual.project_clients`."""
+    """Use the project's real client in every run, not only in a few (`sim.explore.client_seeds`)."""
 
     @property
     def unsuited(self) -> tuple[str, ...]:
         """The kinds of faults that a run with the project's client cannot have."""
-        if not self.project_client:
-            return ()
-        # Imported only here: it inherits from the simulator's classes, which is impossible if they are compiled
-        # (`sim.cli.partition.native_choice`).
-        from sim.virtual.project_clients import UNSUITED
-
-        return UNSUITED
+        return UNSUITED if self.project_client else ()
 
     @property
     def drawn_from(self) -> Options:
@@ -71,15 +66,26 @@ class Request:
 
     def plan(self, seed: int) -> Plan:
         """Returns the plan for a seed. Raises FaultError for an unknown kind of fault."""
-        return self.suited(draw(seed, self.drawn_from))
+        if self._shares_seeds and has_project_client(seed):
+            return draw_for_project_client(seed, self.options)
+        return self.uniform_plan(seed)
+
+    def uniform_plan(self, seed: int) -> Plan:
+        """Like `plan`, but all seeds have the same kind of client, so that their plans can exchange faults and links."""
+        if self.project_client:
+            return draw_for_project_client(seed, self.options)
+        return draw(seed, self.options)
+
+    @property
+    def _shares_seeds(self) -> bool:
+        """Whether some seeds get the project's client. Chosen faults and a user's own code may rely on the simulated one."""
+        options = self.options
+        chooses_faults = options.kinds or options.without or options.members or options.over_budget
+        return options.protocol in ("raft", "bft") and not chooses_faults and not self.modules()
 
     def suited(self, plan: Plan) -> Plan:
-        """Returns the plan, with links that suit the project's client if this is to be used."""
-        if not self.project_client:
-            return plan
-        from sim.virtual.project_clients import suited
-
-        return suited(plan)
+        """Returns the plan, with the project's client if every run is to have it."""
+        return with_project_client(plan) if self.project_client else plan
 
     def modules(self) -> tuple[str, ...]:
         """Returns the modules outside this project that influence a run."""
@@ -185,11 +191,7 @@ def create_world(request: Request, plan: Plan, trace: Trace | None = None, timel
     """Returns the simulated cluster (the world) in which `World.run` carries out a plan. `trace`: records every event.
     `timeline`: see `World`. Raises SubjectError and FaultError if the plan cannot be run."""
     prepare(request)
-    if request.project_client:
-        from sim.virtual.project_clients import ProjectClientsWorld
-
-        return ProjectClientsWorld(plan, oracles_of(plan), trace, request.on_crash, timeline)
-    return observed(plan, trace, request.on_crash, timeline)
+    return observed(request.suited(plan), trace, request.on_crash, timeline)
 
 
 def play(

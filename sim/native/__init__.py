@@ -13,7 +13,7 @@ Some code always runs interpreted:
 - The final checks of a run and the general linearizability checker are interpreted, so that a bug in the compiler cannot deceive
   them, too. The checks by log index are compiled.
 - The whole simulator is interpreted if you add code of your own, which may inherit from its classes or patch them, and also with
-  `--project-client` or `--engine`.
+  `--engine`.
 - Mutants are interpreted, because a compiled module would hide the patch.
 
 A test compares compiled and interpreted runs. They may differ only in how long they take, in how far the general checker gets

@@ -34,7 +34,7 @@ class InvariantViolated(ClusterError):
     """An oracle of the simulator has found a violation, or a node's code has raised an exception. The simulation has stopped at
     that moment. `status`, `verify` and `draw` still work."""
 
-    def __init__(self, verdict: Exception) -> None:
+    def __init__(self, verdict: BaseException) -> None:
         self.oracle: str = getattr(verdict, "oracle", "stopped")
         super().__init__(f"{self.oracle}: {verdict}", FAILED)
 

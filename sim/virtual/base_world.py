@@ -5,6 +5,7 @@ it. They cannot depend on `World`, because it depends on them.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
@@ -25,6 +26,11 @@ class BaseWorld(ClientWorld):
             made: Client = self.protocol.client(self, name)
             return made
         return Client(self, name, self.plan.load)
+
+    def any_clients(self) -> list[Any]:
+        """Returns `clients` for code that also runs while they are endpoints of the project's client, which only have `name`,
+        `active`, `done` and `explain`. Compiled code would reject those as items of `clients`."""
+        return self.clients
 
     def admit(self, name: str) -> Client:
         """Add a client during the run, and return it. The run does not require it to make progress, but its history is checked
@@ -138,4 +144,4 @@ class BaseWorld(ClientWorld):
 
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""
-        return "\n".join([*map(of_host, self.hosts.values()), *[client.explain() for client in self.clients]])
+        return "\n".join([*map(of_host, self.hosts.values()), *[client.explain() for client in self.any_clients()]])

@@ -507,6 +507,8 @@ class Host(Receiver):
                 replica.client_gone(connection)
         if effects.bulk:
             self.sender.bulk_to_peers(effects.bulk)
+        for hook in world.observers.acted:
+            hook(self)
         if effects.again or moved:  # not after every turn, because that would take time
             for hook in world.observers.turned:
                 hook(self, local, effects.again)

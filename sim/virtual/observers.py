@@ -50,6 +50,7 @@ class Observers:
         self.changed = _hooks(oracles, "changed")
         self.overdue = _hooks(oracles, "overdue")
         self.turned = _hooks(oracles, "turned")
+        self.acted = _hooks(oracles, "acted")
         self.applied = _hooks(oracles, "applied")
         self.entered = _hooks(oracles, "entered")
         self.event = _hooks(oracles, "event")
@@ -81,7 +82,7 @@ class Observers:
         for hooks in (
             self.formatted, self.restored, self.recovered, self.lost, self.recorded, self.written, self.synced, self.went_down,
             self.crashed, self.changed, self.overdue, self.turned, self.applied, self.entered, self.event, self.replied,
-            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot, self.signed,
+            self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot, self.signed, self.acted,
         ):  # fmt: skip
             hooks.clear()
         for table in (self.said, self.overheard, self.heard):

@@ -34,6 +34,9 @@ MAX_SEED: Final = (1 << 64) - 1
 MAX_BYTES: Final = 1 << 40
 SICK_ROUNDS: Final = ("leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader")
 """The kinds of rounds in `sim.virtual.sick_rounds`."""
+UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "deaf client", "hostile client")
+"""Kinds of faults that a run with the project's client cannot have. The first four affect single messages, but a connection of
+that client delivers every message once and in order, or breaks. The other kinds are written for simulated clients."""
 
 _TIME: Final = Whole(0, MAX_US)
 _SPAN: Final = Whole(1, MAX_US)
@@ -231,6 +234,9 @@ class Plan:
     """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
     sick_rounds: tuple[Annotated[str, one_of(*SICK_ROUNDS)], ...] = ()
     """The rounds with slow nodes that follow (Raft only, `sim.virtual.sick_rounds`). They need a `pulse` in `timing`."""
+    project_client: bool = False
+    """Whether the clients are the project's own instead of simulated ones (`sim.virtual.project_clients`). Such a run has no
+    second part and no further rounds. It needs ordered links without loss, and no fault of `UNSUITED`."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -259,6 +265,12 @@ class Plan:
     def without(self, numbers: set[int]) -> Plan:
         """Returns a copy without the faults that have these numbers."""
         return dataclasses.replace(self, schedule=tuple(f for f in self.schedule if f.number not in numbers))
+
+
+def with_project_client(plan: Plan) -> Plan:
+    """Returns a copy of the plan with the project's client, and with links that are ordered and lose nothing, like TCP."""
+    weather = dataclasses.replace(plan.weather, ordered=True, loss=0.0)
+    return dataclasses.replace(plan, project_client=True, weather=weather)
 
 
 def unusual(values: LinkProperties | Load) -> dict[str, Any]:

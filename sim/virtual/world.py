@@ -76,7 +76,12 @@ class World(BaseWorld):
         self.hosts = {name: Host(self, name, _clock(rng, plan.drift)) for name in self.names}
         for host in self.hosts.values():
             host.listen(self.network)
-        self.clients = [self.make_client(name) for name in clients]
+        if plan.project_client:
+            from sim.virtual.project_clients import endpoints  # other runs need not load trio and the client
+
+            self.clients = endpoints(self, clients)
+        else:
+            self.clients = [self.make_client(name) for name in clients]
         self.running = [ActiveFault(self, fault) for fault in plan.schedule]
 
     def check_faults(self, faults: Sequence[Fault]) -> None:
@@ -119,6 +124,12 @@ class World(BaseWorld):
 
     def _play(self, result: RunResult) -> None:
         self.begin()
+        if self.plan.project_client:
+            from sim.virtual.project_clients import play
+
+            if play(self, result):
+                self._check_run()
+            return
         self._run_faults()
         for running in self.running:
             self.end_fault(running)

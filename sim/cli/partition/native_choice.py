@@ -35,7 +35,7 @@ STOCK: Final = {
     "--machine": ("mixed", "kv", "ranking", "ranking/narrow", "ranking/wide", "ranking/from-model-1", "ranking/from-model-2"),
 }
 """Options that may name plugin code, and their built-in values."""
-NOT_COMPILED: Final = ("--oracle", "--theme", "--own", "--plugin", "--plugin-fault", "--mutant", "--engine", "--project-client")
+NOT_COMPILED: Final = ("--oracle", "--theme", "--own", "--plugin", "--plugin-fault", "--mutant", "--engine")
 """Options that require the interpreted modules."""
 
 WORTH: Final = {"raft": 5000, "bft": 1000}

@@ -52,6 +52,7 @@ def _suits(plan: Plan, request: Request) -> bool:
         and machines.allows(asked.machine, plan.machine)
         and plan.clients in (asked.clients, min(asked.clients, CLIENTS))
         and (not asked.nodes or plan.nodes in sizes(asked))
+        and (request.project_client or not plan.project_client)
         and plan.over_budget == asked.over_budget
         and kinds <= KINDS.keys()  # a plugin that is not loaded now may have added others
         and kinds.isdisjoint(asked.without)

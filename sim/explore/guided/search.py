@@ -103,7 +103,7 @@ class Guide:
         rng = Streams(number).fresh(self._stream)
         draw = rng.random()
         if draw < ORDINARY:
-            return self._request.plan(rng.getrandbits(SEED_BITS))
+            return self._request.uniform_plan(rng.getrandbits(SEED_BITS))
         plan = self._copy(rng) if self._kept and draw >= ORDINARY + BUSY else self._busy(rng)
         return replace(plan, seed=rng.getrandbits(SEED_BITS))
 
@@ -113,9 +113,9 @@ class Guide:
         if not nodes:
             nodes = sizes(options)[-1 if rng.random() < SMALL else 0]
         # Faults refer to nodes by name, so all plans must have the same number of nodes.
-        asked = nodes or self._request.plan(rng.getrandbits(SEED_BITS)).nodes
+        asked = nodes or self._request.uniform_plan(rng.getrandbits(SEED_BITS)).nodes
         request = replace(self._request, options=replace(options, nodes=asked))
-        return self._busy_plans.make(rng, [request.plan(rng.getrandbits(SEED_BITS)) for _ in range(SOURCES)])
+        return self._busy_plans.make(rng, [request.uniform_plan(rng.getrandbits(SEED_BITS)) for _ in range(SOURCES)])
 
     def _copy(self, rng: Random) -> Plan:
         """Returns a changed copy of a kept plan."""

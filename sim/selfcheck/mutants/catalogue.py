@@ -57,6 +57,7 @@ _FOCUS_KEYS: Final = (
     "nodes",
     "times",
     "members",
+    "project_client",
     "kinds",
     "without",
     "faults",

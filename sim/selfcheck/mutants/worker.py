@@ -247,7 +247,9 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     tables `plan`, `settings`, `timing`, `weather` and `load` override fields of the plan. `faults` replaces the schedule by
     faults that happen again and again. Each entry has a `kind`, the approximate time from one beginning to the next (`every`),
     the approximate duration (`lasts`), both in microseconds, and `params`. If a parameter is a list, one of its values is drawn.
+    With `project_client`, the plan is drawn as for the option `--project-client`.
     """
+    from sim.explore.request import Request
     from sim.explore.swarm import Options, draw
 
     options = Options(
@@ -258,8 +260,12 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
         without=tuple(focus.get("without", ())),
         members=focus.get("members", False),
     )
-    restricts = bool(focus.keys() - {"title", "machine"})
-    plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0) if restricts else draw(seed, options)
+    restricts = bool(focus.keys() - {"title", "machine", "project_client"})
+    request = Request(options, project_client=focus.get("project_client", False))
+    if restricts and not request.project_client:
+        plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0)
+    else:
+        plan = request.plan(seed)
     if restricts:  # it names the unusual quorums that it wants; its faults might leave no others
         timing = {name: value for name, value in plan.timing.items() if name != "commit_domains"}
         plan = dataclasses.replace(plan, witnesses=0, votes=1, timing=timing)

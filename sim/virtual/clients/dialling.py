@@ -14,7 +14,7 @@ from node.io.client.client import open_client
 from node.io.client.types import EventHook, Settings, Signing
 from node.io.config.config import Address, Member
 from node.io.security.direct import Direct
-from node.protocol import Ping, Pong, SignedOpen, SignedSubmit
+from node.protocol import Answer, Outcome, Ping, Pong, QueryRefused, Refused, SessionOpened, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
 from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, SimulatedConnection
@@ -23,6 +23,7 @@ from sim.virtual.host import CLUSTER
 
 ADDRESS: Final = Address("virtual", 1)
 """Simulated nodes are found by their names, so all have the same address."""
+_REPLIES: Final = (Outcome, Refused, SessionOpened, Answer, QueryRefused)
 
 
 class Frames:
@@ -104,8 +105,11 @@ class Dialler:
     """The network endpoint of one client: opens connections to nodes and passes their messages on. In `World.clients` it takes
     the place of a `sim.virtual.clients.client.Client`."""
 
-    def __init__(self, world: ClientWorld, name: str) -> None:
+    def __init__(self, world: ClientWorld, name: str, *, repeats_lies: bool = False) -> None:
+        """`repeats_lies`: each reply of a Byzantine node arrives so often that it convinces a client that counts replies
+        instead of nodes."""
         self.world, self.name = world, name
+        self._copies_of_lie = world.may_lie + 1 if repeats_lies else 1
         self.clock: WorldClock
         """Runs the client's tasks on virtual time. Must be woken when a message has arrived for one of them. Set by the code that
         creates the clock."""
@@ -174,5 +178,8 @@ class Dialler:
     def _hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
         connection, message = carried
         frames = self._open.get(connection)
-        if frames is not None:
+        if frames is None:
+            return
+        may_be_lie = connection.host.lies is not None and type(message) in _REPLIES
+        for _ in range(self._copies_of_lie if may_be_lie else 1):
             frames.arrive(message)

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator, MutableSequence
 from contextlib import contextmanager
 from random import Random
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import trio
 from trio._core import _run as scheduler
@@ -28,9 +28,9 @@ class WorldClock(trio.abc.Clock):
     """A clock for trio. When no task can run, trio asks its clock how long to sleep until the next deadline. This clock then runs
     the simulation up to that deadline, or until an event calls `wake`, and answers 0."""
 
-    def __init__(self, timeline: Timeline, verdicts: tuple[type[Exception], ...]) -> None:
+    def __init__(self, timeline: Timeline, verdicts: tuple[type[BaseException], ...]) -> None:
         """`verdicts`: the exceptions that end a run with a failure (`World.verdicts`)."""
-        self.verdict: Exception | None = None
+        self.verdict: BaseException | None = None
         """The exception that ended the run early, if there was one."""
         self.nursery: trio.Nursery
         """For background tasks. They are cancelled when the program ends. Set by `run`."""
@@ -44,7 +44,7 @@ class WorldClock(trio.abc.Clock):
         """Stop virtual time until trio has run its tasks. Every event of the timeline that sets a `trio.Event` must call this."""
         self._woken = True
 
-    def stop(self, verdict: Exception) -> None:
+    def stop(self, verdict: BaseException) -> None:
         """End the run early. `verdict`: the reason. If there are several, the first one counts."""
         self.verdict = self.verdict or verdict
         self._stopped.set()
@@ -67,7 +67,7 @@ class WorldClock(trio.abc.Clock):
         try:
             trio.run(whole, clock=self)
         except* self._verdicts as found:  # raised by a check of the run in one of the program's tasks
-            self.stop(cast("Exception", first(found)))
+            self.stop(first(found))
 
     async def all_tasks_waiting(self) -> None:
         """Return when the other tasks have done what they can do now. No virtual time passes."""

@@ -88,6 +88,9 @@ class Oracle(Observer):
         """A node's turn has ended. `again`: whether the node asks for another one at once. Called only if `again` is True, or if
         entries were applied in this turn. `local`: the time on the node's clock."""
 
+    def acted(self, host: Host) -> None:
+        """A node's turn has ended. Unlike `turned`, this is called after every turn, so it must be quick."""
+
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         """A node's state has reached log index `index`. `chain`: the chain value, a hash of all entries up to this index."""
 

@@ -181,7 +181,7 @@ class PromptReads(Oracle):
     def invoked(self, operation: Operation) -> None:
         world = self.world
         if self._fast and world.phase == "healed" and operation.consistency == "linearizable":
-            idle = not any(client.active for client in world.clients)
+            idle = not any(client.active for client in world.any_clients())
             if idle and operation.invoke - max(self._changed_at, world.phase_began) >= READS_SETTLED_US:
                 self._asked.add(id(operation))
 

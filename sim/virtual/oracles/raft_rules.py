@@ -1,4 +1,4 @@
-"""Oracles for single rules of Raft. They read journals and messages.
+"""Oracles for single rules of Raft. All but `OwnInvariants` read journals and messages.
 
 `sim.virtual.oracles.raft` checks what the rules achieve: no committed entry is lost. A broken rule causes such a loss only under
 rare conditions, but these oracles detect the broken rule immediately.
@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import Any, ClassVar, Final
 
 from consensus.core import CoreView, Record
+from consensus.raft.core import RaftCore
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, PreVoteReply, RequestVoteReply
+from consensus.raft.timing import SafetyViolation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
 from sim.virtual.observers import Forgotten
@@ -224,6 +226,26 @@ class RepeatedEntries(Oracle):
             )
 
 
+class OwnInvariants(Oracle):
+    """The core's own `check` methods pass after every turn. A real node does not call them."""
+
+    name = "raft invariants"
+
+    def acted(self, host: Host) -> None:
+        replica = host.replica
+        if replica is None:
+            return
+        core = replica.core
+        if not isinstance(core, RaftCore):
+            return
+        try:
+            core.state.check()
+            if core.leading is not None:
+                core.leading.check()
+        except SafetyViolation as broken:
+            self.violated(str(broken), host.name)
+
+
 RULES: Final[tuple[type[Oracle], ...]] = (
     VotesOnDisk,
     AcknowledgementsKept,
@@ -231,4 +253,5 @@ RULES: Final[tuple[type[Oracle], ...]] = (
     LaterTerms,
     CandidatesPersist,
     RepeatedEntries,
+    OwnInvariants,
 )
