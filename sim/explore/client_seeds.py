@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from random import Random
 from typing import Final
 
 from sim.explore.swarm import CALM_US, SPAN_US, Options, draw
 from sim.faults.byzantine.general import LiesToClients
-from sim.faults.fault import Fault, Params, Topology
+from sim.faults.catalogue import REACHES
+from sim.faults.fault import Fault, Params
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.plan import UNSUITED, Plan, with_project_client
@@ -15,6 +17,8 @@ from sim.virtual.streams import Streams
 
 EVERY: Final = 50
 """One seed in this many has the project's client. They are evenly spaced, so that no campaign of this length lacks one."""
+DEAF_US: Final = (500_000, 2_500_000, 4_500_000)
+"""How long a client receives nothing. These times outlast a connection, a short session, and the deadline of a write."""
 OUT_OF_REACH_SHARE: Final = 0.5
 """Share of such runs of Raft in which the clients cannot reach the leader for a while."""
 
@@ -25,25 +29,34 @@ def has_project_client(seed: int) -> bool:
 
 
 def draw_for_project_client(seed: int, options: Options) -> Plan:
-    """Returns the plan for a seed with the project's client. Unless the options choose the faults, one is added that aims at
-    the client, because random faults seldom do. The errors are those of `sim.explore.swarm.draw`."""
+    """Returns the plan for a seed with the project's client. Unless the options choose the faults, some are added that aim at
+    the client, because random ones seldom do. The errors are those of `sim.explore.swarm.draw`."""
     plan = with_project_client(draw(seed, replace(options, without=(*options.without, *UNSUITED))))
     if options.kinds or options.without or options.themes:
         return plan
     rng = Streams(seed).fresh("project client")
+    for client in range(plan.clients):
+        lasts_us = rng.choice(DEAF_US)
+        at = rng.randrange(CALM_US, plan.duration - lasts_us)
+        plan = _with_fault(plan, "deaf client", at, lasts_us, {"client": client})
     if options.protocol == "bft":
-        # Byzantine and damaged nodes count towards the same budget, so the liar is one of those, if there are any.
-        faults = [fault for fault in plan.schedule if KINDS[fault.kind].lies]
-        faults += [fault for fault in plan.schedule if KINDS[fault.kind].damages]
-        liar = faults[0].params["node"] if faults else rng.choice(plan.node_names)
-        return _with_fault(plan, "byzantine", 0, {"node": liar, "variant": LiesToClients.name})
+        # The lies begin at once, so that they also meet the requests for sessions.
+        plan = _with_fault(plan, "byzantine", 0, SPAN_US, {"node": _liar(plan, rng), "variant": LiesToClients.name})
     if options.protocol == "raft" and rng.random() < OUT_OF_REACH_SHARE:
         at = rng.randrange(CALM_US, plan.duration - SPAN_US)
-        return _with_fault(plan, OUT_OF_REACH, at, KINDS[OUT_OF_REACH].draw(rng, Topology(plan.node_names, (), ())))
+        plan = _with_fault(plan, OUT_OF_REACH, at, SPAN_US, {"variant": rng.choice(REACHES)})
     return plan
 
 
-def _with_fault(plan: Plan, kind: str, at: int, params: Params) -> Plan:
+def _liar(plan: Plan, rng: Random) -> str:
+    """Returns a node that may lie. Byzantine and damaged nodes share one budget, so it is one of those, if there are any."""
+    faults = [fault for fault in plan.schedule if KINDS[fault.kind].lies]
+    faults += [fault for fault in plan.schedule if KINDS[fault.kind].damages]
+    faulty = [fault.params["node"] for fault in faults if fault.params.get("node") in plan.node_names]
+    return str(faulty[0]) if faulty else rng.choice(plan.node_names)
+
+
+def _with_fault(plan: Plan, kind: str, at: int, lasts_us: int, params: Params) -> Plan:
     number = max((fault.number for fault in plan.schedule), default=-1) + 1
-    faults = (*plan.schedule, Fault(number, kind, at, at + SPAN_US, params))
+    faults = (*plan.schedule, Fault(number, kind, at, at + lasts_us, params))
     return replace(plan, schedule=tuple(sorted(faults, key=lambda fault: fault.at)))

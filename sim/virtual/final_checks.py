@@ -14,6 +14,7 @@ from sim.check.general import Outcome, check_history
 from sim.check.history import Operation
 from sim.check.run.acknowledged_writes import replay_history
 from sim.check.run.all_checks import check_answers
+from sim.check.run.linear import Positions
 from sim.check.run.replicated import NodeState
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.oracles.oracle import Violation, committed
@@ -42,7 +43,9 @@ def check_run(world: BaseWorld) -> None:
     log = committed(world)
     if log is None:
         return
-    state = _check_history(world, log)
+    state, positions = _check_history(world, log)
+    if world.plan.project_client:
+        _check_no_extra_commands(world, positions)
     if world.plan.machine == "kv" and world.plan.seed % GENERAL_EVERY == 0:
         _check_linearizability(world)
     _check_states(world, state, len(log))
@@ -73,8 +76,9 @@ def check_stalled_run(world: BaseWorld) -> None:
         _check_history(world, log)
 
 
-def _check_history(world: BaseWorld, log: list[bytes]) -> NodeState:
-    """Compare the clients' operations with the committed log. Returns the state that results from the log."""
+def _check_history(world: BaseWorld, log: list[bytes]) -> tuple[NodeState, Positions]:
+    """Compare the clients' operations with the committed log. Returns the state that results from the log, and where each
+    command took effect."""
     state = NodeState(world.machine.make(), world.first_limits)
     replay = replay_history(log, state, world.history)
     answers = check_answers(world.history, replay.positions, world.settings.fresh, 2, _in_world_time(world))
@@ -84,7 +88,17 @@ def _check_history(world: BaseWorld, log: list[bytes]) -> NodeState:
             raise Violation(f"history: {finding.name.replace('_', ' ')}", text)
     if replay.acked_updates_lost:
         raise Violation("history: writes in log", f"{replay.acked_updates_lost} acknowledged writes are lost")
-    return state
+    return state, replay.positions
+
+
+def _check_no_extra_commands(world: BaseWorld, positions: Positions) -> None:
+    """Check that every command that took effect is a write of the history. The project's client numbers commands itself, and
+    the history has only the last number of each. The other checks would miss a write that took effect under two numbers."""
+    written = {(operation.session, operation.seq) for operation in world.history if operation.op == "write"}
+    for (session, seq), (index, _) in positions.items():
+        if (session, seq) not in written:
+            text = f"command {session}:{seq} took effect at entry {index}, but its client has renumbered or disowned it"
+            raise Violation("history: exactly once", text)
 
 
 def _check_linearizability(world: BaseWorld) -> None:

@@ -34,7 +34,7 @@ MAX_SEED: Final = (1 << 64) - 1
 MAX_BYTES: Final = 1 << 40
 SICK_ROUNDS: Final = ("leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader")
 """The kinds of rounds in `sim.virtual.sick_rounds`."""
-UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "deaf client", "hostile client")
+UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "hostile client")
 """Kinds of faults that a run with the project's client cannot have. The first four affect single messages, but a connection of
 that client delivers every message once and in order, or breaks. The other kinds are written for simulated clients."""
 

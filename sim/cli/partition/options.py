@@ -55,7 +55,7 @@ _PLUGIN_OPTIONS = (
         "--on-crash", type=click.Choice(["stop", "go-on"]), default="stop", show_default=True,
         help="If a node raises an exception, `stop` ends the run, and `go-on` ends only that node's process.",
     ),
-    click.option("--project-client", is_flag=True, help="Use the real client, which is much slower than the usual one."),
+    click.option("--project-client", is_flag=True, help="Use the real client in all seeds, not only a few. It is slower."),
     # `sim.cli.partition.native_choice` reads this option before anything else is imported. It is declared here so that click
     # accepts it.
     click.option(SWITCH, is_flag=True, expose_value=False, help="Run the simulator as plain Python, without compiling it."),

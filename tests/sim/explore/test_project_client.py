@@ -14,14 +14,18 @@ from node.protocol import Consistency
 from sim.cli.partition import command, explore
 from sim.cli.partition.single_run import load_plan
 from sim.explore.campaign import COMPLETE_FROM, Campaign
+from sim.explore.client_seeds import EVERY
+from sim.explore.guided.search import Guide
 from sim.explore.request import Request, play, prepare
 from sim.explore.summary import Summary
-from sim.explore.swarm import Options
-from sim.faults.fault import Fault, ScheduleError
+from sim.explore.swarm import Options, draw
+from sim.explore.time_limit import Hung
+from sim.faults.fault import Fault, FaultError, ScheduleError
+from sim.selfcheck.mutants.worker import Order, is_caught, run_order
 from sim.virtual import plan as plans
-from sim.virtual.plan import LinkProperties, Plan
-from sim.virtual.project_clients import UNSUITED
+from sim.virtual.plan import UNSUITED, LinkProperties, Plan
 from sim.virtual.result import OK, VIOLATION
+from sim.virtual.timeline import Timeline
 
 REQUEST = Request(project_client=True)
 
@@ -95,3 +99,56 @@ def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monke
 
 def test_the_replay_command_says_that_the_project_client_is_used() -> None:
     assert "--project-client" in REQUEST.plan_options()
+
+
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_a_default_campaign_gives_the_client_a_few_seeds_and_leaves_the_others_alone(protocol: str) -> None:
+    options = Options(protocol=protocol)
+
+    drawn = [Request(options).plan(seed) for seed in range(EVERY)]
+
+    assert [plan.project_client for plan in drawn if plan != draw(plan.seed, options)] == [True]
+    assert plans.loads(plans.dumps(drawn[-1])).project_client
+
+
+@pytest.mark.parametrize("options", [Options(kinds=("loss",)), Options(oracles=("mine:Oracle",)), Options(members=True)])
+def test_chosen_faults_and_own_code_keep_the_simulated_client(options: Options) -> None:
+    assert not Request(options).plan(EVERY - 1).project_client
+
+
+@pytest.mark.medium
+def test_a_guided_campaign_keeps_the_simulated_client_because_it_mixes_plans() -> None:
+    assert not any(plan.project_client for plan in Guide(Request(), 0).plans(range(2 * EVERY)))
+
+
+@pytest.mark.parametrize(
+    "change", [{"weather": LinkProperties(loss=0.1)}, {"schedule": (Fault(0, "loss", 1, 2, {"rate": 0.1}),)}]
+)
+def test_a_plan_that_asks_for_the_client_and_loses_messages_is_refused(change: dict[str, Any]) -> None:
+    with pytest.raises(FaultError, match="project_client"):
+        play(Request(), Plan(1, project_client=True, **change))
+
+
+@pytest.mark.parametrize("place", [(Timeline, "run_until"), (Client, "begin")])
+@pytest.mark.parametrize("kind", [Hung, KeyboardInterrupt])
+def test_an_interruption_reaches_the_caller_unwrapped(
+    place: tuple[type, str], kind: type[BaseException], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: Any, **__: Any) -> None:
+        raise kind
+
+    monkeypatch.setattr(*place, interrupt)
+
+    with pytest.raises(kind):
+        play(REQUEST, Plan(1, nodes=3, clients=1))
+
+
+@pytest.mark.medium
+@pytest.mark.process
+@pytest.mark.parametrize(("protocol", "mutant"), [("raft", "client-renumbers-retries"), ("bft", "client-counts-a-member-twice")])
+def test_the_seeds_of_a_default_campaign_catch_a_mutant_of_the_client(protocol: str, mutant: str) -> None:
+    order = Order(protocol=protocol, mutants=[mutant], runs={"": range(EVERY - 1, 1000, EVERY)}, stop=1)
+
+    *_, last = run_order(order)
+
+    assert is_caught(last, "safety")

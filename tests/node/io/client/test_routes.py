@@ -18,7 +18,7 @@ from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.environment import ActiveFault
 from sim.virtual.network import Condition
 from sim.virtual.plan import Plan
-from sim.virtual.project_clients import ProjectClientsWorld, suited
+from sim.virtual.world import World
 
 pytestmark = pytest.mark.simulation
 
@@ -29,7 +29,7 @@ class Scene:
     client: Client
 
     def __init__(self) -> None:
-        self.world = ProjectClientsWorld(suited(Plan(1, nodes=3, clients=1)), [])
+        self.world = World(Plan(1, nodes=3, clients=1, project_client=True), [])
         self.world.begin()
         self.world.timeline.run(1_000_000)
         self.leader = self.world.leader()

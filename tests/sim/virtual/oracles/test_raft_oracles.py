@@ -15,7 +15,9 @@ from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_features import LONGEST_READ_US, READS_SETTLED_US, PromptReads
 from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN_US, CandidatesPersist, LaterTerms, RepeatedEntries
+from sim.virtual.plan import Plan
 from sim.virtual.timeline import Timeline
+from sim.virtual.world import observed
 
 
 def log(*terms: int, first: int = 1) -> list[Record]:
@@ -99,7 +101,7 @@ def read(took: int, began: int = READS_SETTLED_US, spread: int = 100, active: bo
     weather = SimpleNamespace(low=60, spread=spread, loss=0.0)
     plan = SimpleNamespace(weather=weather, settings={"model": model})
     here: Any = SimpleNamespace(plan=plan, phase="healed", phase_began=1_000_000)
-    here.clients = [SimpleNamespace(active=active)]
+    here.any_clients = lambda: [SimpleNamespace(active=active)]
     oracle = PromptReads(here)
     operation = Operation("query", "c1", 1_000_000 + began, None, "unknown", consistency="linearizable", node="n2")
     oracle.invoked(operation)
@@ -160,3 +162,20 @@ def test_a_leader_may_repeat_heartbeats_and_send_the_same_entries_to_all_peers_a
         send(checks, MAX_REPEATS, peer)
     checks.world.timeline.now += REPEATS_WITHIN_US
     send(checks, MAX_REPEATS)
+
+
+@pytest.mark.parametrize("broken", ["durable", "match_index"])
+def test_a_run_stops_when_a_core_fails_its_own_check(broken: str) -> None:
+    world = observed(Plan(1, nodes=3, clients=1))
+    world.begin()
+    world.timeline.run(1_000_000)
+    core: Any = world.core(world.leader() or "")
+
+    if broken == "durable":
+        core.state.durable_index += 100
+    else:
+        next(iter(core.leading.progress.values())).match_index += 100
+
+    with pytest.raises(Violation, match=broken) as caught:
+        world.timeline.run(1_200_000)
+    assert caught.value.oracle == "raft invariants"
