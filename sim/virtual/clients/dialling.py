@@ -14,7 +14,7 @@ from node.io.client.client import open_client
 from node.io.client.types import EventHook, Settings, Signing
 from node.io.config.config import Address, Member
 from node.io.security.direct import Direct
-from node.protocol import Answer, Outcome, Ping, Pong, QueryRefused, Refused, SessionOpened, SignedOpen, SignedSubmit
+from node.protocol import Answer, Hello, Outcome, Ping, Pong, QueryRefused, Refused, SessionOpened, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
 from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, SimulatedConnection
@@ -40,6 +40,7 @@ class Frames:
         self._connection = connection
         self._received: list[Any] = []
         self._event: trio.Event | None = None
+        self._awaits_hello = False
 
     def is_slow(self) -> bool:
         """Always False: long messages take no longer than others here."""
@@ -47,6 +48,13 @@ class Frames:
 
     def arrive(self, message: Any) -> None:
         """Receive a message from the node."""
+        if type(message) is Hello:
+            self._awaits_hello = False
+        elif type(message) is Pong and self._awaits_hello:
+            # A fault has dropped a `Hello`. TCP delivers nothing after a gap, so the client never repeats it, and heartbeats
+            # would keep a useless connection alive forever.
+            self.break_off("a message was lost")
+            return
         self._received.append(message)
         self._notify()
 
@@ -81,6 +89,8 @@ class Frames:
                 )  # fmt: skip
             elif kind is SignedOpen:
                 signed[message.signature] = (message.key, message.nonce)
+            elif kind is Hello:
+                self._awaits_hello = True
             self._connection.to_node(message)
 
     @property

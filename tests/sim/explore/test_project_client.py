@@ -152,3 +152,12 @@ def test_the_seeds_of_a_default_campaign_catch_a_mutant_of_the_client(protocol: 
     *_, last = run_order(order)
 
     assert is_caught(last, "safety")
+
+
+def test_a_connection_whose_greeting_a_fault_has_dropped_is_replaced() -> None:
+    # These links drop a message that closely follows another, as the greeting follows the handshake.
+    narrow = Fault(0, "capacity", 0, 200_000, {"links": "clients", "low": 12_000, "high": 5_000})
+
+    result, _ = play(REQUEST, Plan(1, nodes=3, clients=1, schedule=(narrow,), duration=300_000, operations=0))
+
+    assert (result.outcome, result.text) == (OK, "")
