@@ -41,6 +41,8 @@ _BUNDLE_COMMANDS: Final = 4096
 _FULL_COMMANDS: Final = 128
 """This many new commands do not wait for the end of a pause (`bft_pacing`), however short they are."""
 
+_NONCE_TIMEOUTS: Final = 10
+"""A request for a session gets a new nonce when it has been unconfirmed for this many times `Settings.answer_ms`."""
 _NONCE_STEP: Final = 1 << 40
 """Added to the number (nonce) of a request if it is too low. These numbers are times in microseconds, so this is about 13
 days."""
@@ -228,6 +230,7 @@ class SessionOpening:
         """The nodes that were asked, with the session number that each reported (None: no report yet)."""
         self._too_low: dict[str, None] = {}
         """Nodes that have refused the request because its nonce is too low."""
+        self._renew_at = 0.0
 
     @property
     def in_progress(self) -> bool:
@@ -241,9 +244,15 @@ class SessionOpening:
 
     def request(self, nodes: Collection[str], now: float) -> SignedOpen:
         """Returns the signed request. The caller must send it to `nodes` now."""
+        timeout = self._settings.answer_ms / 1000
+        if self.in_progress and now >= self._renew_at:
+            # The session may have been opened and evicted while its confirmations were lost. The log accepts the same bytes
+            # only once, so nobody would answer another copy.
+            self._restart(self.nonce + 1, now)
+        if not self.in_progress:
+            self._renew_at = now + _NONCE_TIMEOUTS * timeout
         for node in nodes:
             self._reports.setdefault(node, None)
-        timeout = self._settings.answer_ms / 1000
         self.ask_after = now + timeout * (1 << min(self.attempts, 2))
         self.attempts += 1
         key = self._key
