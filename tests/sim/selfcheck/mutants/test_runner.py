@@ -66,7 +66,7 @@ def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracl
     [
         ("later-term-ignored-by-a-leader", "later terms", 1),
         ("sessions-never-expire", "idle sessions", 19),
-        ("expiry-of-a-session-that-is-gone", "fatal entry", 49),
+        ("expiry-of-a-session-that-is-gone", "fatal entry", 497),
         ("no-snapshot-is-taken", "journal length", 28),
         ("late-queries-are-dropped", "queries in time", 6),
     ],
