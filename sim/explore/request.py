@@ -15,7 +15,7 @@ from sim.faults.fault import FaultError
 from sim.virtual import hidden_forks, subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
-from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.plan import UNSUITED, Plan, with_project_client
 from sim.virtual.result import CRASH, VIOLATION, RunResult
 from sim.virtual.subjects import SubjectError
@@ -217,7 +217,7 @@ def _look_for_a_fork(crashed: RunResult) -> None:
     """Turn a crash into a violation of agreement if a fork is behind it."""
     if fork := hidden_forks.find(crashed.plan):
         crashed.text = f"{fork}\nThe protocol itself noticed that first: {crashed.text}"
-        crashed.outcome, crashed.oracle, crashed.exception = VIOLATION, SignedLog.name, ""
+        crashed.outcome, crashed.oracle, crashed.exception = VIOLATION, AGREEMENT, ""
 
 
 def harness_failed(plan: Plan, error: Exception, world: World | None) -> RunResult:

@@ -24,7 +24,7 @@ from sim.faults.byzantine.forger import RecentMessages
 from sim.faults.byzantine.message_tree import signatures_in, tree_of
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
-from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.byzantine import AGREEMENT, SignedLog
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.plan import Plan
 from sim.virtual.world import World
@@ -66,7 +66,7 @@ def find(plan: Plan) -> str:
     """Returns a description of the fork behind the exception with which a plan ends, or an empty text if none is found."""
     world = World(plan, [SignedLog, SignedMessages], on_crash="go_on")
     result = world.run()
-    if result.oracle == SignedLog.name:
+    if result.oracle == AGREEMENT:
         return result.text
     if not world.byzantine:
         return ""

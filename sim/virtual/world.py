@@ -29,7 +29,7 @@ from sim.virtual.lasting_rounds import LastingRounds
 from sim.virtual.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
 from sim.virtual.network import Network
 from sim.virtual.observers import Observer, Observers
-from sim.virtual.oracles.byzantine import SignedLog
+from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
 from sim.virtual.plan import SICK_ROUNDS, Plan
@@ -114,7 +114,7 @@ class World(BaseWorld):
             result.outcome, result.oracle, result.text = CRASH, "crash", str(failure)
             result.exception = failure.exception
             if failure.exception.partition(" ")[0] == ForkError.__name__:
-                result.outcome, result.oracle, result.exception = VIOLATION, SignedLog.name, ""
+                result.outcome, result.oracle, result.exception = VIOLATION, AGREEMENT, ""
         result.at = self.timeline.now
         if self.trace is not None and result.outcome != OK:
             self.trace.tell(result.at, "violation", oracle=result.oracle, text=result.text, nodes=result.nodes)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import Any
+from typing import Any, Final
 
 import msgpack
 
@@ -19,13 +19,15 @@ from sim.virtual.oracles.standard import CommittedLog, is_strong
 from sim.virtual.result import NEAR_FORK
 from sim.virtual.timeline import MILLION
 
+AGREEMENT: Final = "agreement and validity"
+
 
 class SignedLog(CommittedLog):
     """Agreement: honest members have the same entry at an index. Validity: every command and every opened session in the log
     carries a client's signature for exactly this content and this cluster. The only exception is a session for a key that
     a member has made up, which any member may open."""
 
-    name = "agreement and validity"
+    name = AGREEMENT
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
