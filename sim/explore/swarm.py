@@ -340,7 +340,10 @@ def _is_aimed(seed: int, options: Options, all_faults: bool) -> bool:
 def _aimed(plan: Plan, rng: Random, topology: Topology) -> Plan:
     """Replace the plan's schedule by attacks that follow the steps of the protocol. Other faults would only spoil their aim."""
     fault = Fault(0, AIMED, CALM_US, plan.duration, drawing.draw(rng, topology, AIMED_ATTACKS))
-    return replace(plan, schedule=(fault,), quorum=0, patience=drawing.PATIENCE_US, load=replace(plan.load, beat=0, sleep=0.0))
+    if topology.liars and is_plugin(plan.protocol):
+        # Its time-outs may double without limit. With failed leaders right after an attack, no patience would be enough.
+        plan = replace(plan, quorum=0)
+    return replace(plan, schedule=(fault,), patience=drawing.PATIENCE_US, load=replace(plan.load, beat=0, sleep=0.0))
 
 
 def _with_limp(plan: Plan, topology: Topology) -> Plan:

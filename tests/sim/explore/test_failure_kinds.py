@@ -116,7 +116,7 @@ def test_twins_and_byzzfuzz_keep_a_violation_that_follows_many_stalls() -> None:
     counts = SimpleNamespace(early=0, messages=0, cut=0)
     batch, total = Tally(), Tally()
     for oracle in ["termination"] * 2 * KEPT + ["agreement"]:
-        run: Any = SimpleNamespace(lied=0, evidence=0, counts=counts, oracle=oracle)
+        run: Any = SimpleNamespace(lied=0, evidence=0, counts=counts, oracle=oracle, dangers=())
         batch.add(run)
     total.take(Tally(findings=batch.findings[-1:] * KEPT))
     total.take(batch)

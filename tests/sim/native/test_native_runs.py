@@ -61,10 +61,13 @@ for protocol in ("raft", "bft"):
 for protocol in ("raft", "bft"):
     request = Request(Options(protocol=protocol, nodes=4), project_client=True)
     rows.append(row_of(play(request, request.plan(0))[0]))
+for protocol in ("raft", "bft"):
+    request = Request(Options(protocol=protocol, nodes=4, kinds=("aimed",)))
+    rows.append(row_of(play(request, request.plan(0))[0]))
 print(json.dumps(rows))
 """
-"""Runs some seeds, one plan that makes no progress, one that crashes, two of the ranking machine and two with the project's
-client, and prints the results."""
+"""Runs some seeds, one plan that makes no progress, one that crashes, and two each with the ranking machine, the project's
+client and aimed attacks, and prints the results."""
 
 STOPPED = """
 import functools, traceback
@@ -208,8 +211,8 @@ def test_compiled_and_interpreted_runs_give_the_same_results() -> None:
     for one, other in zip(native, interpreted, strict=True):
         assert one == other, one["plan"]["seed"]
     assert {row["outcome"] for row in native[:COUNT]} == {"ok"}
-    assert [row["outcome"] for row in native[COUNT:]] == ["liveness", "crash", "ok", "ok", "ok", "ok"]
-    assert all(row["notes"]["ranking answers judged"] for row in native[-4:-2])
+    assert [row["outcome"] for row in native[COUNT:]] == ["liveness", "crash", *["ok"] * 6]
+    assert all(row["notes"]["ranking answers judged"] for row in native[-6:-4])
     assert len({row["trace_hash"] for row in native[:COUNT]}) == COUNT
     assert sum(len(row["marks"]) for row in native) > 10 * COUNT
     assert any(row["notes"] for row in native)

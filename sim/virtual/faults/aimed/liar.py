@@ -7,7 +7,6 @@ the core's messages on their way out. A liar has no key but that of its own memb
 
 from __future__ import annotations
 
-import copy
 from collections.abc import Hashable
 from dataclasses import replace
 from typing import Any, Final
@@ -94,7 +93,7 @@ class Liar:
         return world.protocol.seated(Seat(own.node, self._false_committee(), self._keyring, on_sign=self._has_signed), own.rng)
 
     def _false_committee(self) -> Committee:
-        committee, rng = copy.copy(self._own.committee), self._own.rng
+        committee, rng = replace(self._own.committee), self._own.rng
         if attacks.OUT_OF_TURN in self._lies:
             shift = rng.randrange(1, len(committee.members))
             committee = replace(committee, members=committee.members[shift:] + committee.members[:shift])
