@@ -39,6 +39,9 @@ QUERY_ATTEMPTS: Final = 4
 numbers of entries give different answers."""
 QUERY_WAIT_US: Final = 60_000
 """Microseconds between two attempts of a query. Longer if the links are so slow that answers cannot arrive in this time."""
+NEW_NONCE_US: Final = 10_000_000
+"""Like the real client, this one asks anew for a session that has been unconfirmed for so long. The session may have been opened
+and evicted meanwhile, and the log accepts the same request only once."""
 _HOPS: Final = 5
 """Message delays to allow for an answer: client to node, node to peers and back, node to client, and one spare."""
 _KEPT_REQUESTS: Final = 64
@@ -113,6 +116,10 @@ class BftClient(Client):
 
     def _open_again(self, request: int) -> None:
         if request == self.opening_request and self.opening is not None:
+            if self.world.timeline.now - self.opening.invoke > NEW_NONCE_US:
+                self.opening = None
+                self._open()
+                return
             self.leader = self.rng.choice(self.world.names)
             self._send_signed(self._signed_open(self.signer, request), True)
             wait = self.rng.randint(*self.load.patience) + self.load.patience_most // 2

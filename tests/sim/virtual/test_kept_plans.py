@@ -45,6 +45,7 @@ from sim.virtual.world import observed
 # still expected an alarm. an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not
 # remind it. But it had acknowledged more than its older journal said, and would have voted for a candidate without them.
 # bft-a-session-is-evicted-before-it-is-confirmed: the real client repeated its request forever, and nobody answered the copies.
+# bft-a-twin-evicts-an-unconfirmed-session: the simulated client had the same fault.
 # bft-a-former-liar-rejoins-late: the others ignored its nonce for ten seconds, as they should. The check allowed only six.
 # bft-a-member-fetches-deleted-snapshots: checkpoints came so often that the others had deleted each snapshot before n1 asked for
 # it. All of them said so, but n1 waited three seconds each time before it turned to a newer one.
