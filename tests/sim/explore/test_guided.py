@@ -102,7 +102,8 @@ def test_plans_are_made_from_kept_ones() -> None:
     kept = guide.plans(range(1))[0]
     guide.add(result_of(kept))
     copies = 0
-    for number in range(1, 120):
+    # About one plan in ten keeps two faults unchanged, and an independent plan never does.
+    for number in range(1, 240):
         (plan,) = guide.plans(range(number, number + 1))
         copies += len({str(fault) for fault in plan.schedule} & {str(fault) for fault in kept.schedule}) > 1
         guide.add(RunResult(plan, OK))
