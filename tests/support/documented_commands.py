@@ -319,9 +319,13 @@ _LINES: Final = re.compile(r"[┏┳┓┡╇┩└┴┘━─\s]+")
 def is_shown(shown: str, printed: str) -> bool:
     """Returns whether a page shows a part of what was printed. `...` stands for anything. Numbers, hashes and the state of a node
     may differ, and so may spaces and the lines of tables."""
-    printed = _PROGRESS.sub("", printed)
-    parts = [re.escape(_form(part)) for part in re.split(r"[0-9a-f]*\.\.\.", shown)]  # also the beginning of a hash
-    return re.search(".*".join(parts), _form(printed)) is not None
+    rest = _form(_PROGRESS.sub("", printed))
+    # One regular expression for all parts would backtrack for minutes if a long output does not match.
+    for part in map(_form, re.split(r"[0-9a-f]*\.\.\.", shown)):  # also the beginning of a hash
+        if part not in rest:
+            return False
+        rest = rest[rest.index(part) + len(part) :]
+    return True
 
 
 def _form(text: str) -> str:

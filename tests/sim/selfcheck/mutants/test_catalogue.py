@@ -266,3 +266,7 @@ def test_the_wilson_interval_of_zero_trials_is_zero_to_one() -> None:
     assert wilson(0, 0) == (0.0, 1.0)
     with pytest.raises(ValueError, match="3 hits in 2 trials"):
         wilson(3, 2)
+
+
+def test_the_example_of_a_mutant_fits_the_source() -> None:
+    assert "consensus/raft/election.py" in mutate(pick([str(ROOT / "docs/examples/elections/equal_timeouts.toml")]))
