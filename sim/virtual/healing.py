@@ -325,7 +325,11 @@ class Healing:
         world = self._world
         client = world.clients[0]
         asked: dict[str, Operation | None] = dict.fromkeys(world.able_to_serve())
-        timeout_us = BYZANTINE_READ_TIMEOUT_US if world.protocol.byzantine and is_plugin(world.plan.protocol) else READ_TIMEOUT_US
+        timeout_us, at_once = READ_TIMEOUT_US, len(asked)
+        if world.protocol.byzantine and is_plugin(world.plan.protocol):
+            # Every node gets each of these reads. If their queues overflowed, each node would refuse other ones, and the client
+            # would spend its long time-outs waiting for a node that is lost.
+            timeout_us, at_once = BYZANTINE_READ_TIMEOUT_US, world.settings.queries_in_queue
 
         def unanswered() -> list[str]:
             found = []
@@ -333,6 +337,8 @@ class Healing:
                 if operation is not None and operation.outcome == "ok":
                     continue
                 found.append(name)
+                if len(found) > at_once:
+                    continue
                 # A node with a short queue refuses some of these reads at once. That needs no long wait.
                 wait_us = READ_TIMEOUT_US if operation is not None and operation.outcome == "refused" else timeout_us
                 if operation is None or world.timeline.now - operation.invoke > 2 * wait_us:

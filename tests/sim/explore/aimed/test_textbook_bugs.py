@@ -49,6 +49,14 @@ def test_the_correct_protocol_passes_although_most_runs_come_near_a_fork(tmp_pat
     assert min(summary["near_danger"].values()) >= 8
 
 
+def test_short_queues_and_a_lost_member_do_not_fail_the_final_reads(tmp_path):
+    (tmp_path / "mine.py").write_text(tendermint.source())
+
+    done = partition(tmp_path, "replay", tendermint.HERE / "short-queues.json")
+
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_timed_partitions_pass_a_protocol_without_locks_and_the_summary_admits_how_little_that_says(tmp_path):
     done = twins(tmp_path, "no-locks", "--no-aimed", "--scenarios", 8)
 
