@@ -58,6 +58,12 @@ def test_a_member_loses_power_right_after_its_signature(protocol):
     assert next(line for line in story[change:] if line.startswith("n3 ") and "commits" not in line).startswith("n3 loses power")
 
 
+def test_a_restart_really_cuts_the_power():
+    result = observed(plan_with(DECIDE, GO_ON | {"restart": ["n3"]})).run()
+
+    assert result.details["aimed: nodes without power"] == 1
+
+
 def test_a_step_ends_even_if_its_event_never_comes():
     result = observed(plan_with({"partition": "n1 | n2 | n3 | n4 | n1'", "until": "n2 commits", "times": 9}, GO_ON)).run()
 
