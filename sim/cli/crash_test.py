@@ -16,8 +16,8 @@ from sim.cli import command_line
 from sim.cli.command_line import Finite, Names
 from sim.cli.system_option import system_option
 from sim.crash import run as crash
-from sim.crash.result import CrashTestInterrupted
-from sim.crash.subject import CrashTestError
+from sim.crash.report.result import CrashTestInterrupted
+from sim.crash.subjects.subject import CrashTestError
 from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS
 from sim.local.recorded_disk.recording import LOSSES
 

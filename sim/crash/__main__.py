@@ -1,10 +1,10 @@
-"""Starts a worker. It is a module of its own, so that the classes of `worker.py` have the same name in both processes."""
+"""Starts a worker. It is a module of its own, so that the classes of `workers.py` have the same name in both processes."""
 
 import os
 import sys
 from multiprocessing.connection import Connection
 
-from sim.crash.worker import main
+from sim.crash.workers import main
 
 if __name__ == "__main__":
     os.set_inheritable(int(sys.argv[1]), False)

@@ -13,16 +13,16 @@ from typing import Any, Final, Literal
 
 from node.io.durable_file import is_vacant
 from node.plain import plain
-from sim.crash.choice import MAX_DRAWN
-from sim.crash.failures import failures_and_causes
-from sim.crash.gathering import CrashTest, load_recording, remove_recording
-from sim.crash.processes import CLIENT_OUTPUT
-from sim.crash.recorded_run import WRITE_BACK, RecordedRun
-from sim.crash.result import RESULT, CrashResult, CrashTestInterrupted
-from sim.crash.shell_subject import ShellSubject
-from sim.crash.subject import CrashTestError, Subject
-from sim.crash.system_subject import INSTALL_S, SystemSubject
-from sim.crash.verdict import Evidence, verdict
+from sim.crash.choose.numbering import MAX_DRAWN
+from sim.crash.recording.recorded_run import WRITE_BACK, RecordedRun
+from sim.crash.report.failures import failures_and_causes
+from sim.crash.report.result import RESULT, CrashResult, CrashTestInterrupted
+from sim.crash.report.verdict import Evidence, verdict
+from sim.crash.steps import CrashTest, load_recording, remove_recording
+from sim.crash.subjects.shell import ShellSubject
+from sim.crash.subjects.subject import CrashTestError, Subject
+from sim.crash.subjects.system import INSTALL_S, SystemSubject
+from sim.crash.workers import CLIENT_OUTPUT
 from sim.engine import cores
 from sim.linux import require_linux
 from sim.local.recorded_disk.device import Unsupported, mkfs

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from sim.crash.recorded_run import NumberedCut
+from sim.crash.recording.recorded_run import NumberedCut
 
 NOT_CHECKED: Final = "not checked: "
 """A note that names a limit of the test begins with this. Recordings store their notes as texts, so these words must stay."""

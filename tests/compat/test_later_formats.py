@@ -33,7 +33,7 @@ from node.storage import segment, snapshot
 from node.storage.journal import Identity
 from sim.bench import results
 from sim.check.audit.folders import ReadOnlyDisk
-from sim.crash import recorded_run
+from sim.crash.recording import recorded_run
 from sim.drill.explore import runs as explored_runs
 from sim.local import disaster
 from sim.local.folder import layout

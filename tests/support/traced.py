@@ -15,8 +15,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from sim.crash.tracing import ptrace, tracer
-from sim.crash.tracing.trace import Call, Trace, load_trace
+from sim.crash.record import ptrace, tracer
+from sim.crash.recording.trace import Call, Trace, load_trace
 from sim.installation import ROOT
 from sim.local import system_calls
 

@@ -18,7 +18,7 @@ from sim.cli import crash_test, model_commands
 from sim.cli.command_line import HELP
 from sim.cli.groups import SELF_CHECKS, TaskGroup, entries
 from sim.cli.launch import TOOLS, main, ridethrough
-from sim.crash.subject import CrashTestError
+from sim.crash.subjects.subject import CrashTestError
 
 ROOT: Final = Path(__file__).parents[3]
 COLUMNS: Final = 80

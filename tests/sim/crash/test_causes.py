@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from sim.crash import CrashTestError, recorded_run, run_crash_test
+from sim.crash import CrashTestError, run_crash_test
+from sim.crash.recording import recorded_run
 from sim.local import sandbox
 from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 from tests.sim.crash.test_recoveries import crash

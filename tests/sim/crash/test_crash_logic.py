@@ -9,13 +9,13 @@ import pytest
 from click.testing import CliRunner
 
 from sim.cli.partition.disk import disk
-from sim.crash import recorded_run
-from sim.crash.comparison import compare
-from sim.crash.cutting import Outcome
-from sim.crash.drawn_cuts import draw_cuts
-from sim.crash.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write
-from sim.crash.surroundings import surroundings, unsynced_files
-from sim.crash.verdict import Evidence, TriedRun, verdict
+from sim.crash.choose.drawn_cuts import draw_cuts
+from sim.crash.cut.job import Outcome
+from sim.crash.explain.timeline import timeline, unsynced_files
+from sim.crash.recording import recorded_run
+from sim.crash.recording.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write
+from sim.crash.report.verdict import Evidence, TriedRun, verdict
+from sim.crash.subjects.allowed_values import compare
 from sim.local.recorded_disk.file_systems import Xfs
 from sim.local.recorded_disk.files import Extent
 from sim.local.recorded_disk.images import Images
@@ -105,7 +105,7 @@ def test_the_surroundings_of_a_cut_name_files_and_what_was_lost():
         name_changes=[(0, "rename new to wal")],
         extents=[Extent(8192, 8192, "wal", 0)],
     )
-    assert surroundings(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
+    assert timeline(run, log, NumberedCut(1, 0, Cut(ends[2], "everything"), "")) == [
         "rename new to wal",
         "the disk gets 4 KiB: wal at byte 0",
         "the disk is flushed",

@@ -6,13 +6,14 @@ from random import Random
 
 import pytest
 
-from sim.crash.causes.diagnosis import diagnose
-from sim.crash.damage import differences, repair
-from sim.crash.damage.differences import Comparison
-from sim.crash.damage.view import History, View
-from sim.crash.recorded_run import RecordedRun, Write
-from sim.crash.subject import Kind
-from sim.crash.tracing.trace import WRITTEN, Call, FileType, Op, Trace, load_trace
+from sim.crash.cut import differences
+from sim.crash.cut.differences import Comparison
+from sim.crash.explain import repair
+from sim.crash.explain.diagnosis import diagnose
+from sim.crash.recording.recorded_run import RecordedRun, Write
+from sim.crash.recording.trace import WRITTEN, Call, FileType, Op, Trace, load_trace
+from sim.crash.recording.view import History, View
+from sim.crash.subjects.subject import Kind
 
 
 class Program:

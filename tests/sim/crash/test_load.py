@@ -5,10 +5,11 @@ from random import Random
 
 import pytest
 
-from sim.crash import load, validity
-from sim.crash.comparison import compare, continued
-from sim.crash.load import LoadSize, WriteSource
-from sim.crash.recorded_run import RecordedRun, Write
+from sim.crash.recording.recorded_run import RecordedRun, Write
+from sim.crash.report import validity
+from sim.crash.subjects import load
+from sim.crash.subjects.allowed_values import compare, continued
+from sim.crash.subjects.load import LoadSize, WriteSource
 
 
 def written(size: LoadSize) -> list[tuple[str, str]]:

@@ -1,6 +1,6 @@
 """Tests of the report of a crash test, as people read it."""
 
-from sim.crash.result import CrashCause, CrashFailure
+from sim.crash.report.result import CrashCause, CrashFailure
 
 
 def test_each_of_several_damages_of_one_cut_stands_with_its_own_remedy():

@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from sim.crash import CrashTestError
-from sim.crash.choice import MAX_DRAWN, Chooser
-from sim.crash.recorded_run import KernelActivity, Provocation, Provoked, RecordedRun, Write
-from sim.crash.states import crash_states
-from sim.crash.tracing.trace import Call, Op, Patterns, Trace, pattern
+from sim.crash.choose.numbering import MAX_DRAWN, Chooser
+from sim.crash.choose.states import crash_states
+from sim.crash.recording.recorded_run import KernelActivity, Provocation, Provoked, RecordedRun, Write
+from sim.crash.recording.trace import Call, Op, Patterns, Trace, pattern
 from sim.local.recorded_disk.files import Extent
 from sim.local.recorded_disk.recording import LOSSES, Log, Recording
 from tests.sim.crash.test_crash_logic import log_of
@@ -104,6 +104,7 @@ def test_all_states_are_tried_once_and_a_number_means_the_same_in_any_test():
 
 def test_the_order_of_format_3_stays():
     run, log, trace, _ = appends_with_one_oddity(odd=5)
+    run.format = 3
     cuts = sorted(chooser(run, log, trace).first(6).cuts, key=lambda cut: cut.number)
     assert [(cut.cut.position, cut.cut.loss, cut.cut.tear) for cut in cuts] == [
         (28895, "everything", 0),

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from sim.crash import CrashTestError, recorded_run, run_crash_test
+from sim.crash import CrashTestError, run_crash_test
+from sim.crash.recording import recorded_run
 from tests.support.real_disk import require_real_disk
 
 pytestmark = pytest.mark.slow

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from sim.crash import CrashResult, recorded_run, run_crash_test
+from sim.crash import CrashResult, run_crash_test
+from sim.crash.recording import recorded_run
 from sim.examples import crash as examples
 from tests.support.real_disk import require_real_disk
 

@@ -17,7 +17,7 @@ from real_node import HOST, PATIENCE_S, RealCluster, ask, wait_until
 from traced import CannotTrace, traced_python
 
 from node.storage.journal import segment_name
-from sim.crash.tracing.trace import Call, Op, Trace, now_us
+from sim.crash.recording.trace import Call, Op, Trace, now_us
 
 pytestmark = pytest.mark.process
 

@@ -1,0 +1,239 @@
+"""The job of finding the causes of failed cuts, by experiment.
+
+A failed cut has many differences, and most of them are harmless. So its disk is built again, one kind of difference is repaired,
+and the check runs once more. A cause is a smallest repair after which the check passes."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from sim.crash.cut.differences import Comparison, Damage, Difference, Key, one_of_each_kind
+from sim.crash.cut.job import Outcome
+from sim.crash.cut.replay import Replay, Unmountable
+from sim.crash.explain import archive
+from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis, diagnose, without_any_loss
+from sim.crash.explain.repair import repair
+from sim.crash.recording.view import View
+from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
+from sim.crash.wording import count
+
+MAX_INQUIRIES: Final = 8
+"""Of the failed cuts of one run, at most so many are examined."""
+_SECONDS: Final = 60.0
+"""After this time, no further experiment begins."""
+_SINGLE_REPAIRS: Final = 3
+_MAX_PARTS: Final = 3
+"""A failure that needs more kinds of repair has no cause that a sentence could name."""
+
+
+def patience_s(outcomes: Iterable[Outcome]) -> float:
+    """Returns how long an experiment waits for the program. A repair that does not help often leaves it hanging."""
+    ended = [outcome.seconds for outcome in outcomes if outcome.judged and not (outcome.finding and outcome.finding.hung)]
+    return 2 + 2 * max(ended, default=math.inf)
+
+
+class Suspicion:
+    """How many of the failed cuts have each kind of difference, and how many of those that passed."""
+
+    def __init__(self, outcomes: Iterable[Outcome]) -> None:
+        self.failed = self.passed = 0
+        self.in_failed: Counter[Key] = Counter()
+        self.in_passed: Counter[Key] = Counter()
+        for outcome in outcomes:
+            if outcome.failed and outcome.differences is not None and outcome.second_cut is None:
+                self.failed += 1
+                self.in_failed.update(_keys(outcome))
+            elif outcome.judged and outcome.differences is not None:
+                self.passed += 1
+                self.in_passed.update(_keys(outcome))
+
+    def ranked(self, differences: Iterable[Difference]) -> list[Difference]:
+        """Returns first what is rare in passed cuts and common in failed ones."""
+
+        def rank(difference: Difference) -> tuple[float, bool, int]:
+            failed, passed = self.in_failed[difference.key], self.in_passed[difference.key]
+            return (failed + 1) / (failed + passed + 2), difference.key.is_acknowledged, difference.call
+
+        return sorted(differences, key=rank, reverse=True)
+
+    def in_words(self, key: Key) -> str:
+        failed = f"in {self.in_failed[key]:,} of {count(self.failed, 'failed cut')}"
+        return f"{failed}, and in {self.in_passed[key]:,} of {self.passed:,} that passed" if self.passed else failed
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Inquiry:
+    """What the experiments on one failed cut have shown."""
+
+    cut: int
+    kind: Kind
+    keys: frozenset[Key]
+    """The kinds of differences that are at fault, or if that is not clear, all that the cut has."""
+    diagnoses: tuple[Diagnosis, ...] = ()
+    """Together they are the cause. Without any, the cause is not clear."""
+    evidence: str = ""
+    """What the experiments were, and how they ended."""
+    archive: Path | None = None
+    archive_doubt: str = ""
+    """Why there is no archive, or why it may not show the failure."""
+
+    @property
+    def cause(self) -> tuple[str, ...]:
+        """What inquiries with the same result have in common."""
+        return tuple(sorted(one.mistake for one in self.diagnoses)) or (self.kind,)
+
+    def applies_to(self, outcome: Outcome) -> bool:
+        """Whether a failed cut is so much like the examined one that it needs no experiments of its own."""
+        if outcome.cut.number == self.cut:
+            return True
+        if outcome.finding is None or outcome.finding.kind is not self.kind:
+            return False
+        if outcome.second_cut is not None or IN_RECOVERY in self.diagnoses:
+            return outcome.second_cut is not None and IN_RECOVERY in self.diagnoses
+        if self.diagnoses and outcome.differences is None:
+            return False
+        return self.keys <= _keys(outcome) if self.diagnoses and self.keys else self.keys == _keys(outcome)
+
+
+def _keys(outcome: Outcome) -> frozenset[Key]:
+    return frozenset(difference.key for difference in outcome.differences or ())
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class FindCauses:
+    """Yields an `Inquiry` for each of the failed cuts to which no earlier one applies."""
+
+    subject: Subject
+    folder: Path
+    """Of the recording."""
+    out: Path
+    """Where the archives go."""
+    failures: Sequence[Outcome]
+    suspicion: Suspicion
+    patience_s: float
+    earlier: Sequence[Inquiry]
+    about: Sequence[str]
+    """Lines about the program, for the archives."""
+
+    def __call__(self) -> Iterator[object]:
+        inquiries, deadline = list(self.earlier), time.monotonic() + _SECONDS
+        with Replay(self.folder) as replay:
+            for outcome in self.failures:
+                if len(inquiries) >= len(self.earlier) + MAX_INQUIRIES or time.monotonic() > deadline:
+                    break
+                if any(inquiry.applies_to(outcome) for inquiry in inquiries):
+                    continue
+                inquiry = _Experiments(self, replay, outcome, deadline).inquiry()
+                if all(inquiry.cause != other.cause for other in inquiries):
+                    inquiry = self._with_archive(inquiry, replay, outcome)
+                inquiries.append(inquiry)
+                yield inquiry
+
+    def _with_archive(self, inquiry: Inquiry, replay: Replay, outcome: Outcome) -> Inquiry:
+        target = self.out / f"cut-{inquiry.cut}.tar.gz"
+        differences = self.suspicion.ranked(outcome.differences or ()) if outcome.second_cut is None else []
+        doubt = archive.write(target, self.subject, replay, outcome, inquiry.diagnoses, differences, self.about)
+        doubt = doubt or archive.try_script(min(self.patience_s, 2 * self.subject.timeout) + 3)
+        return replace(inquiry, archive=target if target.exists() else None, archive_doubt=doubt)
+
+
+class _OutOfTime(Exception):
+    pass
+
+
+class _Experiments:
+    """On one failed cut."""
+
+    def __init__(self, job: FindCauses, replay: Replay, outcome: Outcome, deadline: float) -> None:
+        assert outcome.finding is not None
+        self._job = job
+        self._replay = replay
+        self._outcome = outcome
+        self._finding: Finding = outcome.finding
+        self._deadline = deadline
+        self._subject = job.subject.with_timeout(job.patience_s)
+        self._last: Finding | None = None
+        """What the latest experiment has found."""
+
+    def inquiry(self) -> Inquiry:
+        unclear = Inquiry(cut=self._outcome.cut.number, kind=self._finding.kind, keys=_keys(self._outcome))
+        if self._outcome.second_cut is not None:
+            return replace(unclear, diagnoses=(IN_RECOVERY,))
+        view = self._replay.view(self._outcome.cut)
+        if view is None:
+            return replace(unclear, evidence="The recording does not have the program's calls up to this cut.")
+        try:
+            return self._examine(view, unclear)
+        except _OutOfTime:
+            return replace(unclear, evidence=f"The experiments were not over after {_SECONDS:g} s.")
+        except (Unmountable, OSError) as error:
+            return replace(unclear, evidence=f"The experiments could not be made: {error}")
+
+    def _examine(self, view: View, unclear: Inquiry) -> Inquiry:
+        self._replay.build(self._outcome.cut)
+        with self._replay.mounted():
+            comparison = Comparison(view, DATA, limit=None)
+        # A check that fails only now and then would pass after any repair.
+        if self._passes(view, []):
+            return replace(unclear, evidence=f"The disk of cut {unclear.cut} passed when it was tried again.")
+        known = [one for one in comparison.differences if one.key.damage is not Damage.UNSEEN]
+        suspects = self._job.suspicion.ranked(one_of_each_kind(known))
+        guilty = self._smallest_repair(view, known, [one.key for one in suspects])
+        if guilty is None:
+            if self._last and self._last.hung:
+                return replace(
+                    unclear, evidence=f"After all repairs, the program did not answer in {self._subject.timeout:.0f} s."
+                )
+            is_all_known = not view.is_blind and not any(file.is_opaque for file in view.names.values())
+            if is_all_known and self._is_whole_after_repair(view, known):
+                evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
+                return replace(unclear, diagnoses=(without_any_loss(view, self._finding.kind),), evidence=evidence)
+            return replace(unclear, evidence="No repair helped. The trace does not show all changes, such as those through mmap.")
+        if len(guilty) > _MAX_PARTS:
+            return replace(
+                unclear, evidence=f"Cut {unclear.cut} passes only when {len(guilty)} kinds of differences are repaired."
+            )
+        examples = [one for one in suspects if one.key in guilty]
+        found = [diagnose(example, view, comparison.survivors, self._finding.kind) for example in examples]
+        diagnoses = {diagnosis.mistake: diagnosis for diagnosis in found}
+        evidence = f"To confirm this cause, the test repaired only this damage, and cut {unclear.cut} then passed."
+        return replace(unclear, diagnoses=tuple(diagnoses.values()), keys=frozenset(guilty), evidence=evidence)
+
+    def _smallest_repair(self, view: View, differences: Sequence[Difference], keys: Sequence[Key]) -> list[Key] | None:
+        """`keys`: the most suspicious is first. Returns None if not even all repairs together help."""
+
+        def helps(repaired: Collection[Key]) -> bool:
+            return self._passes(view, [one.name for one in differences if one.key in repaired])
+
+        for key in keys[:_SINGLE_REPAIRS]:
+            if helps([key]):
+                return [key]
+        if len(keys) < 2 or not helps(keys):
+            return None
+        needed = list(keys)
+        for key in reversed(keys):
+            if len(needed) > 1 and helps(fewer := [other for other in needed if other != key]):
+                needed = fewer
+        return needed
+
+    def _is_whole_after_repair(self, view: View, differences: Sequence[Difference]) -> bool:
+        """Whether the repairs really give the folder that the program saw. They do not if a file was lost that has no trace."""
+        self._replay.build(self._outcome.cut)
+        with self._replay.mounted():
+            repair(view, DATA, [one.name for one in differences])
+            return {str(path.relative_to(DATA)) for path in DATA.rglob("*")} == set(view.names)
+
+    def _passes(self, view: View, repaired_names: Sequence[str]) -> bool:
+        if time.monotonic() > self._deadline:
+            raise _OutOfTime
+        self._replay.build(self._outcome.cut)
+        with self._replay.mounted():
+            repair(view, DATA, repaired_names)
+            self._last = self._replay.take(self._subject.judge, self._outcome.cut)
+        return self._last is None

@@ -1,0 +1,130 @@
+"""The job of recording a run."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from sim.crash import machine
+from sim.crash.record.observer import observed
+from sim.crash.recording import recorded_run
+from sim.crash.recording.recorded_run import RecordedRun, copy_config
+from sim.crash.recording.trace import CHANGING, WRITTEN, Op, Trace
+from sim.crash.subjects.subject import CONFIG, DATA, PLACE, CrashTestError, Session, Subject
+from sim.local import sandbox
+from sim.local.recorded_disk.device import Device, device
+from sim.local.recorded_disk.file_systems import FileSystem
+from sim.local.recorded_disk.files import extents
+from sim.local.recorded_disk.images import copy_sparse
+from sim.local.recorded_disk.recording import Log
+
+FLUSH_S: Final = 0.01
+"""How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under
+way would mostly win that race on a fast disk."""
+FIRST_WRITE_S: Final = 0.003
+"""How long the first write of a sync takes while the kernel is provoked, so that a commit can begin before that write ends."""
+
+
+class ProgramTraces(CrashTestError):
+    """The program traces its own processes, as a debugger or a leak checker does. So we must not trace it."""
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Record:
+    """Records a run into a folder. Yields the `RecordedRun`."""
+
+    subject: Subject
+    folder: Path
+    size: int
+    seconds: float
+    seed: int
+    file_system: FileSystem
+    write_back: bool
+    """Whether to provoke the kernel while the subject runs."""
+    first_cut: int
+    cut_step: int
+    not_traced: str
+    """Why the program's calls must not be traced, or an empty text."""
+
+    def __call__(self) -> Iterator[object]:
+        CONFIG.mkdir()
+        sandbox.give(CONFIG)
+        first_write_s = FIRST_WRITE_S if self.write_back else 0
+        with device(PLACE, self.size, FLUSH_S, file_system=self.file_system, first_write_s=first_write_s) as disk:
+            self._prepare(disk)
+            with disk.mounted(record=True):
+                run = self._record(disk)
+                if run.can_be_judged():
+                    self.subject.control(run)
+        run.save(self.folder)
+        yield run
+
+    def _prepare(self, disk: Device) -> None:
+        with disk.mounted(record=False):
+            DATA.mkdir(0o700)
+            sandbox.give(DATA)
+            self.subject.install()
+        with open(self.folder / recorded_run.BEFORE, "w+b") as before:
+            copy_sparse(disk.image, before.fileno())
+            if self.subject.from_start:
+                with disk.mounted(record=False):
+                    self.subject.control_start()
+                disk.wait_for_release()
+                copy_sparse(before.fileno(), disk.image)
+
+    def _record(self, disk: Device) -> RecordedRun:
+        written = self.folder / WRITTEN
+        with observed(disk, seed=self.seed, provoke=self.write_back, written=written, not_traced=self.not_traced) as observer:
+            try:
+                run = self.subject.record(Session(self.seconds, self.seed, disk.position, observer))
+            except CrashTestError:
+                if not observer.finish().program_traces:
+                    raise
+            observations = observer.finish()
+        if observations.program_traces:
+            raise ProgramTraces("the program traces its own processes")
+        run.kernel, run.end = observations.activity, disk.position()
+        run.file_system, run.mount_options = self.file_system.name, self.file_system.options
+        run.first_cut, run.cut_step, run.machine = self.first_cut, self.cut_step, machine.identity()
+        run.extents = extents(DATA, disk.image, self.file_system)
+        log = disk.log(run.end)
+        (self.folder / recorded_run.LOG).write_bytes(log)
+        copy_config(CONFIG, self.folder / recorded_run.CONFIG)
+        if observations.trace:
+            self._keep(observations.trace, run, Log(log))
+        else:
+            run.notes.append(f"no cause can be named, and fewer states are provoked, because {observer.not_traced}")
+        return run
+
+    def _keep(self, trace: Trace, run: RecordedRun, log: Log) -> None:
+        if self.subject.syncs_before_first_cut:
+            trace.add_sync(run.first, run.first_us)
+        trace.save(self.folder)
+        run.changed_nothing = not has_changed_files(run, log, trace)
+        if run.can_be_judged() and not self.write_back and (names := changed_before_first_cut(run, trace)):
+            run.notes.append(self.subject.not_covered(names))
+        if trace.complete_until is not None:
+            run.notes.append(f"no cause can be named for cuts after the first {len(trace.calls):,} calls, where the trace ends")
+
+
+def has_changed_files(run: RecordedRun, log: Log, trace: Trace) -> bool:
+    """Whether the program has changed a file while cuts were possible."""
+    if trace.complete_until is not None or any(call.op in CHANGING and call.time_us >= run.first_us for call in trace.calls):
+        return True
+    # What changes without a call shows only on the disk.
+    unseen = any(call.op == Op.UNSEEN for call in trace.calls)
+    return unseen and any(run.file_of(entry)[1] is not None for entry in log.entries[log.count(run.first) :])
+
+
+def changed_before_first_cut(run: RecordedRun, trace: Trace) -> list[str]:
+    """Returns the names of the files, those with the most changes first."""
+    changes: Counter[str] = Counter()
+    last_names = {}
+    for call in trace.calls:
+        if call.op in CHANGING and call.time_us < run.first_us:
+            changes[call.file] += 1
+            last_names[call.file] = call.name
+    return list(dict.fromkeys(last_names[file] for file, _ in changes.most_common()))

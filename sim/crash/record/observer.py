@@ -1,0 +1,190 @@
+"""Watches the kernel's side of a recorded run: the program's calls, and which files have dirty pages.
+
+The write-backs and commits of `provoker.py` can harm a program, but they can also hide a missing sync. So one run is recorded
+with them and one without.
+
+A child process does this work, because to wait for the disk in the worker would delay the noting of acknowledgements."""
+
+from __future__ import annotations
+
+import contextlib
+import mmap
+import os
+import signal
+import threading
+import time
+import traceback
+from collections.abc import Iterator
+from ctypes import c_double
+from dataclasses import dataclass
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Any, Final
+
+from sim.crash.record import ptrace
+from sim.crash.record.provoker import Provoker
+from sim.crash.record.tracer import Tracer
+from sim.crash.recording.recorded_run import DirtyFiles, KernelActivity
+from sim.crash.recording.trace import Printed, Trace
+from sim.crash.subjects.subject import DATA, CrashTestError
+from sim.local.process import die_with
+from sim.local.recorded_disk import page_cache
+from sim.local.recorded_disk.device import Device
+
+_STEP_S, _QUIET_STEP_S = 0.001, 0.004
+_IDLE_WRITE_BACKS: Final = 8
+_NAMED_FILES: Final = 5
+
+
+@dataclass(slots=True, frozen=True)
+class Observations:
+    activity: KernelActivity
+    trace: Trace | None
+    printed: list[Printed]
+    program_traces: bool
+    """The program has tried to trace its own processes, which it cannot while it is traced itself."""
+
+
+class _Child:
+    """`written`: the file for the data of the program's writes."""
+
+    def __init__(self, disk: Device, seed: int, provoke: bool, written: Path, paused_s: c_double) -> None:
+        self._disk = disk
+        self._provoke = provoke
+        self._written = written
+        root = os.open(disk.folder, os.O_RDONLY | os.O_DIRECTORY)
+        self._activity = KernelActivity(shows_dirty_pages=page_cache.shows_dirty_pages(root))
+        self._provoker = Provoker(disk, root, seed, self._activity, paused_s)
+        self._tracer: Tracer | None = None
+
+    def serve(self, worker: Connection) -> None:
+        """The worker may send the id of a process to trace. It sends None when the program has ended."""
+        tracing = None
+        worker.send(None)
+        while (pid := self._watch_until_message(worker)) is not None:
+            tracing = threading.Thread(target=self._trace, args=(pid, worker))
+            tracing.start()
+        if tracing:
+            tracing.join()
+        self._after_run()
+        if self._tracer is None:
+            worker.send(Observations(self._activity, None, [], program_traces=False))
+        else:
+            worker.send(Observations(self._activity, self._tracer.trace(), self._tracer.printed, self._tracer.program_traces))
+
+    def _trace(self, pid: int, worker: Connection) -> None:
+        with _ends_process_on_error():
+            if not ptrace.attach(pid):
+                worker.send(False)
+                return
+            with open(self._written, "wb") as written:
+                self._tracer = Tracer(DATA, self._disk.position, written, self._provoker if self._provoke else None)
+                worker.send(True)
+                ptrace.follow(self._tracer.before_call)
+
+    def _watch_until_message(self, worker: Connection) -> int | None:
+        pause_s = 0.0
+        while not worker.poll(pause_s):
+            began = time.thread_time()
+            dirty = self._look()
+            # With many files, looking must not take the CPU from the program.
+            pause_s = max(_STEP_S if self._provoke else _QUIET_STEP_S, 3 * (time.thread_time() - began))
+            if self._provoke:
+                self._provoker.random_step(dirty)
+        message: int | None = worker.recv()
+        return message
+
+    def _after_run(self) -> None:
+        """The journal's timer is the shorter one, so names and sizes reach the disk before the data."""
+        self._look()
+        self._activity.idle += self._provoker.commit()
+        written = [position for _ in range(_IDLE_WRITE_BACKS) for position in self._provoker.write_back(self._look())]
+        if written:
+            self._look()
+            self._activity.idle += written + self._provoker.commit()
+
+    def _look(self) -> list[str]:
+        """Note the dirty files, and return their names."""
+        dirty = page_cache.dirty_files(DATA)
+        if self._activity.shows_dirty_pages:
+            largest = sorted(dirty.items(), key=lambda item: (-item[1], item[0]))[:_NAMED_FILES]
+            sample = DirtyFiles(self._disk.position(), len(dirty), dict(largest))
+            samples = self._activity.dirty
+            if samples and samples[-1].position == sample.position:
+                samples.pop()  # a cut there has all the acknowledgements of that position, so it stands for the latest moment
+            if not samples or (samples[-1].total, samples[-1].sizes) != (sample.total, sample.sizes):
+                samples.append(sample)
+        return sorted(dirty)
+
+
+@contextlib.contextmanager
+def _ends_process_on_error() -> Iterator[None]:
+    try:
+        yield
+    except BaseException:
+        traceback.print_exc()
+        os._exit(1)
+
+
+class Observer:
+    """The worker's side. `not_traced`: why the program's calls are not traced, or an empty text."""
+
+    def __init__(self, child: Connection, paused_s: c_double, not_traced: str) -> None:
+        self._child = child
+        self._paused_s = paused_s
+        self._observations: Observations | None = None
+        self.not_traced = not_traced
+
+    def attach(self, pid: int) -> bytes:
+        if not self.not_traced and not self._ask(pid):
+            self.not_traced = "the kernel does not allow it here"
+        return b"" if self.not_traced else ptrace.call_filter()
+
+    def program_time(self) -> float:
+        return time.monotonic() - self._paused_s.value
+
+    def printed(self) -> list[Printed]:
+        return self.finish().printed
+
+    def finish(self) -> Observations:
+        """Call this when the program has ended. The kernel then commits and writes back, as it would some seconds later."""
+        if self._observations is None:
+            self._observations = self._ask(None)
+        return self._observations
+
+    def _ask(self, message: int | None) -> Any:
+        with _child_must_answer():
+            self._child.send(message)
+            return self._child.recv()
+
+
+@contextlib.contextmanager
+def observed(disk: Device, *, seed: int, provoke: bool, written: Path, not_traced: str) -> Iterator[Observer]:
+    """Watch the mounted disk, and with `provoke` also write back and commit."""
+    ours, theirs = Pipe()
+    paused_s = c_double.from_buffer(mmap.mmap(-1, 8))  # both processes see it
+    parent = os.getpid()
+    child = os.fork()
+    if child == 0:
+        with _ends_process_on_error():
+            die_with(parent)
+            _Child(disk, seed, provoke, written, paused_s).serve(theirs)
+        os._exit(0)
+    theirs.close()
+    try:
+        with _child_must_answer():
+            ours.recv()  # a short program must not end before the child is at work
+        yield Observer(ours, paused_s, not_traced or ptrace.obstacle())
+    finally:
+        os.kill(child, signal.SIGKILL)
+        os.waitpid(child, 0)
+        ours.close()
+
+
+@contextlib.contextmanager
+def _child_must_answer() -> Iterator[None]:
+    try:
+        yield
+    except (EOFError, ConnectionError):
+        raise CrashTestError("the process that watches the run has failed; client.log in the results says why") from None
