@@ -4,7 +4,6 @@ and without Ridethrough."""
 from __future__ import annotations
 
 import shutil
-import tarfile
 import textwrap
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -13,7 +12,7 @@ from typing import Final
 from sim.crash.cut.differences import Difference
 from sim.crash.cut.job import Outcome
 from sim.crash.cut.replay import Replay, Unmountable
-from sim.crash.explain.diagnosis import Diagnosis
+from sim.crash.explain import tarball
 from sim.crash.recording.recorded_run import copy_config, special_files
 from sim.crash.subjects.subject import CONFIG, DATA, OUTPUT, PLACE, Subject
 from sim.crash.wording import cut_in_words
@@ -38,11 +37,14 @@ def write(
     subject: Subject,
     replay: Replay,
     outcome: Outcome,
-    diagnoses: Sequence[Diagnosis],
+    *,
+    cause: Sequence[str],
+    guilty_calls: Sequence[int],
     differences: Sequence[Difference],
     about: Sequence[str],
+    seconds: float,
 ) -> str:
-    """Returns why there is no archive, or else an empty text."""
+    """Pack an archive and try it. Returns why there is none or why it may not show the failure, or else an empty text."""
     shutil.rmtree(_FOLDER, ignore_errors=True)
     try:
         replay.build(outcome.cut, outcome.second_cut)
@@ -55,23 +57,22 @@ def write(
         script = subject.write_check(_FOLDER, replay.run, outcome.cut.cut.position)
         (_FOLDER / SCRIPT).write_text(_BEGINNING + script, errors="surrogateescape")
         (_FOLDER / SCRIPT).chmod(0o755)
-        text = "\n".join(_explanation(replay, outcome, diagnoses, differences, about))
+        text = "\n".join(_explanation(replay, outcome, cause, differences, about))
         (_FOLDER / "README.txt").write_text(f"{text}\n", errors="backslashreplace")
-        with tarfile.open(target, "w:gz", compresslevel=3) as archive:
-            archive.add(_FOLDER, target.name.removesuffix(".tar.gz"), filter=_without_owner)
-        return ""
+        tarball.pack(_FOLDER, target)
     except (OSError, Unmountable) as error:
         target.unlink(missing_ok=True)
         return f"the archive could not be made: {error}"
+    return _try_script(seconds)
 
 
-def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    member.uid = member.gid = 0
-    member.uname = member.gname = ""
-    return member
+def add_advice(target: Path, paragraphs: Sequence[str]) -> None:
+    """Add to the explanation in a finished archive. Raises OSError."""
+    text = "".join(f"\n{textwrap.fill(paragraph, _WIDTH)}\n" for paragraph in paragraphs)
+    tarball.extend_readme(target, text.encode(errors="backslashreplace"), before=b"\nTo see the failure")
 
 
-def try_script(seconds: float) -> str:
+def _try_script(seconds: float) -> str:
     """Run the script of the latest archive as its recipient would, with the test's disk gone. Returns why it may not show the
     failure, or an empty text. A script that hangs shows one."""
     sandbox.give(_FOLDER)
@@ -84,7 +85,7 @@ def try_script(seconds: float) -> str:
 
 
 def _explanation(
-    replay: Replay, outcome: Outcome, diagnoses: Sequence[Diagnosis], differences: Sequence[Difference], about: Sequence[str]
+    replay: Replay, outcome: Outcome, cause: Sequence[str], differences: Sequence[Difference], about: Sequence[str]
 ) -> Iterator[str]:
     assert outcome.finding is not None
     yield from textwrap.wrap(
@@ -95,9 +96,9 @@ def _explanation(
     )
     yield from ["", *about] if about else []
     yield from ["", f"What went wrong: {outcome.finding.text}", *(f"  | {line}" for line in outcome.finding.details), ""]
-    for diagnosis in diagnoses:
-        yield from textwrap.wrap(f"Cause: {diagnosis.text} {diagnosis.remedy}", _WIDTH)
-    if not diagnoses:
+    for paragraph in cause:
+        yield from textwrap.wrap(f"Cause: {paragraph}", _WIDTH)
+    if not cause:
         yield "The cause is not clear."
     if differences:
         yield from ["", "How the folder differs from what the program saw at the moment of the cut:"]

@@ -138,8 +138,17 @@ class FindCauses:
     def _with_archive(self, inquiry: Inquiry, replay: Replay, outcome: Outcome) -> Inquiry:
         target = self.out / f"cut-{inquiry.cut}.tar.gz"
         differences = self.suspicion.ranked(outcome.differences or ()) if outcome.second_cut is None else []
-        doubt = archive.write(target, self.subject, replay, outcome, inquiry.diagnoses, differences, self.about)
-        doubt = doubt or archive.try_script(min(self.patience_s, 2 * self.subject.timeout) + 3)
+        doubt = archive.write(
+            target,
+            self.subject,
+            replay,
+            outcome,
+            cause=[f"{one.text} {one.remedy}" for one in inquiry.diagnoses],
+            guilty_calls=[one.call for one in differences if inquiry.diagnoses and one.key in inquiry.keys],
+            differences=differences,
+            about=self.about,
+            seconds=min(self.patience_s, 2 * self.subject.timeout) + 3,
+        )
         return replace(inquiry, archive=target if target.exists() else None, archive_doubt=doubt)
 
 

@@ -15,7 +15,7 @@ def copy_sparse(source: int, target: int) -> None:
     """Make one file equal to another, holes included. Raises OSError."""
     os.ftruncate(target, 0)
     os.ftruncate(target, os.fstat(source).st_size)
-    for start, end in _data(source):
+    for start, end in data_ranges(source):
         os.lseek(target, start, os.SEEK_SET)
         while start < end:
             start += os.sendfile(target, source, start, end - start)
@@ -25,13 +25,14 @@ def punch_zeros(file: int) -> None:
     """Turn the runs of zeros in a file in memory into holes. Raises OSError."""
     zeros = bytes(1 << 16)
     with mmap.mmap(file, 0) as content:
-        for start, end in list(_data(file)):
+        for start, end in list(data_ranges(file)):
             for at in range(start, end - len(zeros) + 1, len(zeros)):
                 if os.pread(file, len(zeros), at) == zeros:
                     content.madvise(mmap.MADV_REMOVE, at, len(zeros))
 
 
-def _data(file: int) -> Iterator[tuple[int, int]]:
+def data_ranges(file: int) -> Iterator[tuple[int, int]]:
+    """Yields the start and the end of each part of a file that is not a hole."""
     end = 0
     while True:
         try:
