@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-_CONTINUE, _UNTIL_RETURN, _SEIZE, _LISTEN, _GET_CALL = 7, 24, 0x4206, 0x4208, 0x420E
+_CONTINUE, _UNTIL_RETURN, _SEIZE, _LISTEN, _GET_CALL, _GET_REGISTERS = 7, 24, 0x4206, 0x4208, 0x420E, 0x4204
 _MARK_RETURNS, _FOLLOW_CHILDREN, _REPORT_EXEC, _REPORT_FILTER, _KILL_WITH_TRACER = 0x1, 0xE, 0x10, 0x80, 0x100000
 _FILTER_EVENT, _STOP_EVENT = 7, 128
 _RETURN: Final = signal.SIGTRAP | 0x80
@@ -31,18 +31,20 @@ _NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
 
 class _Architecture(NamedTuple):
     code: int
+    thread_pointer: tuple[int, int]
+    """The set of registers that has it, and its index there."""
     numbers: dict[str, int]
 
 
 _ARCHITECTURES: Final = {
-    "x86_64": _Architecture(0xC000003E, {
+    "x86_64": _Architecture(0xC000003E, (0x1, 21), {
         "write": 1, "open": 2, "mmap": 9, "pwrite64": 18, "writev": 20, "sendfile": 40, "fsync": 74, "fdatasync": 75,
         "truncate": 76, "ftruncate": 77, "rename": 82, "mkdir": 83, "rmdir": 84, "creat": 85, "link": 86, "unlink": 87,
         "symlink": 88, "ptrace": 101, "sync": 162, "io_setup": 206, "openat": 257, "mkdirat": 258, "unlinkat": 263,
         "renameat": 264, "linkat": 265, "symlinkat": 266, "splice": 275, "fallocate": 285, "pwritev": 296, "syncfs": 306,
         "renameat2": 316, "copy_file_range": 326, "pwritev2": 328, "io_uring_setup": 425, "openat2": 437,
     }),
-    "aarch64": _Architecture(0xC00000B7, {
+    "aarch64": _Architecture(0xC00000B7, (0x401, 0), {
         "io_setup": 0, "mkdirat": 34, "unlinkat": 35, "symlinkat": 36, "linkat": 37, "renameat": 38, "truncate": 45,
         "ftruncate": 46, "fallocate": 47, "openat": 56, "write": 64, "writev": 66, "pwrite64": 68, "pwritev": 70,
         "sendfile": 71, "splice": 76, "sync": 81, "fsync": 82, "fdatasync": 83, "ptrace": 117, "mmap": 222, "syncfs": 267,
@@ -97,6 +99,15 @@ def _request(kind: int, thread: int, address: int = 0, data: int = 0) -> bool:
 def attach(pid: int) -> bool:
     """Make the calling thread the tracer of a process, and of all that it starts. They are killed when that thread ends."""
     return _request(_SEIZE, pid, data=_MARK_RETURNS | _FOLLOW_CHILDREN | _REPORT_EXEC | _REPORT_FILTER | _KILL_WITH_TRACER)
+
+
+def thread_pointer(thread: int) -> int:
+    """Returns the address of a stopped thread's local storage, or 0 if the thread is gone."""
+    register_set, index = _ARCHITECTURES[os.uname().machine].thread_pointer
+    registers = (ctypes.c_uint64 * (index + 1))()
+    vector = (ctypes.c_uint64 * 2)(ctypes.addressof(registers), ctypes.sizeof(registers))
+    _request(_GET_REGISTERS, thread, register_set, ctypes.addressof(vector))
+    return int(registers[index])
 
 
 def follow(before_call: BeforeCall) -> None:
