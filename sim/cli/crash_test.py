@@ -83,6 +83,12 @@ class _Cuts(click.ParamType[int | str]):
     default=None,
     help="Record only the first run, in which no write-back is provoked.",
 )
+@click.option(
+    "--advice-seconds",
+    type=Finite(),
+    help="Longest time for running a failed program again with the syncs that it seems to lack; 0 leaves that out.  "
+    f"[default: {crash.ADVICE_S:g}, or {crash.ADVICE_FACTOR} times the test's own time if that is more]",
+)
 @click.option("--size", type=int, metavar="MIB", help=f"Size of the test's disk.  [default: {crash.SIZE_MIB}]")
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-crash-...]")
 @click.option("--recording", type=click.Path(path_type=Path), help="Replay the recording that a failed test has left in PATH.")
@@ -94,7 +100,8 @@ def main(as_json: bool, **options: Any) -> None:
     The test runs the program twice on a disk that records every write. During the second run, it makes the kernel write unsynced
     data back early. It then builds the disks that a power cut could have left, which are called crash states, and tries the most
     dangerous ones first. With --system, the program must start on each of them and still have every acknowledged write. If a cut
-    fails, the test names the cause and packs an archive for the program's maintainer.
+    fails, the test names the cause and packs an archive for the program's maintainer. It advises a sync only if the program has
+    passed with it.
 
     --setup, --run and --check are shell commands. They start in the data folder, $RIDETHROUGH_DATA, so name your own files with
     their full path. --check gets the lines that --run had printed before the cut, on standard input and in the file
@@ -120,7 +127,7 @@ def crash_test_and_exit(tool: str, as_json: bool, system: str | None, **options:
 
     def progress(message: str) -> None:
         nonlocal last
-        if (now := time.perf_counter()) - last >= EVERY_S:
+        if (now := time.perf_counter()) - last >= EVERY_S or isinstance(message, crash.EarlyVerdict):
             last = now
             echo(f"{now - began:6.0f} s: {message}", err=True)
 

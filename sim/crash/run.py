@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 from node.io.durable_file import is_vacant
 from node.plain import plain
 from sim.crash.choose.numbering import MAX_DRAWN
+from sim.crash.explain import archive
 from sim.crash.recording.recorded_run import WRITE_BACK, RecordedRun
 from sim.crash.report.failures import failures_and_causes
 from sim.crash.report.result import RESULT, CrashResult, CrashTestInterrupted
@@ -22,6 +23,7 @@ from sim.crash.steps import CrashTest, load_recording, remove_recording
 from sim.crash.subjects.shell import ShellSubject
 from sim.crash.subjects.subject import CrashTestError, Subject
 from sim.crash.subjects.system import INSTALL_S, SystemSubject
+from sim.crash.trials import try_advice
 from sim.crash.workers import CLIENT_OUTPUT
 from sim.engine import cores
 from sim.linux import require_linux
@@ -35,11 +37,20 @@ CUTS: Final = 200
 ALL: Final = "all"
 SECONDS: Final = 5.0
 TIMEOUT_S: Final = 30.0
+ADVICE_S: Final = 120.0
+ADVICE_FACTOR: Final = 3
+"""By default, the advice may be tested for `ADVICE_S`, or for so many times as long as the test has taken."""
 SIZE_MIB: Final = 2048
 LIMITS: Final = {
     "cuts": (1, MAX_DRAWN), "cut": (1, 100 * MAX_DRAWN), "jobs": (1, 64), "seconds": (0.1, 600), "timeout": (0.1, 3600),
-    "size": (16, 65_536), "seed": (0, math.inf),
+    "size": (16, 65_536), "seed": (0, math.inf), "advice_seconds": (0, 86_400),
 }  # fmt: skip
+
+
+class EarlyVerdict(str):
+    """The message of progress that has the verdict, while the advice is still to be tested."""
+
+    __slots__ = ()
 
 
 def run_crash_test(
@@ -62,17 +73,29 @@ def run_crash_test(
     mount_options: str | None = None,
     write_back: bool = True,
     setup: str | None = None,
+    advice_seconds: float | None = None,
 ) -> CrashResult:
     """Record two runs of a system, or of the shell command `run`, and try power cuts of them. During the second run, the kernel's
     write-back is provoked. The arguments are the options of `ridethrough crash-test`. Needs root. All work is done in other
     processes. Raises CrashTestError. After Ctrl-C, the KeyboardInterrupt has what was found so far as its `result`."""
     require_linux("a crash test", CrashTestError)
     cuts, cut, seed, jobs, seconds, timeout, size = plain((cuts, cut, seed, jobs, seconds, timeout, size))
+    advice_seconds = plain(advice_seconds)
     losses = [losses] if isinstance(losses, str) else plain(losses)
     if isinstance(cuts, str) and cuts != ALL:
         raise CrashTestError(f"--cuts must be a number or {ALL!r}, not {cuts!r}")
     most_cuts = None if isinstance(cuts, str) else cuts
-    _check_input(losses, cuts=most_cuts, cut=cut, jobs=jobs, seconds=seconds, timeout=timeout, size=size, seed=seed)
+    _check_input(
+        losses,
+        cuts=most_cuts,
+        cut=cut,
+        jobs=jobs,
+        seconds=seconds,
+        timeout=timeout,
+        size=size,
+        seed=seed,
+        advice_seconds=advice_seconds,
+    )
     if cut is not None and recording is None:
         raise CrashTestError("--cut repeats a cut of an earlier test; give its folder with --recording")
     subject, words, about = _subject(system, run, check, setup, timeout)
@@ -109,10 +132,15 @@ def run_crash_test(
         silence_s=3 * INSTALL_S + 20 * subject.timeout + 20 * seconds,
         progress=progress,
     )
-    result = None
+    result, began = None, time.monotonic()
     try:
         test.try_cuts(most_cuts, cut, write_back)
+        if advice_seconds is None:
+            advice_seconds = max(ADVICE_S, ADVICE_FACTOR * (time.monotonic() - began))
+        tests_advice = _can_test_advice(test, advice_seconds)
         result = verdict(test.evidence, *failures_and_causes(test.evidence, words))
+        if tests_advice:
+            result = _with_advice(result, test, words, write_back, advice_seconds)
     except OSError as error:
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
     finally:
@@ -120,6 +148,41 @@ def run_crash_test(
     if result.interrupted:
         raise CrashTestInterrupted(result)
     return result
+
+
+def _can_test_advice(test: CrashTest, seconds: float) -> bool:
+    """If not, the evidence gets the reason."""
+    evidence = test.evidence
+    if not test.records:
+        evidence.advice.doubt = "a replay of a recording does not run the program"
+        return False
+    if not seconds:
+        evidence.advice.doubt = "--advice-seconds is 0"
+        return False
+    if not any(one.calls for inquiry in evidence.inquiries for one in inquiry.diagnoses):
+        evidence.advice.doubt = "no call of the run is at fault"
+        return False
+    return not evidence.interrupted
+
+
+def _with_advice(result: CrashResult, test: CrashTest, words: Sequence[object], write_back: bool, seconds: float) -> CrashResult:
+    """The verdict is stored and told first, and nothing here changes it."""
+    try:
+        _save(result)
+        test.progress(EarlyVerdict(f"{result.summary}. Now testing advice, for at most {seconds:.0f} s; Ctrl-C skips that"))
+        try_advice(test, write_back, seconds)
+        advised = verdict(test.evidence, *failures_and_causes(test.evidence, words))
+    except KeyboardInterrupt:
+        raise CrashTestInterrupted(result) from None
+    for cause in advised.causes:
+        if cause.archive and (cause.confirmed or cause.source_lines):
+            with contextlib.suppress(OSError):  # the archive is of use without this
+                archive.add_advice(cause.archive, [*filter(None, [cause.remedy]), *cause.source_lines, cause.evidence])
+    return advised
+
+
+def _save(result: CrashResult) -> None:
+    (result.folder / RESULT).write_text(result.as_json() + "\n")
 
 
 def _new_file_system(name: str | None, options: str | None, size_mib: int) -> FileSystem:
@@ -143,7 +206,7 @@ def _check_input(losses: Sequence[str], **numbers: float | None) -> None:
     for name, value in numbers.items():
         least, most = LIMITS[name]
         if value is not None and not least <= value <= most:
-            raise CrashTestError(f"--{name} must be from {least} to {most:,}, not {value}")
+            raise CrashTestError(f"--{name.replace('_', '-')} must be from {least} to {most:,}, not {value}")
     if not losses or not set(losses) <= set(LOSSES):
         raise CrashTestError(f"--losses must be some of {', '.join(LOSSES)}")
 
@@ -202,7 +265,11 @@ def _tidy(folder: Path, result: CrashResult | None, keep_recording: bool) -> Non
             shutil.rmtree(folder / WRITE_BACK, ignore_errors=True)
             remove_recording(folder)
         if result is not None:
-            (folder / RESULT).write_text(result.as_json() + "\n")
+            _save(result)
+            # Two causes may have turned out to be one.
+            named = {*(cause.archive for cause in result.causes), *(failure.image for failure in result.failures)}
+            for file in {*folder.glob("cut-*.tar.gz"), *folder.glob("cut-*.img")} - named:
+                file.unlink()
         if not (folder / CLIENT_OUTPUT).stat().st_size:
             (folder / CLIENT_OUTPUT).unlink()
         folder.rmdir()  # if it is empty

@@ -1,18 +1,22 @@
-"""Gathers the evidence of a crash test: records each run, tries its cuts, and looks for the causes of its failures."""
+"""Takes each run of a crash test through the steps: record it, choose its cuts, try them, and explain the failures."""
 
 from __future__ import annotations
 
 import contextlib
+import math
 import shutil
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from sim.crash.choose.numbering import Chooser
+from sim.crash.choose.priority import Favoured
 from sim.crash.cut.job import TryCuts
 from sim.crash.explain.inquiry import FindCauses, Suspicion, patience_s
+from sim.crash.record.added_syncs import Additions, Proposal
 from sim.crash.record.job import ProgramTraces, Record
 from sim.crash.recording import recorded_run
+from sim.crash.recording.hazards import find_hazards
 from sim.crash.recording.recorded_run import WRITE_BACK, NumberedCut, RecordedRun
 from sim.crash.recording.trace import CALLS, WRITTEN, Trace, load_trace
 from sim.crash.report.verdict import MAX_HANGS, Evidence, TriedRun
@@ -38,6 +42,11 @@ class CrashTest:
     progress: Callable[[str], None]
     not_traced: str = ""
     """Why the program's calls must not be traced."""
+    proposal: Proposal | None = None
+    """Syncs to add to the program. Such a trial ends at its first failure, and makes no archives."""
+    additions: list[Additions] = field(default_factory=list)
+    favoured: Favoured = field(default_factory=Favoured)
+    deadline: float = math.inf
 
     def try_cuts(self, most: int | None, only: int | None, write_back: bool) -> None:
         """Try at most so many cuts, or all states, or only the cut with one number. Odd cuts are of the first run, and even
@@ -45,13 +54,13 @@ class CrashTest:
         has_two_runs = write_back and (self.records or (self.source / WRITE_BACK).exists())
         try:
             if only is not None:
-                self._try_run(has_two_runs and only % 2 == 0, has_two_runs, most=1, only=only)
+                self.try_run(has_two_runs and only % 2 == 0, has_two_runs, most=1, only=only)
                 return
             # All cuts of a run come before the next run, which may change files that --check reads outside the data folder.
-            self._try_run(False, has_two_runs, most and (-(-most // 2) if has_two_runs else most), total=most)
+            self.try_run(False, has_two_runs, most and (-(-most // 2) if has_two_runs else most), total=most)
             left = most and most - len(self.evidence.outcomes())
             if has_two_runs and left != 0 and not self.evidence.obstacle and self.evidence.hangs() < MAX_HANGS:
-                self._try_run(True, has_two_runs, left)
+                self.try_run(True, has_two_runs, left)
         except KeyboardInterrupt:
             self.evidence.interrupted = True
         except CrashTestError as error:
@@ -59,7 +68,7 @@ class CrashTest:
                 raise
             self.evidence.obstacle = f"the test could not go on: {error}"
 
-    def _try_run(
+    def try_run(
         self, write_back: bool, has_two_runs: bool, most: int | None, total: int | None = None, only: int | None = None
     ) -> None:
         """`total`: the most cuts of the whole test, if another run may follow."""
@@ -67,7 +76,7 @@ class CrashTest:
         folder = self.source / WRITE_BACK if write_back else self.source
         first_cut, cut_step = 1 + write_back, 1 + has_two_runs
         if self.records:
-            recorded = self._record(folder, write_back, first_cut, cut_step)
+            recorded = self.record(folder, write_back, first_cut, cut_step)
             if not recorded.can_be_judged():
                 self._discard(folder)
                 evidence.runs.append(TriedRun(recorded, folder, write_back))
@@ -77,10 +86,12 @@ class CrashTest:
         recorded, log, trace = load_recording(folder, self.subject)
         chooser = Chooser(
             folder=folder, run=recorded, log=log, trace=trace, seed=evidence.seed, losses=self.losses,
-            first_cut=first_cut, cut_step=cut_step,
+            first_cut=first_cut, cut_step=cut_step, favoured=self.favoured,
         )  # fmt: skip
         choice = chooser.first(most) if only is None else chooser.only(only)
         tried = TriedRun(recorded, folder, write_back, states=choice.states)
+        for hazard in find_hazards(recorded, trace) if trace else ():
+            tried.hazards.setdefault(hazard.place, hazard)
         evidence.runs.append(tried)
         evidence.planned_cuts = total if total and has_two_runs else len(evidence.outcomes()) + len(choice.cuts)
         if not choice.cuts:
@@ -94,7 +105,7 @@ class CrashTest:
         jobs = min(self.jobs, len(cuts))
         shares = [TryCuts(self.subject, tried.folder.absolute(), cuts[start::jobs]) for start in range(jobs)]
         done, failed, hangs = len(evidence.outcomes()), evidence.findings(), evidence.hangs()
-        with contextlib.closing(in_workers(shares, evidence.folder, self.silence_s)) as outcomes:
+        with contextlib.closing(in_workers(shares, evidence.folder, self.silence_s, self.deadline)) as outcomes:
             for outcome in outcomes:
                 tried.outcomes.append(outcome)
                 done += 1
@@ -102,7 +113,7 @@ class CrashTest:
                     failed += not outcome.finding.undecided
                     hangs += outcome.finding.hung
                 self.progress(f"{done:,} of {evidence.planned_cuts:,} power cuts, {failed:,} failed")
-                if hangs >= MAX_HANGS:
+                if hangs >= MAX_HANGS or (self.proposal and outcome.finding):
                     break
 
     def _find_causes(self, tried: TriedRun) -> None:
@@ -113,7 +124,7 @@ class CrashTest:
         job = FindCauses(
             subject=self.subject,
             folder=tried.folder.absolute(),
-            out=evidence.folder.absolute(),
+            out=None if self.proposal else evidence.folder.absolute(),
             failures=failures,
             suspicion=Suspicion(evidence.outcomes()),
             patience_s=patience_s(evidence.outcomes()),
@@ -121,12 +132,12 @@ class CrashTest:
             about=[f"{name}: {evidence.system[name]}" for name in ("name", "version", "settings") if evidence.system.get(name)],
         )
         self.progress(f"looking for the causes of {len(failures):,} failed cuts")
-        with contextlib.closing(in_workers([job], evidence.folder, self.silence_s)) as inquiries:
+        with contextlib.closing(in_workers([job], evidence.folder, self.silence_s, self.deadline)) as inquiries:
             for inquiry in inquiries:
                 evidence.inquiries.append(inquiry)
                 self.progress(f"cut {inquiry.cut} was examined")
 
-    def _record(self, folder: Path, write_back: bool, first_cut: int, cut_step: int) -> RecordedRun:
+    def record(self, folder: Path, write_back: bool, first_cut: int, cut_step: int) -> RecordedRun:
         self.progress(f"recording {self.subject.name}{' again, with write-back' * write_back}")
         folder.mkdir(exist_ok=True)
         job = Record(
@@ -137,23 +148,26 @@ class CrashTest:
             seed=self.evidence.seed,
             file_system=self.evidence.file_system,
             write_back=write_back,
+            proposal=self.proposal,
             first_cut=first_cut,
             cut_step=cut_step,
             not_traced=self.not_traced,
         )
         recorded: RecordedRun
         try:
-            (recorded,) = in_workers([job], self.evidence.folder, self.silence_s)
+            ((recorded, additions),) = in_workers([job], self.evidence.folder, self.silence_s, self.deadline)
         except ProgramTraces as reason:
             remove_recording(folder)
             self.not_traced = str(reason)
-            return self._record(folder, write_back, first_cut, cut_step)
+            return self.record(folder, write_back, first_cut, cut_step)
         except BaseException as error:
             self._discard(folder)
             if write_back and isinstance(error, CrashTestError):
-                advice = "If the program can run only once, give --no-write-back"
+                advice = "If the program can run only once, give --no-write-back and --advice-seconds 0"
                 raise CrashTestError(f"in the second run, on a new disk: {error}\n{advice}") from None
             raise
+        if additions:
+            self.additions.append(additions)
         return recorded
 
     def _discard(self, folder: Path) -> None:

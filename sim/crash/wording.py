@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from sim.crash.recording.hazards import Act, Hazard
 from sim.crash.recording.recorded_run import NumberedCut
+from sim.crash.recording.trace import Call, Op
 
 NOT_CHECKED: Final = "not checked: "
 """A note that names a limit of the test begins with this. Recordings store their notes as texts, so these words must stay."""
@@ -26,6 +28,27 @@ def cut_in_words(cut: NumberedCut) -> str:
 
 def moment_in_words(aim: str, loss: str) -> str:
     return f"The cut came {aim}, and {_LOST[loss]}."
+
+
+def call_in_words(call: Call) -> str:
+    if call.op in (Op.RENAME, Op.EXCHANGE):
+        return f"the rename of {call.source} to {call.name}"
+    if call.op == Op.WRITE:
+        return f"the write to {call.name} at byte {call.offset:,}"
+    words = {Op.CREATE: "creation", Op.REMOVE: "removal", Op.RESIZE: "resizing"}
+    return f"the {words.get(Op(call.op), 'change')} of {call.name}"
+
+
+def step_in_words(hazard: Hazard) -> str:
+    """Returns words that also fit the other steps at the hazard's place."""
+    act = hazard.place.step.act
+    if hazard.call is None:
+        return "the acknowledgement"
+    if act is Act.APPEND:
+        return f"the append to {hazard.call.name}"
+    if act is Act.OVERWRITE:
+        return f"each overwrite within {hazard.call.name}"
+    return call_in_words(hazard.call)
 
 
 def count(number: int, noun: str) -> str:

@@ -10,10 +10,12 @@ Ctrl-C. And their processes are either forked from the caller, who may have thre
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import pickle
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Generator, Iterator, Sequence
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection, wait
@@ -32,8 +34,15 @@ from sim.local.recorded_disk.device import Unsupported
 CLIENT_OUTPUT: Final = "client.log"
 
 
-def in_workers(jobs: Sequence[Callable[[], Iterator[object]]], folder: Path, silence: float) -> Generator[Any, None, None]:
-    """Run each job in a worker, and yield what they yield. `silence`: seconds after which they must be stuck."""
+class OutOfTime(Exception):
+    pass
+
+
+def in_workers(
+    jobs: Sequence[Callable[[], Iterator[object]]], folder: Path, silence: float, deadline: float = math.inf
+) -> Generator[Any, None, None]:
+    """Run each job in a worker, and yield what they yield. `silence`: seconds after which they must be stuck. Raises
+    OutOfTime at the `deadline`, which is a time of the monotonic clock."""
     try:
         pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
     except Exception as error:
@@ -56,7 +65,9 @@ def in_workers(jobs: Sequence[Callable[[], Iterator[object]]], folder: Path, sil
             with contextlib.suppress(ConnectionError):  # reported below
                 ours.send((sys.path, job))
         while workers:
-            ready = wait(list(workers), silence)
+            ready = wait(list(workers), min(silence, deadline - time.monotonic()))
+            if time.monotonic() >= deadline:
+                raise OutOfTime
             if not ready:
                 raise CrashTestError(f"nothing has happened for {silence:g} s; does install() or command() hang?")
             for connection in ready:

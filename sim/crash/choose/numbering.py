@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
 from sim.crash.choose.drawn_cuts import draw_cuts
-from sim.crash.choose.priority import in_order
+from sim.crash.choose.priority import Favoured, in_order
 from sim.crash.choose.states import crash_states
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
 from sim.crash.recording.trace import Trace
@@ -41,6 +41,7 @@ class Chooser:
     losses: Sequence[str]
     first_cut: int
     cut_step: int
+    favoured: Favoured = field(default_factory=Favoured)
 
     def first(self, count: int | None) -> Choice:
         """Choose the first cuts, or without a count all of them."""
@@ -70,8 +71,8 @@ class Chooser:
     def _listed(self, count: int | None) -> Choice:
         states = crash_states(self.run, self.log, self.seed, [loss for loss in LOSSES if loss in self.losses])
         first, step = self._numbering()
-        ranked = enumerate(islice(in_order(states, self.run, self.log, self.trace, self.seed), count))
-        cuts = [(rank, NumberedCut(first + rank * step, self.seed, state.cut, aim)) for rank, (state, aim) in ranked]
+        ranked = enumerate(islice(in_order(states, self.run, self.log, self.trace, self.seed, self.favoured), count))
+        cuts = [(rank, NumberedCut(first + rank * step, self.seed, one.state.cut, one.aim, one.features)) for rank, one in ranked]
         # A disk is built fastest from an earlier one. So the cuts come in ever larger batches, each in the order of time.
         cuts.sort(key=lambda pair: (pair[0].bit_length(), pair[1].cut.position))
         return Choice([cut for _, cut in cuts], len(states))

@@ -11,17 +11,27 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
+from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
 
 from sim.crash.choose.states import Interval, State, Survivors
-from sim.crash.recording.recorded_run import Provocation, RecordedRun
-from sim.crash.recording.trace import CHANGING, Call, Op, Patterns, Trace
+from sim.crash.record.added_syncs import covers_step
+from sim.crash.recording.hazards import ADDING, Hazard, Step, find_hazards, occurrences, overtaken_by_sync
+from sim.crash.recording.recorded_run import Provocation, Provoked, RecordedRun
+from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, Trace
 from sim.local.recorded_disk.recording import Log
 
 _LIKELY, _POSSIBLE, _UNUSUAL, _ORDINARY = 16, 6, 2, 1
 """The first worth of a feature, by how often programs fail in such states."""
+_PROVOCATIONS: Final = {
+    Provocation.SIZE_FIRST: _LIKELY,
+    Provocation.OVERTAKE: _POSSIBLE,
+    Provocation.START_FIRST: _POSSIBLE,
+    Provocation.END_FIRST: _POSSIBLE,
+}
+_FIRST_FORMAT_WITH_HAZARDS: Final = 4
 _COMMIT_FLUSHES: Final = 2
 """A call reaches the disk with the next commit of the journal, which may take this many flushes."""
 _NAMED_FILES: Final = 3
@@ -29,6 +39,7 @@ _NAMED_FILES: Final = 3
 IDLE: Final = "some seconds after the run had ended"
 ACKNOWLEDGED: Final = "right after an acknowledgement"
 WRITTEN_BACK: Final = "between a write-back and the next flush"
+OVERTAKEN: Final = "when a step was durable, and an earlier change was not synced"
 COMMITTED: Final = "after a commit of the file system's journal"
 
 
@@ -39,9 +50,31 @@ class _Feature(NamedTuple):
     details: tuple[object, ...] = ()
 
 
-def in_order(states: Sequence[State], run: RecordedRun, log: Log, trace: Trace | None, seed: int) -> Iterator[tuple[State, str]]:
-    """Yields each state once, with a description of its moment."""
+@dataclass(slots=True, frozen=True)
+class Favoured:
+    """Where an earlier test has failed. A run with added syncs is cut there first."""
+
+    features: frozenset[Hashable] = frozenset()
+    steps: frozenset[Step] = frozenset()
+    """Those before which a sync was added."""
+
+
+class Ranked(NamedTuple):
+    state: State
+    aim: str
+    """A description of its moment."""
+    features: frozenset[Hashable]
+
+
+def in_order(
+    states: Sequence[State], run: RecordedRun, log: Log, trace: Trace | None, seed: int, favoured: Favoured
+) -> Iterator[Ranked]:
+    """Yields each state once."""
     features = _Features(states, run, log, trace or Trace())
+    if trace and run.format >= _FIRST_FORMAT_WITH_HAZARDS:
+        features.add_hazards(trace)
+    if trace and favoured.steps:
+        features.add_steps(trace, favoured.steps)
     own = [features.of(state) for state in states]
     rng = Random(f"{seed} order")
     holders: defaultdict[_Feature, list[int]] = defaultdict(list)
@@ -52,7 +85,7 @@ def in_order(states: Sequence[State], run: RecordedRun, log: Log, trace: Trace |
     met: Counter[_Feature] = Counter()
 
     def worth(feature: _Feature) -> float:
-        return feature.worth / (1 + met[feature]) ** 2
+        return (feature.worth + _POSSIBLE * (feature in favoured.features)) / (1 + met[feature]) ** 2
 
     # Of two features with the same worth, the rarer one is first. Otherwise chance decides.
     queue = [(-worth(feature), len(numbers), rng.random(), feature) for feature, numbers in holders.items()]
@@ -66,7 +99,7 @@ def in_order(states: Sequence[State], run: RecordedRun, log: Log, trace: Trace |
             number = numbers.pop()
             tried.add(number)
             met.update(own[number])
-            yield states[number], max(own[number], key=lambda one: one.worth).aim
+            yield Ranked(states[number], max(own[number], key=lambda one: one.worth).aim, frozenset(own[number]))
         if numbers:
             heapq.heappush(queue, (-worth(feature), rarity, lot, feature))
 
@@ -86,7 +119,36 @@ class _Features:
             self._add(position, _Feature(_UNUSUAL, COMMITTED))
         for order, position in enumerate(run.kernel.idle[:1] + run.kernel.idle[1:][-1:]):
             self._add(position, _Feature(_POSSIBLE, IDLE, (order,)))
+        self._provoked: defaultdict[int, list[Provoked]] = defaultdict(list)
+        for one in run.kernel.provoked:
+            self._provoked[one.time_us].append(one)
         self._add_calls(trace)
+
+    def add_hazards(self, trace: Trace) -> None:
+        """Mark the states in which a step has just become durable, while the data before it is not."""
+        hazards = [hazard for hazard in find_hazards(self._run, trace) if hazard.call]
+        overtakes: defaultdict[str, list[Provoked]] = defaultdict(list)
+        for call in trace.calls:
+            overtakes[call.file] += [one for one in self._provoked[call.time_us] if one.kind == Provocation.OVERTAKE]
+        syncs = {id(call): sync for call, sync in zip(trace.calls, trace.syncs(), strict=True)}
+        for hazard in hazards:
+            assert hazard.call is not None
+            of_file = overtakes[hazard.call.file]
+            first = bisect_left(of_file, hazard.time_us, key=lambda one: one.time_us)
+            if first < len(of_file) and not _has_ended(syncs[id(hazard.change)], of_file[first].time_us):
+                self._add(of_file[first].position, _Feature(_danger_of_hazard(hazard), OVERTAKEN, (hazard.place,)))
+        for hazard, position in overtaken_by_sync(hazards, trace):
+            self._add(position, _Feature(_danger_of_hazard(hazard), OVERTAKEN, (hazard.place, "by a sync")))
+
+    def add_steps(self, trace: Trace, steps: Collection[Step]) -> None:
+        """Mark the states in which one of these steps has just become durable."""
+        syncs = {id(call): sync for call, sync in zip(trace.calls, trace.syncs(), strict=True)}
+        for call, (step, _) in occurrences(trace):
+            if any(covers_step(one, step) for one in steps):
+                for provoked in self._provoked[call.time_us]:
+                    self._add(provoked.position, _Feature(_LIKELY, COMMITTED, (step.act,)))
+                if (sync := syncs[id(call)]) and sync.ended is not None:
+                    self._add(sync.ended, _Feature(_LIKELY, _soon_after(call), (step.act,)))
 
     def _place(self, position: int) -> int:
         return bisect_left(self._intervals, position, key=lambda interval: interval.ended)
@@ -101,7 +163,6 @@ class _Features:
         acknowledgements = sorted(
             (write.acknowledged_us, write.acknowledged) for write in writes if write.acknowledged is not None
         )
-        provoked = {one.time_us: one for one in self._run.kernel.provoked}
         data_synced_by: dict[str, Call | None] = {}
         for call, sync in zip(trace.calls, trace.syncs(), strict=True):
             kind = (call.op, self._patterns.of(call.name))
@@ -109,8 +170,8 @@ class _Features:
                 data_synced_by[call.file] = sync
             has_unsynced_data = call.file in data_synced_by and not _has_ended(data_synced_by[call.file], call.time_us)
             danger = _danger_of_commit(call, has_unsynced_data)
-            if one := provoked.get(call.time_us):
-                worth = {Provocation.SIZE_FIRST: _LIKELY, Provocation.END_FIRST: _POSSIBLE}.get(Provocation(one.kind), danger)
+            for one in self._provoked[call.time_us]:
+                worth = _PROVOCATIONS.get(Provocation(one.kind), danger)
                 self._add(one.position, _Feature(worth, COMMITTED, (one.kind, *kind, has_unsynced_data)))
             if call.op not in CHANGING:
                 continue
@@ -164,6 +225,12 @@ class _Features:
 
 def _has_ended(sync: Call | None, time_us: int) -> bool:
     return sync is not None and sync.ended is not None and sync.ended_us <= time_us
+
+
+def _danger_of_hazard(hazard: Hazard) -> int:
+    if hazard.change.op in NAMING:  # most file systems keep names in order
+        return _UNUSUAL
+    return _POSSIBLE if hazard.place.step.act in ADDING else _LIKELY
 
 
 def _danger_of_commit(call: Call, has_unsynced_data: bool) -> int:

@@ -14,7 +14,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sim.crash.recording.trace import Op
+from sim.crash.recording.hazards import Hazard, Place
+from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
 from sim.crash.wording import count
 from sim.local.system_calls import file_identity
@@ -83,25 +84,55 @@ class Comparison:
     """Compares a folder, before the program recovers in it. `limit`: see `QUICK_LOOK`. Raises OSError."""
 
     def __init__(self, view: View, folder: Path, limit: int | None) -> None:
-        self._view = view
+        self.view = view
         self._calls = view.history.calls
         self._folder = folder
         self._limit = limit
+        self._found: dict[str, str | None] = {}
         self.survivors = [] if view.last_synced is None else [view.last_synced]
         """Some calls that have reached the disk."""
         self.differences = [*self._names(), *self._contents(), *self._unseen()]
 
+    def reached(self) -> frozenset[Place]:
+        """Returns the places at which this disk really has a step, and lacks the change before it."""
+        places = set()
+        for difference in self.differences:
+            lost = self._calls[difference.call]
+            hazards = self.view.history.hazards.get(lost.file, []) if difference.key.damage is not Damage.UNSEEN else []
+            first = bisect_right(hazards, lost.time_us, key=lambda hazard: hazard.time_us)
+            for hazard in hazards[first : first + QUICK_LOOK]:
+                is_lost = lost.op in NAMING or hazard.change.op not in NAMING  # the content is lost with the name
+                if is_lost and hazard.place not in places and self.has_kept_step(hazard):
+                    places.add(hazard.place)
+        return frozenset(places)
+
+    def has_kept_step(self, hazard: Hazard) -> bool:
+        """Whether it came before the cut, and no difference speaks against its having reached the disk."""
+        step, history = hazard.call, self.view.history
+        if step is None or hazard.position > self.view.position:
+            return hazard.position <= self.view.position
+        number = history.number_of(step)
+        if number in self.survivors:
+            return True
+        for difference in self.differences:
+            lost = self._calls[difference.call]
+            if lost.op in NAMING and step.op in NAMING and lost.name == step.name:
+                return step.op != Op.REMOVE and self._found.get(difference.name) == step.file
+            if lost.file == step.file and difference.call <= number and (lost.op in NAMING or step.op not in NAMING):
+                return False
+        return True
+
     def _difference(self, name: str, damage: Damage, call: int, text: str) -> Difference:
-        history = self._view.history
-        acknowledgement = history.acknowledgement_after(call, self._view.position)
+        history = self.view.history
+        acknowledgement = history.acknowledgement_after(call, self.view.position)
         is_acknowledged = acknowledgement is not None and damage not in (Damage.GAP, Damage.RENAMED_EARLY, Damage.ZEROS)
         key = Key(history.patterns.of(name), damage, is_acknowledged)
         return Difference(name=name, key=key, text=text, call=call, acknowledgement=acknowledgement)
 
     def _names(self) -> Iterator[Difference]:
-        names = self._view.names
-        latest = sorted(self._view.unsynced_names.items(), key=lambda pair: -pair[1])[: self._limit]
-        found = {name: identity_at(self._folder / name) for name, _ in latest}
+        names = self.view.names
+        latest = sorted(self.view.unsynced_names.items(), key=lambda pair: -pair[1])[: self._limit]
+        found = self._found = {name: identity_at(self._folder / name) for name, _ in latest}
         lost = {name: call for name, call in latest if name in names and found[name] != names[name].identity}
         for name, call in latest:
             if name in lost:
@@ -116,14 +147,14 @@ class Comparison:
 
     def _was_being_replaced(self, name: str, call: int) -> bool:
         """A lock or a journal also comes and goes, but acknowledgements lie in between."""
-        vacated = self._view.vacated.get(name)
+        vacated = self.view.vacated.get(name)
         if vacated is None:
             return False
-        after = self._view.history.acknowledgement_after
-        return after(vacated, self._view.position) == after(call, self._view.position)
+        after = self.view.history.acknowledgement_after
+        return after(vacated, self.view.position) == after(call, self.view.position)
 
     def _contents(self) -> Iterator[Difference]:
-        unsynced = [(name, file) for name, file in self._view.names.items() if file in self._view.unsynced_files]
+        unsynced = [(name, file) for name, file in self.view.names.items() if file in self.view.unsynced_files]
         for name, file in sorted(unsynced, key=lambda pair: -pair[1].changes[-1])[: self._limit]:
             if not file.is_opaque and identity_at(self._folder / name) == file.identity:
                 descriptor = os.open(self._folder / name, os.O_RDONLY | os.O_NOATIME)
@@ -138,7 +169,7 @@ class Comparison:
         if self._limit and len(pieces) > self._limit:
             pieces = pieces[: self._limit // 2] + pieces[-self._limit // 2 :]
         lost, zeros = [], []
-        for piece, written in zip(pieces, self._view.history.data(pieces), strict=True):
+        for piece, written in zip(pieces, self.view.history.data(pieces), strict=True):
             found = os.pread(descriptor, len(written), piece.start)
             if found == written:
                 self.survivors.append(piece.call)
@@ -170,7 +201,7 @@ class Comparison:
             yield replace(self._difference(name, Damage.ZEROS if zeros else Damage.DATA, first, text), reaches_end=reaches_end)
 
     def _unseen(self) -> Iterator[Difference]:
-        view, samples = self._view, self._view.history.run.kernel.dirty
+        view, samples = self.view, self.view.history.run.kernel.dirty
         place = bisect_right(samples, view.position, key=lambda sample: sample.position)
         for name, size in samples[place - 1].sizes.items() if place else ():
             if name in view.names and (view.names[name].is_opaque or (view.is_blind and not view.names[name].pieces)):

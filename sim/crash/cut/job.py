@@ -12,6 +12,7 @@ from sim.crash.cut import second_cut
 from sim.crash.cut.differences import QUICK_LOOK, Comparison, Difference, one_of_each_kind
 from sim.crash.cut.replay import Replay, Unmountable
 from sim.crash.cut.second_cut import RecoveryRecorder
+from sim.crash.recording.hazards import Place
 from sim.crash.recording.recorded_run import NumberedCut
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
 from sim.local.recorded_disk.recording import Cut
@@ -29,6 +30,8 @@ class Outcome:
     """The `Log.fingerprint` of what the cut has left."""
     differences: tuple[Difference, ...] | None = None
     """Between the folder and what the program saw, one of each kind. None: they are not known."""
+    reached: frozenset[Place] = frozenset()
+    """The places at which the cut has kept a step, and lost the change before it."""
     seconds: float = 0.0
     """How long the subject took to judge it."""
     second_cuts: int = 0
@@ -66,17 +69,20 @@ class TryCuts:
 
     def _try(self, replay: Replay, cut: NumberedCut) -> Outcome:
         replay.build(cut)
-        view, differences = replay.view(cut), None
+        view, comparison = replay.view(cut), None
         try:
             with replay.mounted():
                 with contextlib.suppress(OSError):  # a file that cannot be read is for the program to find
-                    differences = one_of_each_kind(Comparison(view, DATA, QUICK_LOOK).differences) if view else None
+                    comparison = Comparison(view, DATA, QUICK_LOOK) if view else None
                 began = time.monotonic()
                 finding = replay.take(self.subject.judge, cut)
                 seconds = time.monotonic() - began
         except Unmountable as error:
             return Outcome(cut, None, str(error))
-        return Outcome(cut, finding, disk=replay.log.fingerprint(cut.cut, cut.rng()), differences=differences, seconds=seconds)
+        outcome = Outcome(cut, finding, disk=replay.log.fingerprint(cut.cut, cut.rng()), seconds=seconds)
+        if comparison is None:
+            return outcome
+        return replace(outcome, differences=one_of_each_kind(comparison.differences), reached=comparison.reached())
 
     def _cut_recovery(self, outcome: Outcome, replay: Replay, recorder: RecoveryRecorder) -> Outcome:
         """Returns the outcome of a cut that has passed, with that of some cuts of the recovery from it."""

@@ -1,129 +1,155 @@
-"""Says in a sentence which mistake of the program has allowed a difference, and what would prevent it."""
+"""Says which step of the program has depended on the change that a cut has lost. Whether a sync helps is left to `advice.py`."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from sim.crash.cut.differences import Damage, Difference
-from sim.crash.recording.trace import CHANGING, Call, Op, in_words
+from sim.crash.cut.differences import Comparison, Damage, Difference
+from sim.crash.recording.hazards import ADDING, Act, Hazard, Part, Place, Step, find_hazards
+from sim.crash.recording.trace import CHANGING, NAMING, Call, FileType, Op
 from sim.crash.recording.view import View
 from sim.crash.subjects.subject import Kind
+from sim.crash.wording import call_in_words
 
 
 @dataclass(slots=True, frozen=True)
 class Diagnosis:
-    mistake: str
-    """A key that is the same wherever the program makes this mistake."""
+    subject: str
+    """A key for what is at fault, such as the pattern of a file. It is the same wherever the program makes this mistake."""
     text: str
-    remedy: str
+    calls: tuple[Call, ...] = ()
+    """Those at fault."""
+    place: Place | None = None
+    """Where a sync may help."""
+    is_beyond_syncs: bool = False
+    """No sync in the run can help."""
 
 
 IN_RECOVERY = Diagnosis(
-    "recovery",
-    "The program recovers from the first cut, but not from a second one during that recovery.",
-    "Each step of the recovery must leave a folder that can be recovered.",
+    "/recovery", "The program recovers from the first cut, but not from a second one during that recovery.", is_beyond_syncs=True
 )
 
 
-def without_any_loss(view: View, kind: Kind) -> Diagnosis:
+def without_any_loss(view: View) -> Diagnosis:
     """Diagnose a failure in a folder that is exactly as the program saw it."""
     last = _change_before(view, view.calls_made)
-    moment = f"after {_noun(last)}" if last else "before its first change"
-    if kind is Kind.LOST:
-        remedy = "It has acknowledged something that it had not written yet, or its recovery drops what is there."
+    moment = f"after {call_in_words(last)}" if last else "before its first change"
+    text = f"The program fails even if nothing is lost, so a kill {moment} would do the same."
+    subject = view.history.patterns.of(last.source or last.name) if last else ""
+    return Diagnosis(subject, text, (last,) if last else (), is_beyond_syncs=True)
+
+
+def diagnose(difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[Place], float]) -> list[Diagnosis]:
+    """`kind`: what the check has found. `danger`: how likely a cut that reaches a place is to fail."""
+    view = comparison.view
+    hazards = list(_hazards_of(difference, view))
+    suspects = [one for one in hazards if comparison.has_kept_step(one) and not _is_for_another_client(one, view, kind)]
+    found = []
+    # Whatever this cut shows, a file needs its content before it gets its final name. Only a log is in use before its rename.
+    first = next((one for one in hazards if one.place.part is Part.RENAMED or one.call is None), None)
+    if first and first.place.part is Part.RENAMED and difference.key.damage is not Damage.GAP:
+        found.append(first)
+        suspects = [one for one in suspects if one.place.part is Part.NAME and one.change.time_us >= first.time_us]
+    for of_name in (False, True):
+        # Of equally dangerous steps the first is taken, because a sync before it also protects the later ones.
+        if alike := [one for one in suspects if (one.place.part is Part.NAME) == of_name]:
+            found.append(max(alike, key=lambda one: (danger(one.place), one.place.step.act not in ADDING, -one.time_us)))
+    return [_of_hazard(one, difference, view) for one in found] or [_of_interruption(difference, comparison)]
+
+
+def _hazards_of(difference: Difference, view: View) -> Iterator[Hazard]:
+    """Yields the hazards of the changes that are lost with a difference, also those whose step comes after the cut."""
+    history, lost = view.history, view.history.calls[difference.call]
+    for hazard in find_hazards(history.run, history.trace, only="" if lost.type == FileType.FOLDER else lost.file):
+        if lost.op not in NAMING:
+            is_lost = hazard.change.op not in NAMING and hazard.change.time_us >= lost.time_us
+        else:  # the content is lost with the name
+            is_lost = hazard.change.file == lost.file or (hazard.call is lost and hazard.place.part is Part.RENAMED)
+        sync = history.syncs[history.number_of(lost if lost.op not in NAMING else hazard.change)]
+        was_synced = (
+            sync is not None and sync.ended is not None and (sync.ended_us < hazard.time_us or sync.ended < view.position)
+        )
+        if is_lost and (hazard.call is lost or not was_synced):
+            yield hazard
+
+
+def _is_for_another_client(hazard: Hazard, view: View, kind: Kind) -> bool:
+    """An acknowledgement during a sync is usually that of another write, unless a write is lost."""
+    return hazard.call is None and kind in (Kind.NO_START, Kind.WRONG) and _was_syncing(hazard, view)
+
+
+def _was_syncing(hazard: Hazard, view: View) -> bool:
+    return view.is_syncing(view.history.number_of(hazard.change))
+
+
+def _of_hazard(hazard: Hazard, difference: Difference, view: View) -> Diagnosis:
+    change, step = hazard.change, hazard.call
+    if step is None:
+        what = "its folder" if change.op in NAMING else "it"
+        yet = " yet" if view.history.was_syncing(view.history.number_of(change), hazard.acknowledgement) else ""
+        text = f"{hazard.name} was {_participle(change)} before acknowledgement {hazard.acknowledgement:,}, "
+        text += f"but {what} was not synced{yet}."
+    elif hazard.place.part is not Part.RENAMED:
+        text = _overtaken(change, step)
+    elif step.op == Op.CREATE:
+        text = f"{hazard.name} was linked to {step.name} before its data was synced."
     else:
-        remedy = "No sync would help. Its files must be usable after each of its calls."
-    return Diagnosis("kill", f"The program fails even if nothing is lost, so a kill {moment} would do the same.", remedy)
+        what = "what is in it" if step.type == FileType.FOLDER else "its data"
+        text = f"{step.source} was renamed to {step.name} before {what} was synced."
+    return Diagnosis(difference.key.pattern, text, (change, step) if step else (change,), hazard.place)
 
 
-def diagnose(difference: Difference, view: View, survivors: Sequence[int], kind: Kind) -> Diagnosis:
-    """`survivors`: calls that have reached the disk. `kind`: what the check has found."""
-    name, call, damage = difference.name, view.history.calls[difference.call], difference.key.damage
-    file = view.names.get(name)
-    is_syncing = view.is_syncing(difference.call)
-    # With several clients, an acknowledgement during a sync is usually that of another write.
-    is_unrelated = is_syncing and (kind in (Kind.NO_START, Kind.WRONG) or (damage is Damage.ZEROS and kind is not Kind.LOST))
-    later = min((number for number in survivors if number > difference.call), default=None)
-
-    def diagnosis(mistake: str, text: str, remedy: str) -> Diagnosis:
-        return Diagnosis(f"{mistake} {difference.key.pattern}", text, remedy)
-
+def _of_interruption(difference: Difference, comparison: Comparison) -> Diagnosis:
+    """Diagnose a cut that has kept no step which could depend on the lost change."""
+    view, name, damage, subject = comparison.view, difference.name, difference.key.damage, difference.key.pattern
+    calls, file = view.history.calls, view.names.get(name)
+    lost = calls[difference.call]
     if damage is Damage.GAP:
-        old = view.history.calls[view.vacated[name]]
+        old = calls[view.vacated[name]]
         gone = "removed" if old.op == Op.REMOVE else f"renamed to {old.name}"
-        text = f"{name} was {gone} before its replacement took its name, and the cut came in between."
-        return diagnosis("gap", text, f"Rename the synced replacement directly onto {name}, which is atomic.")
-    if damage is Damage.RENAMED_EARLY and file and file.renamed is not None:
-        source = view.history.calls[file.renamed].source
-        text = f"{source} was renamed to {name} before its data was synced."
-        return diagnosis("renamed early", text, f"The missing call is an fsync of {source} before the rename.")
-    what, sync = _what_was_not_synced(difference, view)
-    if difference.acknowledgement is not None and not is_unrelated:
-        event = f"{name} was {_participle(call, name)} before acknowledgement {difference.acknowledgement:,}"
-        remedy = f"The missing call is {sync} before the acknowledgement."
-        if view.history.was_syncing(difference.call, difference.acknowledgement):
-            remedy += " A sync had begun, but the acknowledgement did not wait for it."
-            return diagnosis(f"unsynced {what}", f"{event}, but {what} yet.", remedy)
-        return diagnosis(f"unsynced {what}", f"{event}, but {what}.", remedy)
-    if file and file.emptied is not None and damage in (Damage.DATA, Damage.ZEROS) and call.op == Op.WRITE:
+        return Diagnosis(subject, f"{name} was {gone} before its replacement took its name, and the cut came in between.", (old,))
+    if file and file.emptied is not None and lost.op == Op.WRITE:
         text = f"{name} was truncated and then written again in place, and the cut came in between."
-        return diagnosis("in place", text, f"Write a new file, sync it, rename it onto {name}, and then sync the folder.")
-    if damage is Damage.ZEROS and (later is None or is_syncing):
+        return Diagnosis(subject, text, (calls[file.emptied],))
+    # The second of two writes in a row is no hazard, because most programs write a record in pieces. But it may be a commit mark.
+    later = [number for number in comparison.survivors if number > difference.call and calls[number].file == lost.file]
+    if later and lost.op == Op.WRITE:
+        place = Place(Part.DATA, view.history.patterns.of(lost.name), Step(Act.GO_ON))
+        return Diagnosis(subject, _overtaken(lost, calls[min(later)]), (lost, calls[min(later)]), place)
+    if damage is Damage.ZEROS:
         zeros = "ends in zeros" if difference.reaches_end else "has a range of zeros"
         text = f"{name} {zeros}, because its new size reached the disk before its data, and the program cannot cope with that."
-        remedy = "No sync can prevent such zeros. The recovery must treat zeros behind the last synced record like a short one."
-        return diagnosis("zeros", text, remedy)
-    if later is not None:
-        overtaker = view.history.calls[later]
-        text = f"{_capital(_noun(overtaker))} reached the disk, but {_noun(call)} before it did not."
-        return diagnosis("order", text, f"The missing call is {sync} between the two.")
+        return Diagnosis(subject, text, (lost,))
     before = _change_before(view, difference.call)
-    since = f" after {_noun(before)}, and" if before else ""
-    text = f"The program does not recover from a cut that comes{since} before {_noun(call)} is wholly on the disk."
-    return diagnosis(
-        "half done",
-        text,
-        f"No sync can keep {_noun(call)} from being interrupted. Make it atomic, or let the recovery accept that.",
-    )
+    since = f" after {call_in_words(before)}, and" if before else ""
+    text = f"The program does not recover from a cut that comes{since} before {call_in_words(lost)} is wholly on the disk."
+    return Diagnosis(subject, text, (lost,))
 
 
-def _what_was_not_synced(difference: Difference, view: View) -> tuple[str, str]:
-    """Returns a clause, and the sync that it asks for."""
-    call, file = view.history.calls[difference.call], view.names.get(difference.name)
-    if call.op in (Op.WRITE, Op.RESIZE):
-        return "it was not synced", f"an fsync of {difference.name}"
-    first_write = min((piece.call for piece in file.pieces), default=None) if file else None
-    if first_write is not None and _is_promised_with(first_write, difference, view):
-        return "neither it nor its folder was synced", f"an fsync of the file and of {in_words(call.folder)}"
-    return "its folder was not synced", f"an fsync of {in_words(call.folder)}"
+def share_a_mistake(some: Sequence[Diagnosis], others: Sequence[Diagnosis]) -> bool:
+    """Whether two failures come from the same file, or need a sync before the same step."""
+    return any(_is_same(one, other) for one in some for other in others)
 
 
-def _is_promised_with(write: int, difference: Difference, view: View) -> bool:
-    """Whether a write came before the change of a name, or at least before the acknowledgement that followed it."""
-    acknowledgement = view.history.acknowledgement_after(write, view.position)
-    return write < difference.call or (acknowledgement is not None and acknowledgement == difference.acknowledgement)
+def _is_same(one: Diagnosis, other: Diagnosis) -> bool:
+    if one.place is None or other.place is None:
+        # Without an experiment, nothing says that a sync mends an interruption of the same file, too.
+        return one.place is other.place and one.subject == other.subject
+    return one.place.step == other.place.step or one.subject == other.subject
 
 
-def _participle(call: Call, name: str) -> str:
-    if call.op == Op.RENAME and call.name == name:
+def _overtaken(change: Call, step: Call) -> str:
+    words = call_in_words(step)
+    return f"{words[0].upper()}{words[1:]} reached the disk, but {call_in_words(change)} before it did not."
+
+
+def _participle(call: Call) -> str:
+    if call.op == Op.RENAME:
         return "replaced" if call.replaces else f"renamed from {call.source}"
-    words = {Op.CREATE: "created", Op.WRITE: "written", Op.RESIZE: "resized", Op.REMOVE: "removed", Op.EXCHANGE: "replaced"}
-    return words.get(Op(call.op), "renamed")
-
-
-def _noun(call: Call) -> str:
-    if call.op in (Op.RENAME, Op.EXCHANGE):
-        return f"the rename of {call.source} to {call.name}"
-    if call.op == Op.WRITE:
-        return f"the write to {call.name} at byte {call.offset:,}"
-    words = {Op.CREATE: "creation", Op.REMOVE: "removal", Op.RESIZE: "resizing"}
-    return f"the {words[Op(call.op)]} of {call.name}"
+    words = {Op.CREATE: "created", Op.RESIZE: "resized", Op.REMOVE: "removed", Op.EXCHANGE: "replaced"}
+    return words.get(Op(call.op), "written")
 
 
 def _change_before(view: View, number: int) -> Call | None:
     return next((call for call in reversed(view.history.calls[:number]) if call.op in CHANGING), None)
-
-
-def _capital(text: str) -> str:
-    return text[0].upper() + text[1:]

@@ -9,7 +9,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -17,8 +17,9 @@ from sim.crash.cut.differences import Comparison, Damage, Difference, Key, one_o
 from sim.crash.cut.job import Outcome
 from sim.crash.cut.replay import Replay, Unmountable
 from sim.crash.explain import archive
-from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis, diagnose, without_any_loss
+from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis, diagnose, share_a_mistake, without_any_loss
 from sim.crash.explain.repair import repair
+from sim.crash.recording.hazards import Occurrence, Place, occurrences
 from sim.crash.recording.view import View
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
 from sim.crash.wording import count
@@ -28,8 +29,6 @@ MAX_INQUIRIES: Final = 8
 _SECONDS: Final = 60.0
 """After this time, no further experiment begins."""
 _SINGLE_REPAIRS: Final = 3
-_MAX_PARTS: Final = 3
-"""A failure that needs more kinds of repair has no cause that a sentence could name."""
 
 
 def patience_s(outcomes: Iterable[Outcome]) -> float:
@@ -45,7 +44,9 @@ class Suspicion:
         self.failed = self.passed = 0
         self.in_failed: Counter[Key] = Counter()
         self.in_passed: Counter[Key] = Counter()
+        self._reached: Counter[tuple[Place, bool]] = Counter()
         for outcome in outcomes:
+            self._reached.update((place, outcome.failed and outcome.second_cut is None) for place in outcome.reached)
             if outcome.failed and outcome.differences is not None and outcome.second_cut is None:
                 self.failed += 1
                 self.in_failed.update(_keys(outcome))
@@ -62,6 +63,11 @@ class Suspicion:
 
         return sorted(differences, key=rank, reverse=True)
 
+    def danger(self, place: Place) -> float:
+        """Returns the share of failures among the cuts that have reached a place, with one more failure for the cut at hand."""
+        failed = self._reached[place, True] + 1
+        return failed / (failed + self._reached[place, False])
+
     def in_words(self, key: Key) -> str:
         failed = f"in {self.in_failed[key]:,} of {count(self.failed, 'failed cut')}"
         return f"{failed}, and in {self.in_passed[key]:,} of {self.passed:,} that passed" if self.passed else failed
@@ -77,16 +83,20 @@ class Inquiry:
     """The kinds of differences that are at fault, or if that is not clear, all that the cut has."""
     diagnoses: tuple[Diagnosis, ...] = ()
     """Together they are the cause. Without any, the cause is not clear."""
+    reached: frozenset[Place] = frozenset()
+    """The places that are at fault, as far as the cut has reached them."""
+    occurrences: dict[int, Occurrence] = field(default_factory=dict)
+    """Of the calls at fault, by their time."""
     evidence: str = ""
     """What the experiments were, and how they ended."""
     archive: Path | None = None
     archive_doubt: str = ""
     """Why there is no archive, or why it may not show the failure."""
 
-    @property
-    def cause(self) -> tuple[str, ...]:
-        """What inquiries with the same result have in common."""
-        return tuple(sorted(one.mistake for one in self.diagnoses)) or (self.kind,)
+    def has_same_cause(self, other: Inquiry) -> bool:
+        if not self.diagnoses and not other.diagnoses:
+            return self.kind is other.kind
+        return share_a_mistake(self.diagnoses, other.diagnoses)
 
     def applies_to(self, outcome: Outcome) -> bool:
         """Whether a failed cut is so much like the examined one that it needs no experiments of its own."""
@@ -96,7 +106,7 @@ class Inquiry:
             return False
         if outcome.second_cut is not None or IN_RECOVERY in self.diagnoses:
             return outcome.second_cut is not None and IN_RECOVERY in self.diagnoses
-        if self.diagnoses and outcome.differences is None:
+        if self.diagnoses and (outcome.differences is None or not self.reached <= outcome.reached):
             return False
         return self.keys <= _keys(outcome) if self.diagnoses and self.keys else self.keys == _keys(outcome)
 
@@ -112,8 +122,8 @@ class FindCauses:
     subject: Subject
     folder: Path
     """Of the recording."""
-    out: Path
-    """Where the archives go."""
+    out: Path | None
+    """Where the archives go, if any are wanted."""
     failures: Sequence[Outcome]
     suspicion: Suspicion
     patience_s: float
@@ -130,26 +140,32 @@ class FindCauses:
                 if any(inquiry.applies_to(outcome) for inquiry in inquiries):
                     continue
                 inquiry = _Experiments(self, replay, outcome, deadline).inquiry()
-                if all(inquiry.cause != other.cause for other in inquiries):
-                    inquiry = self._with_archive(inquiry, replay, outcome)
+                if self.out and not any(inquiry.has_same_cause(other) for other in inquiries):
+                    inquiry = self._with_archive(inquiry, replay, outcome, self.out / f"cut-{inquiry.cut}.tar.gz")
                 inquiries.append(inquiry)
                 yield inquiry
 
-    def _with_archive(self, inquiry: Inquiry, replay: Replay, outcome: Outcome) -> Inquiry:
-        target = self.out / f"cut-{inquiry.cut}.tar.gz"
+    def _with_archive(self, inquiry: Inquiry, replay: Replay, outcome: Outcome, target: Path) -> Inquiry:
+        view = replay.view(outcome.cut)
         differences = self.suspicion.ranked(outcome.differences or ()) if outcome.second_cut is None else []
         doubt = archive.write(
             target,
             self.subject,
             replay,
             outcome,
-            cause=[f"{one.text} {one.remedy}" for one in inquiry.diagnoses],
-            guilty_calls=[one.call for one in differences if inquiry.diagnoses and one.key in inquiry.keys],
+            cause=[one.text for one in inquiry.diagnoses],
+            guilty_calls=[view.history.number_of(call) for one in inquiry.diagnoses for call in one.calls] if view else [],
             differences=differences,
             about=self.about,
             seconds=min(self.patience_s, 2 * self.subject.timeout) + 3,
         )
         return replace(inquiry, archive=target if target.exists() else None, archive_doubt=doubt)
+
+
+def _with_occurrences(inquiry: Inquiry, view: View) -> Inquiry:
+    guilty = {call.time_us for one in inquiry.diagnoses for call in one.calls}
+    found = {call.time_us: one for call, one in occurrences(view.history.trace) if call.time_us in guilty}
+    return replace(inquiry, occurrences=found)
 
 
 class _OutOfTime(Exception):
@@ -178,7 +194,7 @@ class _Experiments:
         if view is None:
             return replace(unclear, evidence="The recording does not have the program's calls up to this cut.")
         try:
-            return self._examine(view, unclear)
+            return _with_occurrences(self._examine(view, unclear), view)
         except _OutOfTime:
             return replace(unclear, evidence=f"The experiments were not over after {_SECONDS:g} s.")
         except (Unmountable, OSError) as error:
@@ -202,17 +218,19 @@ class _Experiments:
             is_all_known = not view.is_blind and not any(file.is_opaque for file in view.names.values())
             if is_all_known and self._is_whole_after_repair(view, known):
                 evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
-                return replace(unclear, diagnoses=(without_any_loss(view, self._finding.kind),), evidence=evidence)
+                return replace(unclear, diagnoses=(without_any_loss(view),), evidence=evidence)
             return replace(unclear, evidence="No repair helped. The trace does not show all changes, such as those through mmap.")
-        if len(guilty) > _MAX_PARTS:
-            return replace(
-                unclear, evidence=f"Cut {unclear.cut} passes only when {len(guilty)} kinds of differences are repaired."
-            )
-        examples = [one for one in suspects if one.key in guilty]
-        found = [diagnose(example, view, comparison.survivors, self._finding.kind) for example in examples]
-        diagnoses = {diagnosis.mistake: diagnosis for diagnosis in found}
-        evidence = f"To confirm this cause, the test repaired only this damage, and cut {unclear.cut} then passed."
-        return replace(unclear, diagnoses=tuple(diagnoses.values()), keys=frozenset(guilty), evidence=evidence)
+        diagnoses: dict[object, Diagnosis] = {}
+        for example in (one for one in suspects if one.key in guilty):
+            for diagnosis in diagnose(example, comparison, self._finding.kind, self._job.suspicion.danger):
+                diagnoses.setdefault(diagnosis.place or diagnosis.subject, diagnosis)
+        return replace(
+            unclear,
+            diagnoses=tuple(diagnoses.values()),
+            keys=frozenset(guilty),
+            reached=self._outcome.reached.intersection(diagnoses),
+            evidence=f"Cut {unclear.cut} passed when the test repaired only this damage.",
+        )
 
     def _smallest_repair(self, view: View, differences: Sequence[Difference], keys: Sequence[Key]) -> list[Key] | None:
         """`keys`: the most suspicious is first. Returns None if not even all repairs together help."""

@@ -9,10 +9,12 @@ from pathlib import Path
 from typing import Final
 
 from sim.crash import machine
-from sim.crash.record.observer import observed
+from sim.crash.record.added_syncs import Additions, Proposal
+from sim.crash.record.observer import Interventions, observed
+from sim.crash.record.plan import Plan
 from sim.crash.recording import recorded_run
 from sim.crash.recording.recorded_run import RecordedRun, copy_config
-from sim.crash.recording.trace import CHANGING, WRITTEN, Op, Trace
+from sim.crash.recording.trace import CHANGING, WRITTEN, Op, Trace, load_trace
 from sim.crash.subjects.subject import CONFIG, DATA, PLACE, CrashTestError, Session, Subject
 from sim.local import sandbox
 from sim.local.recorded_disk.device import Device, device
@@ -24,8 +26,6 @@ from sim.local.recorded_disk.recording import Log
 FLUSH_S: Final = 0.01
 """How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under
 way would mostly win that race on a fast disk."""
-FIRST_WRITE_S: Final = 0.003
-"""How long the first write of a sync takes while the kernel is provoked, so that a commit can begin before that write ends."""
 
 
 class ProgramTraces(CrashTestError):
@@ -34,7 +34,7 @@ class ProgramTraces(CrashTestError):
 
 @dataclass(slots=True, frozen=True, kw_only=True)
 class Record:
-    """Records a run into a folder. Yields the `RecordedRun`."""
+    """Records a run into a folder. Yields the `RecordedRun`, and the `Additions` if there are any."""
 
     subject: Subject
     folder: Path
@@ -43,7 +43,8 @@ class Record:
     seed: int
     file_system: FileSystem
     write_back: bool
-    """Whether to provoke the kernel while the subject runs."""
+    """Whether to provoke the kernel while the subject runs. The first run must then be in the folder above."""
+    proposal: Proposal | None
     first_cut: int
     cut_step: int
     not_traced: str
@@ -52,15 +53,14 @@ class Record:
     def __call__(self) -> Iterator[object]:
         CONFIG.mkdir()
         sandbox.give(CONFIG)
-        first_write_s = FIRST_WRITE_S if self.write_back else 0
-        with device(PLACE, self.size, FLUSH_S, file_system=self.file_system, first_write_s=first_write_s) as disk:
+        with device(PLACE, self.size, FLUSH_S, file_system=self.file_system) as disk:
             self._prepare(disk)
             with disk.mounted(record=True):
-                run = self._record(disk)
+                run, additions = self._record(disk)
                 if run.can_be_judged():
                     self.subject.control(run)
         run.save(self.folder)
-        yield run
+        yield run, additions
 
     def _prepare(self, disk: Device) -> None:
         with disk.mounted(record=False):
@@ -75,9 +75,14 @@ class Record:
                 disk.wait_for_release()
                 copy_sparse(before.fileno(), disk.image)
 
-    def _record(self, disk: Device) -> RecordedRun:
+    def _plan(self) -> Plan:
+        first = self.folder.parent
+        return Plan(recorded_run.load(first)[0], load_trace(first) or Trace())
+
+    def _record(self, disk: Device) -> tuple[RecordedRun, Additions | None]:
+        interventions = Interventions(self._plan() if self.write_back else None, self.proposal)
         written = self.folder / WRITTEN
-        with observed(disk, seed=self.seed, provoke=self.write_back, written=written, not_traced=self.not_traced) as observer:
+        with observed(disk, seed=self.seed, interventions=interventions, written=written, not_traced=self.not_traced) as observer:
             try:
                 run = self.subject.record(Session(self.seconds, self.seed, disk.position, observer))
             except CrashTestError:
@@ -97,7 +102,7 @@ class Record:
             self._keep(observations.trace, run, Log(log))
         else:
             run.notes.append(f"no cause can be named, and fewer states are provoked, because {observer.not_traced}")
-        return run
+        return run, observations.additions
 
     def _keep(self, trace: Trace, run: RecordedRun, log: Log) -> None:
         if self.subject.syncs_before_first_cut:

@@ -23,10 +23,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from sim.crash.record import ptrace
-from sim.crash.record.provoker import Provoker
+from sim.crash.record.added_syncs import Additions, Proposal, SyncAdder
+from sim.crash.record.plan import Plan
+from sim.crash.record.provoker import Kernel, Provoker
 from sim.crash.record.tracer import Tracer
 from sim.crash.recording.recorded_run import DirtyFiles, KernelActivity
-from sim.crash.recording.trace import Printed, Trace
+from sim.crash.recording.trace import CHANGING, Call, Printed, Trace
 from sim.crash.subjects.subject import DATA, CrashTestError
 from sim.local.process import die_with
 from sim.local.recorded_disk import page_cache
@@ -44,18 +46,30 @@ class Observations:
     printed: list[Printed]
     program_traces: bool
     """The program has tried to trace its own processes, which it cannot while it is traced itself."""
+    additions: Additions | None = None
+
+
+@dataclass(slots=True, frozen=True)
+class Interventions:
+    """What is done to a run, besides watching it."""
+
+    plan: Plan | None
+    """For provoking the kernel."""
+    proposal: Proposal | None
 
 
 class _Child:
     """`written`: the file for the data of the program's writes."""
 
-    def __init__(self, disk: Device, seed: int, provoke: bool, written: Path, paused_s: c_double) -> None:
+    def __init__(self, disk: Device, seed: int, interventions: Interventions, written: Path, paused_s: c_double) -> None:
         self._disk = disk
-        self._provoke = provoke
+        self._proposal = interventions.proposal
         self._written = written
         root = os.open(disk.folder, os.O_RDONLY | os.O_DIRECTORY)
         self._activity = KernelActivity(shows_dirty_pages=page_cache.shows_dirty_pages(root))
-        self._provoker = Provoker(disk, root, seed, self._activity, paused_s)
+        self._kernel = Kernel(disk, root, seed)
+        self._provoker = Provoker(self._kernel, interventions.plan, self._activity, paused_s) if interventions.plan else None
+        self._adder: SyncAdder | None = None
         self._tracer: Tracer | None = None
 
     def serve(self, worker: Connection) -> None:
@@ -71,7 +85,8 @@ class _Child:
         if self._tracer is None:
             worker.send(Observations(self._activity, None, [], program_traces=False))
         else:
-            worker.send(Observations(self._activity, self._tracer.trace(), self._tracer.printed, self._tracer.program_traces))
+            tracer, additions = self._tracer, self._adder.additions if self._adder else None
+            worker.send(Observations(self._activity, tracer.trace(), tracer.printed, tracer.program_traces, additions))
 
     def _trace(self, pid: int, worker: Connection) -> None:
         with _ends_process_on_error():
@@ -79,9 +94,34 @@ class _Child:
                 worker.send(False)
                 return
             with open(self._written, "wb") as written:
-                self._tracer = Tracer(DATA, self._disk.position, written, self._provoker if self._provoke else None)
+                tracer = Tracer(DATA, self._disk.position, written, listener=self)
+                if self._provoker:
+                    self._provoker.start(tracer.existing())
+                if self._proposal:
+                    self._adder = SyncAdder(self._proposal, tracer.existing(), tracer.sync)
+                if self._provoker or self._adder:
+                    tracer.interceptor = self._before
+                self._tracer = tracer
                 worker.send(True)
-                ptrace.follow(self._tracer.before_call)
+                ptrace.follow(tracer.before_call)
+
+    # To the provoker, an added sync must look like the program's own, so the adder is first before a call and last after it.
+
+    def _before(self, thread: int, call: Call | None) -> None:
+        if self._adder:
+            self._adder.before(thread, call)
+        if self._provoker and call and call.op in CHANGING:
+            self._provoker.before(call)
+
+    def before_sync(self, call: Call) -> None:
+        if self._provoker:
+            self._provoker.before_sync(call)
+
+    def after(self, call: Call) -> None:
+        if self._provoker:
+            self._provoker.after(call)
+        if self._adder:
+            self._adder.after(call)
 
     def _watch_until_message(self, worker: Connection) -> int | None:
         pause_s = 0.0
@@ -89,20 +129,22 @@ class _Child:
             began = time.thread_time()
             dirty = self._look()
             # With many files, looking must not take the CPU from the program.
-            pause_s = max(_STEP_S if self._provoke else _QUIET_STEP_S, 3 * (time.thread_time() - began))
-            if self._provoke:
-                self._provoker.random_step(dirty)
+            pause_s = max(_STEP_S if self._provoker else _QUIET_STEP_S, 3 * (time.thread_time() - began))
+            if self._provoker:
+                self._provoker.random_step(dirty, is_traced=self._tracer is not None and not self._tracer.is_full())
         message: int | None = worker.recv()
         return message
 
     def _after_run(self) -> None:
         """The journal's timer is the shorter one, so names and sizes reach the disk before the data."""
         self._look()
-        self._activity.idle += self._provoker.commit()
-        written = [position for _ in range(_IDLE_WRITE_BACKS) for position in self._provoker.write_back(self._look())]
+        self._activity.idle += self._kernel.commit()
+        if self._provoker:
+            self._provoker.after_run()
+        written = [position for _ in range(_IDLE_WRITE_BACKS) for position in self._kernel.write_back_some(self._look())]
         if written:
             self._look()
-            self._activity.idle += written + self._provoker.commit()
+            self._activity.idle += written + self._kernel.commit()
 
     def _look(self) -> list[str]:
         """Note the dirty files, and return their names."""
@@ -160,8 +202,8 @@ class Observer:
 
 
 @contextlib.contextmanager
-def observed(disk: Device, *, seed: int, provoke: bool, written: Path, not_traced: str) -> Iterator[Observer]:
-    """Watch the mounted disk, and with `provoke` also write back and commit."""
+def observed(disk: Device, *, seed: int, interventions: Interventions, written: Path, not_traced: str) -> Iterator[Observer]:
+    """Watch the mounted disk."""
     ours, theirs = Pipe()
     paused_s = c_double.from_buffer(mmap.mmap(-1, 8))  # both processes see it
     parent = os.getpid()
@@ -169,7 +211,7 @@ def observed(disk: Device, *, seed: int, provoke: bool, written: Path, not_trace
     if child == 0:
         with _ends_process_on_error():
             die_with(parent)
-            _Child(disk, seed, provoke, written, paused_s).serve(theirs)
+            _Child(disk, seed, interventions, written, paused_s).serve(theirs)
         os._exit(0)
     theirs.close()
     try:

@@ -56,6 +56,9 @@ class Tracer:
         self._trace.calls = [call for call in self._trace.calls if call.op]
         return self._trace
 
+    def is_full(self) -> bool:
+        return self._trace.complete_until is not None
+
     def existing(self) -> list[Call]:
         """Returns a creation for each name that was there at the start."""
         return self._trace.before

@@ -6,6 +6,7 @@ import json
 import mmap
 import shutil
 from bisect import bisect_right
+from collections.abc import Hashable
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from pathlib import Path
@@ -62,6 +63,10 @@ class Provocation(StrEnum):
     """To commit its journal right after the call."""
     SIZE_FIRST = "size first"
     """To commit while the data of an append is on its way to the disk."""
+    OVERTAKE = "overtake"
+    """To make the call durable while the data of an earlier one is only in memory."""
+    START_FIRST = "start first"
+    """To write the first page of an append, and to commit before the other pages."""
     END_FIRST = "end first"
     """To write the last page of an append, and to commit before the other pages."""
 
@@ -188,6 +193,8 @@ class NumberedCut:
     seed: int
     cut: Cut
     aim: str
+    features: frozenset[Hashable] = frozenset()
+    """What it has in common with cuts at the same place of another run."""
 
     def rng(self) -> Random:
         """Returns the random numbers that decide which parts survive."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from sim.crash.recording.hazards import Hazard, find_hazards
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.recording.trace import WRITTEN, Call, FileType, Op, Patterns, Trace
 
@@ -66,6 +68,21 @@ class History:
         self._written = folder / WRITTEN
         acknowledged = (write for write in run.writes if write.acknowledged is not None)
         self._acknowledgements = sorted(acknowledged, key=lambda write: write.acknowledged_us)
+
+    @cached_property
+    def hazards(self) -> dict[str, list[Hazard]]:
+        """By the identity of the file whose change is not synced."""
+        by_file: dict[str, list[Hazard]] = {}
+        for hazard in find_hazards(self.run, self.trace):
+            by_file.setdefault(hazard.change.file, []).append(hazard)
+        return by_file
+
+    @cached_property
+    def _numbers(self) -> dict[int, int]:
+        return {id(call): number for number, call in enumerate(self.calls)}
+
+    def number_of(self, call: Call) -> int:
+        return self._numbers[id(call)]
 
     def acknowledgement_after(self, call: int, position: int) -> int | None:
         """Returns the number, counted from 1, of the first acknowledgement after a call, if that came before a cut."""

@@ -1,4 +1,4 @@
-"""Describes the failed cuts of a crash test, and groups them by their causes."""
+"""Describes the failed cuts of a crash test, and saves the disks of some."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from sim.crash.explain.inquiry import Inquiry, Suspicion
 from sim.crash.explain.timeline import timeline, unsynced_files
 from sim.crash.recording import recorded_run
 from sim.crash.recording.trace import load_trace
+from sim.crash.report.causes import causes_of, inquiry_for
 from sim.crash.report.result import CrashCause, CrashFailure
 from sim.crash.report.verdict import Evidence, TriedRun
 from sim.local.recorded_disk.images import Images, copy_sparse
@@ -28,7 +29,7 @@ def failures_and_causes(evidence: Evidence, words: Sequence[object]) -> tuple[li
     """`words`: the options that repeat the test. Raises OSError."""
     failed = [(outcome, run) for run in evidence.runs for outcome in run.outcomes if outcome.failed]
     failed.sort(key=lambda pair: pair[0].cut.number)
-    causes = _causes([outcome for outcome, _ in failed], evidence)
+    causes = causes_of([outcome for outcome, _ in failed], evidence)
     examples = {cause.example for cause in causes}
     suspicion = Suspicion(evidence.outcomes())
     log_of, trace_of = cache(lambda folder: recorded_run.load(folder)[1]), cache(load_trace)
@@ -51,51 +52,18 @@ def failures_and_causes(evidence: Evidence, words: Sequence[object]) -> tuple[li
         if finding.kind not in kinds or cut.number in examples:
             kinds.add(finding.kind)
             image = evidence.folder / f"cut-{cut.number}.img"
-            _save_image(run, log, outcome, image)
+            if not image.exists():
+                _save_image(run, log, outcome, image)
             around = timeline(run.recorded, log, cut, trace_of(run.folder))
             failure = replace(failure, surroundings=tuple(around), image=image)
         failures.append(failure)
     return failures, causes
 
 
-def _inquiry_for(outcome: Outcome, inquiries: Sequence[Inquiry]) -> Inquiry | None:
-    """A cut's own experiments count most, and then a clear cause."""
-    fitting = [inquiry for inquiry in inquiries if inquiry.applies_to(outcome)]
-    return max(fitting, key=lambda inquiry: (inquiry.cut == outcome.cut.number, bool(inquiry.diagnoses)), default=None)
-
-
-def _causes(failed: Sequence[Outcome], evidence: Evidence) -> list[CrashCause]:
-    groups: dict[tuple[str, ...], list[int]] = {}
-    for outcome in failed:
-        assert outcome.finding is not None
-        inquiry = _inquiry_for(outcome, evidence.inquiries)
-        groups.setdefault(inquiry.cause if inquiry else (outcome.finding.kind,), []).append(outcome.cut.number)
-    causes = []
-    for key, cuts in groups.items():
-        first = next((inquiry for inquiry in evidence.inquiries if inquiry.cause == key), None)
-        if first is None:
-            why = "the test was interrupted" if evidence.interrupted else "only the first few failures are"
-            evidence_text = f"They were not examined, because {why}. The command below examines this one."
-            causes.append(CrashCause(text="", remedy="", evidence=evidence_text, cuts=tuple(cuts), example=cuts[0]))
-            continue
-        cause = CrashCause(
-            text=" ".join(one.text for one in first.diagnoses),
-            remedy=" ".join(dict.fromkeys(one.remedy for one in first.diagnoses)),
-            evidence=first.evidence,
-            cuts=tuple(cuts),
-            example=first.cut,
-            archive=first.archive and evidence.folder / first.archive.name,
-            archive_doubt=first.archive_doubt,
-            parts=tuple((one.text, one.remedy) for one in first.diagnoses),
-        )
-        causes.append(cause)
-    return sorted(causes, key=lambda cause: not cause.text)
-
-
 def _differences(outcome: Outcome, inquiries: Sequence[Inquiry], suspicion: Suspicion) -> tuple[str, ...] | None:
     if outcome.differences is None or outcome.second_cut is not None:
         return None
-    inquiry = _inquiry_for(outcome, inquiries)
+    inquiry = inquiry_for(outcome, inquiries)
     guilty = inquiry.keys if inquiry and inquiry.diagnoses else frozenset()
     ranked = sorted(suspicion.ranked(outcome.differences), key=lambda difference: difference.key not in guilty)
     lines = [f"{one} [{suspicion.in_words(one.key)}]" for one in ranked[:_DIFFERENCES]]

@@ -70,6 +70,7 @@ class CrashCause:
     text: str
     """The cause in a sentence or two. It is empty if the evidence is not clear."""
     remedy: str
+    """The syncs that the program lacks. It is empty unless they are confirmed."""
     evidence: str
     cuts: tuple[int, ...]
     example: int
@@ -79,16 +80,16 @@ class CrashCause:
     archive_doubt: str = ""
     """Why there is no archive, or why it may not show the failure."""
     parts: tuple[tuple[str, str], ...] = ()
-    """`text` and `remedy` as pairs, one for each thing that the cut has damaged."""
+    """`text` and `remedy` as a pair, if the cause is clear."""
+    confirmed: bool = False
+    """The program has run again with the remedy, and has passed."""
+    source_lines: tuple[str, ...] = ()
+    """Where the program makes the calls at fault, and where the syncs belong."""
 
     def lines(self, title: str, example: CrashFailure) -> Iterator[str]:
-        if len(self.parts) > 1:  # run together, their remedies would seem to contradict each other
-            yield f"{title}: This cut failed for {len(self.parts)} reasons, which may also appear as causes of their own."
-            for number, (text, remedy) in enumerate(self.parts, 1):
-                yield from (f"  {number}. {text}", f"     {remedy}")
-        else:
-            yield f"{title}: {self.text or 'The evidence does not show why these cuts failed.'}"
-            yield from [f"  {self.remedy}"] if self.remedy else []
+        yield f"{title}: {self.text or 'The evidence does not show why these cuts failed.'}"
+        yield from [f"  {self.remedy}"] if self.remedy else []
+        yield from (f"    {line}" for line in self.source_lines)
         yield from [f"  {self.evidence}"] if self.evidence else []
         if len(self.cuts) > 1:
             yield f"  {count(len(self.cuts), 'cut')} failed in this way: {listed([str(cut) for cut in self.cuts], _LISTED_CUTS)}."
@@ -135,6 +136,8 @@ class CrashResult(Assertable):
     states: int | None = None
     """How many crash states the recorded runs have. None for an older recording, whose cuts are drawn at random."""
     causes: tuple[CrashCause, ...] = ()
+    unreached: tuple[str, ...] = ()
+    """After a pass: the places at which the program went on before a change was synced, and at which no cut has lost it."""
 
     def _explain(self) -> str:
         return f"{self.summary}; see {self.folder}"

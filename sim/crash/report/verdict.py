@@ -10,16 +10,19 @@ from typing import Any, Final
 
 from sim.crash.cut import second_cut
 from sim.crash.cut.job import Outcome
+from sim.crash.explain.advice import Advice
 from sim.crash.explain.inquiry import Inquiry
+from sim.crash.recording.hazards import ADDING, Hazard, Part, Place
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.report import validity
-from sim.crash.report.result import CrashCause, CrashFailure, CrashResult
+from sim.crash.report.result import RESULT, CrashCause, CrashFailure, CrashResult
 from sim.crash.subjects.subject import Finding, Kind
-from sim.crash.wording import NOT_CHECKED, count
+from sim.crash.wording import NOT_CHECKED, call_in_words, count, step_in_words
 from sim.local.recorded_disk.file_systems import FileSystem
 
 MAX_HANGS: Final = 2
 """The test ends when so many cuts have taken the whole timeout."""
+_LISTED_PLACES: Final = 5
 _KINDS: Final = {
     Kind.LOST: "an acknowledged write was lost",
     Kind.NO_START: "the program did not start again",
@@ -39,6 +42,8 @@ class TriedRun:
     outcomes: list[Outcome] = field(default_factory=list)
     states: int | None = None
     """How many crash states it has, unless its cuts are drawn at random."""
+    hazards: dict[Place, Hazard] = field(default_factory=dict)
+    """One for each place."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -52,6 +57,7 @@ class Evidence:
     system: dict[str, Any]
     runs: list[TriedRun] = field(default_factory=list)
     inquiries: list[Inquiry] = field(default_factory=list)
+    advice: Advice = field(default_factory=lambda: Advice("the test ended before it could try any"))
     obstacle: str = ""
     """Why the test could not go on."""
     interrupted: bool = False
@@ -89,6 +95,11 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure], causes: Sequen
         summary = f"PASSED: nothing was wrong; {_coverage(evidence)}"
     passed = not failures and not void
     notes = list(dict.fromkeys(_notes(evidence, failures)))  # the two runs may have the same
+    unreached = _unreached(evidence) if passed else []
+    if unreached:
+        notes.append(_unreached_note(unreached))
+    if evidence.advice.missing_tool and not any(cause.source_lines for cause in causes):
+        notes.append(f"to see the lines of source code at fault, install {evidence.advice.missing_tool}")
     if passed:
         notes.append(evidence.file_system.hides())
     return CrashResult(
@@ -112,7 +123,25 @@ def verdict(evidence: Evidence, failures: Sequence[CrashFailure], causes: Sequen
         acknowledged_bytes=sum(sum(validity.value_sizes(run.recorded)) for run in evidence.runs),
         states=evidence.states(),
         causes=tuple(causes),
+        unreached=tuple(unreached),
     )
+
+
+def _unreached(evidence: Evidence) -> list[str]:
+    """Unsynced data comes first. Appends and creations are left out as steps, because nearly all programs take them."""
+    reached = {place for outcome in evidence.judged() for place in outcome.reached}
+    hazards = {place: hazard for run in evidence.runs for place, hazard in run.hazards.items()}
+    left = [hazard for place, hazard in hazards.items() if place not in reached and place.step.act not in ADDING]
+    left.sort(key=lambda hazard: hazard.place.part is Part.NAME)
+    return [f"{call_in_words(hazard.change)} was not synced before {step_in_words(hazard)}" for hazard in left]
+
+
+def _unreached_note(unreached: Sequence[str]) -> str:
+    lines = [f"  {place}" for place in unreached[:_LISTED_PLACES]]
+    if len(unreached) > _LISTED_PLACES:
+        lines.append(f"  and {len(unreached) - _LISTED_PLACES:,} more, which {RESULT} lists")
+    text = f"{count(len(unreached), 'place')} that no cut reached. Each is a fault only if the later step depends on the earlier:"
+    return "\n".join([NOT_CHECKED + text, *lines])
 
 
 def _failure_summary(evidence: Evidence, failures: Sequence[CrashFailure]) -> str:

@@ -16,6 +16,7 @@ from typing import Final
 from sim.installation import module_command
 from sim.local.recorded_disk.file_systems import DEFAULT, FileSystem, why_refused
 from sim.local.recorded_disk.images import punch_zeros
+from sim.local.recorded_disk.recorder import DELAY_NEXT_WRITE
 from sim.local.system_calls import Loop, loop_device, memory_file, private_mounts, unmount
 
 SIZE: Final = 16 << 20
@@ -49,7 +50,9 @@ def mkfs(file_system: FileSystem, fuse: bool = True) -> str:
 class Device:
     """The disk. `content`: all its bytes, which may be changed while it is not mounted. `folder`: where it is mounted."""
 
-    def __init__(self, image: int, log: int, recorded: Loop, direct: Loop, folder: Path, file_system: FileSystem) -> None:
+    def __init__(
+        self, image: int, log: int, recorded: Loop, direct: Loop, folder: Path, file_system: FileSystem, recorder_pid: int
+    ) -> None:
         """`image`: file with the content of the disk. `log`: file with the recording. `recorded`: a loop device whose writes go
         through the recorder. `direct`: a loop device on `image` itself, without a recording."""
         self.image = image
@@ -59,6 +62,11 @@ class Device:
         self._log = log
         self._recorded = recorded
         self._direct = direct
+        self._recorder_pid = recorder_pid
+
+    def delay_next_write(self) -> None:
+        """Let the next recorded write take as long as on a busy hard disk, so that something else can begin before it ends."""
+        os.kill(self._recorder_pid, DELAY_NEXT_WRITE)
 
     def position(self) -> int:
         """Returns the size of the recording in bytes. All writes that the file system has finished so far are before this
@@ -101,12 +109,10 @@ def wait_for_release(disk: str) -> None:
 
 
 @contextlib.contextmanager
-def device(
-    folder: Path, size: int = SIZE, flush_s: float = 0, *, file_system: FileSystem = DEFAULT, first_write_s: float = 0
-) -> Iterator[Device]:
+def device(folder: Path, size: int = SIZE, flush_s: float = 0, *, file_system: FileSystem = DEFAULT) -> Iterator[Device]:
     """Make a disk with an empty file system. `folder`: an empty folder for mount points. `size`: in bytes; only what is written
-    takes memory. `flush_s`: how long a recorded flush takes, and `first_write_s` each of the first writes after it. The calling
-    process gets a mount namespace of its own. Raises Unsupported, OSError."""
+    takes memory. `flush_s`: how long a recorded flush takes. The calling process gets a mount namespace of its own. Raises
+    Unsupported, OSError."""
     program = mkfs(file_system)
     try:
         private_mounts()
@@ -123,7 +129,7 @@ def device(
         stack.callback(os.close, log)
         os.ftruncate(image, size)
         _format(program, file_system, image)
-        arguments = [image, log, disk, flush_s, first_write_s]
+        arguments = [image, log, disk, flush_s]
         command = [*module_command("sim.local.recorded_disk.recorder"), *map(str, arguments)]
         recorder = subprocess.Popen(command, pass_fds=[image, log])
         stack.callback(recorder.wait)
@@ -136,7 +142,7 @@ def device(
         direct = stack.enter_context(loop_device(f"/proc/self/fd/{image}"))
         if file_system != DEFAULT:
             _try_mount(file_system, direct, mounts)
-        yield Device(image, log, recorded, direct, mounts, file_system)
+        yield Device(image, log, recorded, direct, mounts, file_system, recorder.pid)
 
 
 def _format(program: str, file_system: FileSystem, image: int) -> None:

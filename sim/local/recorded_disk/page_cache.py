@@ -8,7 +8,7 @@ import mmap
 import os
 import stat
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -70,21 +70,27 @@ def dirty_files(folder: Path) -> dict[str, int]:
     return found
 
 
-def write_back(path: Path, rng: Random) -> bool:
-    """Send a few random dirty pages of a file to the disk, without a flush, as the kernel may at any time. Returns whether that
-    was possible."""
+def write_back_some(path: Path, rng: Random, has_written: Callable[[], bool]) -> bool:
+    """Send a few random dirty pages of a file to the disk, without a flush, as the kernel may at any time. Returns whether it had
+    any. `has_written`: whether the disk has got something."""
     with contextlib.suppress(OSError), _opened(path) as file:
         status = os.fstat(file)
-        if stat.S_ISREG(status.st_mode) and status.st_size:
-            first = _random_dirty_page(file, -(-status.st_size // PAGE), rng)
-            return _send(file, first * PAGE, rng.choice((1, 1, 2, 8)) * PAGE, _WRITE | _WAIT)
+        total = -(-status.st_size // PAGE) if stat.S_ISREG(status.st_mode) else 0
+        page, pages = _random_dirty_page(file, total, rng), rng.choice((1, 1, 2, 8))
+        # If the kernel does not tell which pages are dirty, the range grows until it has met one.
+        while total and _send(file, page // pages * pages * PAGE, pages * PAGE, _WRITE | _WAIT):
+            if has_written():
+                return True
+            if pages >= total:
+                break
+            pages *= 2
     return False
 
 
-def write_back_last_page(path: Path) -> None:
-    """Send the last page of a file to the disk, without a flush, and before the dirty pages in front of it."""
+def write_back(path: Path, offset: int, size: int) -> None:
+    """Send the dirty pages that hold a range of a file to the disk, without a flush."""
     with contextlib.suppress(OSError), _opened(path) as file:
-        _send(file, (os.fstat(file).st_size - 1) // PAGE * PAGE, PAGE, _WRITE | _WAIT)
+        _send(file, offset, size, _WRITE | _WAIT)
 
 
 def begin_write_back(path: Path) -> None:

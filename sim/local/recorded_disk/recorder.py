@@ -37,8 +37,9 @@ _WRITE_HEAD: Final = _REQUEST.size + 40
 _ATTRIBUTES: Final = struct.Struct("<QIIQQQQQQIIIIIIIIII")
 _INIT_REPLY: Final = struct.Struct("<IIIIHHIIHHI28x")
 
-_SLOW_WRITES: Final = 2
-"""The first write after a flush is often a write-back that has waited for it, and only the second is the program's."""
+DELAY_NEXT_WRITE: Final = signal.SIGUSR1
+_DELAY_S: Final = 0.025
+"""After that signal, the next write takes this long."""
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of one read or write."""
 _ASYNC_READ, _BIG_WRITES, _ASYNC_DIRECT_IO, _MAX_PAGES = 1 << 0, 1 << 5, 1 << 15, 1 << 22
@@ -53,12 +54,9 @@ def mount_file(device: int, file: str) -> None:
 
 class Recorder:
     """Answers the kernel's messages about the file. `image`: file with the content of the disk. `log`: file, opened for
-    appending, that receives every write and flush. `flush_s`: how long a flush takes. `first_write_s`: how long each of
-    the first writes after a flush takes."""
+    appending, that receives every write and flush. `flush_s`: how long a flush takes."""
 
-    def __init__(self, image: int, log: int, flush_s: float = 0, first_write_s: float = 0) -> None:
-        self._first_write_s = first_write_s
-        self._slow_writes_left = _SLOW_WRITES
+    def __init__(self, image: int, log: int, flush_s: float = 0) -> None:
         self._flush_s = flush_s
         self._image = image
         self._log = log
@@ -115,9 +113,8 @@ class Recorder:
     def _write(self, message: bytes) -> bytes:
         _, offset, size = _TRANSFER.unpack_from(message, _REQUEST.size)
         data = memoryview(message)[_WRITE_HEAD : _WRITE_HEAD + size]
-        if self._slow_writes_left and self._first_write_s:
-            self._slow_writes_left -= 1
-            time.sleep(self._first_write_s)
+        if signal.sigtimedwait([DELAY_NEXT_WRITE], 0):
+            time.sleep(_DELAY_S)
         self._record(offset, data)
         os.pwrite(self._image, data, offset)
         return struct.pack("<II", size, 0)
@@ -126,14 +123,14 @@ class Recorder:
         if self._flush_s:
             time.sleep(self._flush_s)  # first: what is acknowledged meanwhile must stand before the flush
         os.write(self._log, FLUSH)
-        self._slow_writes_left = _SLOW_WRITES
         return b""
 
 
-def main(image: int, log: int, file: str, flush_s: float, first_write_s: float) -> None:
+def main(image: int, log: int, file: str, flush_s: float) -> None:
     """Mount the disk on the path `file`, which must be a file, and serve it until it is unmounted."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [DELAY_NEXT_WRITE])
     device = os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
     try:
         mount_file(device, file)
@@ -143,8 +140,8 @@ def main(image: int, log: int, file: str, flush_s: float, first_write_s: float) 
     # end.
     private_mounts(for_good=True)
     unmount(file)
-    Recorder(image, log, flush_s, first_write_s).serve(device)
+    Recorder(image, log, flush_s).serve(device)
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], float(sys.argv[4]), float(sys.argv[5]))
+    main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], float(sys.argv[4]))
