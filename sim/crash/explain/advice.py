@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from sim.crash.explain.diagnosis import Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import ANY, AddedSync, Additions, covers, covers_step
 from sim.crash.recording.hazards import Act, Occurrence, Part, Place, Step
@@ -15,7 +16,8 @@ from sim.crash.recording.trace import NAMING, in_words, pattern
 from sim.crash.wording import count, listed, step_in_words
 
 MAX_TRIALS: Final = 5
-_NAMED: Final = 6
+_NAMED: Final = 4
+"""A recipe lists at most so many kinds of files one by one."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -38,6 +40,8 @@ class Advice:
     syncs: dict[Place, list[AddedSync]] = field(default_factory=dict)
     """With all of these the program has passed."""
     passed_cuts: int = 0
+    diagnoses: list[Diagnosis] = field(default_factory=list)
+    """Of the trials that have failed."""
     lines: dict[Place | Occurrence, list[str]] = field(default_factory=dict)
     missing_tool: str = ""
 
@@ -60,8 +64,9 @@ def find_advice(
             _conclude(advice, places, trial)
             return
         advice.doubt = "the program still failed when the test made the syncs that it seemed to lack"
-        if texts := [one.text for inquiry in trial.inquiries for one in inquiry.diagnoses]:
-            advice.doubt += f". The cause was then: {texts[0].removesuffix('.')}"
+        if diagnoses := [one for inquiry in trial.inquiries for one in inquiry.diagnoses]:
+            advice.doubt += f". That failure had this cause: {diagnoses[0].text.removesuffix('.')}"
+            advice.diagnoses += diagnoses
         more = _extended(places, _places(trial.inquiries, prints))
         if more == places:
             return
@@ -131,15 +136,16 @@ def _targets(syncs: Sequence[AddedSync]) -> list[str]:
     if renamed := next((sync.hazard for sync in syncs if sync.proposed.part is Part.RENAMED), None):
         assert renamed.call is not None
         source = renamed.call.source
-        targets = [source] if renamed.name == source else [f"each new file and folder in {source}", f"{source} itself"]
+        is_folder = renamed.name.startswith(f"{source}/")
+        targets = [source, "of each changed file and folder in it"] if is_folder else [renamed.name]
     for of_folders in (False, True):
         names: dict[str, dict[str, None]] = {}
         for proposed, hazard in syncs:
             if proposed.part is not Part.RENAMED and (hazard.change.op in NAMING) == of_folders:
                 names.setdefault(pattern(hazard.to_sync), {})[in_words(hazard.to_sync) if of_folders else hazard.to_sync] = None
         noun = "folder" if of_folders else "file"
-        if len(names) > _NAMED:
-            targets.append(f"each changed {noun}")
+        if len(names) > _NAMED or (len(names) > 1 and any(sync.proposed.pattern == ANY for sync in syncs)):
+            targets.append(f"each changed {noun} ({listed([next(iter(alike)) for alike in names.values()])})")
         else:
             targets += [f"each changed {noun} like {first}" if more else first for first, *more in names.values()]
     return targets

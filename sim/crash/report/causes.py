@@ -96,7 +96,7 @@ def _merge(groups: list[_Group], alike: Sequence[_Group]) -> None:
 def _cause(group: _Group, evidence: Evidence, with_others: bool) -> CrashCause:
     advice = evidence.advice
     example = next((one for one in group.inquiries if one.archive or one.archive_doubt), group.inquiries[0])
-    mended = [one for one in group.diagnoses if any(_mends(place, one) for place in group.places)]
+    mended = [one for one in (*group.diagnoses, *advice.diagnoses) if any(_mends(place, one) for place in group.places)]
     told: dict[object, Diagnosis] = {}
     for one in mended or group.diagnoses:
         told.setdefault((one.place.part, one.place.step.act) if one.place else one.calls[0].op if one.calls else None, one)

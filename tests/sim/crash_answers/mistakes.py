@@ -56,7 +56,7 @@ MISTAKES = {
         save=f"{FILL}; sync tmp/part/weights tmp/part tmp; ~; @; mv tmp step$n; sync step$n/meta .",
         check=STEPS,
         sync="sync tmp/meta",
-        advice="in tmp .*before the rename of tmp",
+        advice="of tmp and of each .* before the rename of tmp",
         saves=1,
     ),
     "parent of a renamed folder": Mistake(
