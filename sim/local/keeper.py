@@ -81,6 +81,18 @@ def _open_the_way(paths: list[str], user: tuple[int, int]) -> None:
             calls.cover(folder, entries[folder], 0o755)
 
 
+def _hide(folders: list[str], paths: list[str]) -> None:
+    """Leave nothing in these folders but the paths, and the ways to them."""
+    entries: dict[str, set[str]] = {folder: set() for folder in folders}
+    hidden, whole = tuple(f"{folder}/" for folder in folders), tuple(f"{os.path.realpath(path)}/" for path in paths)
+    for folder, name in [step for path in paths for step in _steps(path)]:
+        if f"{folder}/".startswith(hidden) and not f"{folder}/".startswith(whole):
+            entries.setdefault(folder, set()).add(name)
+    for folder in sorted(entries):  # parents first
+        if os.path.isdir(folder):
+            calls.cover(folder, entries[folder], 0o1777 if os.stat(folder).st_mode & stat.S_ISVTX else 0o755)
+
+
 def _replace(file: str, content: bytes, mode: int) -> None:
     """Cover a file with another one, in this mount namespace."""
     copy = f"{_SHARED_MEMORY}/ridethrough-copy-{os.urandom(8).hex()}"
@@ -97,6 +109,8 @@ def _prepare_files(plan: dict[str, Any]) -> None:
     user = plan["user"]
     with contextlib.suppress(OSError):  # refused in a container that hides parts of /proc
         calls.mount("proc", "/proc", "proc")
+    if plan["hidden"]:
+        _hide(plan["hidden"], plan["paths"])
     _open_the_way(plan["paths"], user)
     for file in plan["files"]:
         found = os.stat(file)
@@ -118,6 +132,8 @@ def _number_processes_from(pid: int) -> None:
 
 def _require_open_way(plan: dict[str, Any]) -> None:
     """Without a mount namespace, nothing can open the way to the files in the command line. Raises OSError."""
+    if plan["hidden"]:
+        raise OSError(errno.EPERM, "no folder can be hidden, because this machine refuses namespaces")
     for folder, _ in [step for file in plan["files"] for step in _steps(file)]:
         if plan["user"][0] != os.geteuid() and not _permits(os.stat(folder), plan["user"], os.X_OK):
             remedy = "give the container the capability CAP_SYS_ADMIN, move the files, or run this as an ordinary user"

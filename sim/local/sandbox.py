@@ -50,6 +50,14 @@ def user() -> tuple[int, int]:
     return wanted
 
 
+def home() -> Path:
+    """Return the home folder of `user()`. It need not exist."""
+    try:
+        return Path(pwd.getpwuid(user()[0]).pw_dir)
+    except KeyError:
+        return Path("/nonexistent")
+
+
 def give(folder: Path) -> None:
     """Make the programs' user the owner of a folder that the run has made, and of all that is in it."""
     uid, gid = user()
@@ -73,7 +81,9 @@ def scratch() -> Iterator[Path]:
         janitor.remove(folder)
 
 
-def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable[Path]) -> dict[str, Any]:
+def _plan(
+    words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable[Path], inherit_env: bool, hidden: Sequence[Path]
+) -> dict[str, Any]:
     """Return what the keeper must know about a command line. Raises OSError."""
     if not words or any("\0" in word for word in words):
         raise OSError(errno.EINVAL, f"cannot run {words}: the command line is empty or has a null character")
@@ -82,10 +92,11 @@ def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable
         account = pwd.getpwuid(uid)
     except KeyError:
         account = None
-    env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}  # nodes talk directly
+    inherited = dict(os.environ) if inherit_env else {}
+    env = {name: value for name, value in inherited.items() if not name.lower().endswith("_proxy")}  # nodes talk directly
     if uid != os.geteuid():
-        name, home = (account.pw_name, account.pw_dir) if account else ("ridethrough", "/nonexistent")
-        env.update(USER=name, LOGNAME=name, HOME=home)
+        name = account.pw_name if account else "ridethrough"
+        env.update(USER=name, LOGNAME=name, HOME=str(home()))
     env.update(added)
     program = words[0] if "/" in words[0] else shutil.which(words[0], path=f"{env.get('PATH', os.defpath)}:{SBIN}")
     if program is None:
@@ -97,10 +108,11 @@ def _plan(words: list[str], cwd: Path, added: Mapping[str, str], reach: Iterable
     searched = [folder for name in _SEARCH_PATHS for folder in env.get(name, "").split(":")]
     searched += [f"{os.path.dirname(os.path.realpath(os.path.join(cwd, program)))}/../{name}" for name in _BESIDE_BIN]
     ours = [sys.executable, sys.prefix, sys.base_prefix, str(ROOT), *sys.path]
-    paths = named | {os.path.join(cwd, path) for path in (".", *map(os.path.dirname, files), *searched, *ours, *map(str, reach))}
+    implied = [] if hidden else [*searched, *ours]
+    paths = named | {os.path.join(cwd, path) for path in (".", *map(os.path.dirname, files), *implied, *map(str, reach))}
     return {
         "program": program, "command": words, "cwd": str(cwd), "env": env, "user": (uid, gid), "nameless": account is None,
-        "paths": sorted(paths), "files": sorted(files),
+        "paths": sorted(paths), "files": sorted(files), "hidden": [str(folder) for folder in hidden],
     }  # fmt: skip
 
 
@@ -129,11 +141,14 @@ class Program:
         env: Mapping[str, str] | None = None,
         reach: Iterable[Path] = (),
         tracer: Tracer | None = None,
+        inherit_env: bool = True,
+        hidden: Sequence[Path] = (),
     ) -> None:
         """Start the program. Its output is appended to `log`; with `pipe`, its standard output goes to `stdout`. `network`:
-        the file of a network namespace. `env`: additional variables. `reach`: more paths that it needs. Raises OSError."""
+        the file of a network namespace. `env`: additional variables. `reach`: more paths that it needs. `hidden`: folders
+        in which it sees only its working folder, the paths in its command line and `reach`. Raises OSError."""
         words = [str(word) for word in command]
-        plan = _plan(words, (cwd or Path()).absolute(), env or {}, [path.absolute() for path in reach])
+        plan = _plan(words, (cwd or Path()).absolute(), env or {}, [path.absolute() for path in reach], inherit_env, hidden)
         plan.update(pipe=pipe, network=str(network or ""))
         self.log = log
         self._lock = threading.RLock()
