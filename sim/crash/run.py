@@ -15,6 +15,7 @@ from node.io.durable_file import is_vacant
 from node.plain import plain
 from sim.crash.choose.numbering import MAX_DRAWN
 from sim.crash.explain import archive
+from sim.crash.ownership import Handover
 from sim.crash.recording.recorded_run import WRITE_BACK, RecordedRun
 from sim.crash.report.failures import failures_and_causes
 from sim.crash.report.result import RESULT, CrashResult, CrashTestInterrupted
@@ -107,6 +108,7 @@ def run_crash_test(
         mkfs(mounted_as if recording is None else DEFAULT)
     except Unsupported as error:
         raise CrashTestError(str(error)) from None
+    handover = Handover(out or "runs", recording)
     folder = _make_folder(out, f"crash-{'run' if system is None else subject.name.rpartition(':')[2]}-{seed}")
     source = folder if recording is None else Path(recording)
     words += ["--recording", source, "--seed", seed]
@@ -145,6 +147,7 @@ def run_crash_test(
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
     finally:
         _tidy(folder, result, keep_recording=test.evidence.interrupted or test.evidence.findings() > 0)
+        handover.finish(folder)
     if result.interrupted:
         raise CrashTestInterrupted(result)
     return result
