@@ -27,11 +27,12 @@ def digest(value: object) -> str:
 
 def load_system(plan: dict[str, Any], folder: Path) -> tuple[Any, Any]:
     """Returns the system and its node. The class imports its base from a package, for which `contract.py` stands in."""
-    sys.path[:0] = [str(folder / "files"), str(folder)]
+    sys.path.insert(0, str(folder))
     contract = importlib.import_module("contract")
     package = types.ModuleType("ridethrough")
-    vars(package).update(vars(contract), SystemNode=contract.Node, __path__=[str(folder / "files")])
+    vars(package).update(vars(contract), SystemNode=contract.Node, __path__=[str(folder / one) for one in plan["shipped"]])
     sys.modules.update({"ridethrough": package, "sim": package, "sim.systems": package, "sim.systems.system": contract})
+    sys.path[:] = [entry for entry in sys.path if entry != str(folder)]  # the user's module may be named like this file
     system = getattr(importlib.import_module(plan["module"]), plan["class"])()
     return system, contract.Node(1, plan["host"], tuple(plan["ports"]), folder / "data", folder / "config")
 
@@ -54,9 +55,10 @@ def judge(plan: dict[str, Any], system: Any, node: Any, program: "subprocess.Pop
     allowed = plan["allowed"]
     while time.monotonic() < deadline and program.poll() is None:
         try:
-            read_all(system, node, list(allowed)[:1])
-            time.sleep(SETTLE_S)  # it may call itself ready before it has applied its whole log
             found = read_all(system, node, list(allowed))
+            if any(digest(found.get(key)) not in allowed[key] for key in allowed):
+                time.sleep(SETTLE_S)  # it may call itself ready before it has applied its whole log
+                found = read_all(system, node, list(allowed))
         except Exception as error:
             problem = f"{type(error).__name__}: {error}"
             time.sleep(0.1)
@@ -76,6 +78,7 @@ def main() -> int:
     try:
         system, node = load_system(plan, folder)
         command = [str(word) for word in system.command(node, [node])]
+        command = [str(folder / plan["moved"][word]) if word in plan["moved"] else word for word in command]
         command[0] = shutil.which(command[0]) or shutil.which(command[0], path="/usr/sbin:/sbin") or command[0]
         program = subprocess.Popen(command, start_new_session=True)
     except Exception as error:

@@ -18,7 +18,7 @@ from typing import Final
 
 from sim.crash.recording.recorded_run import RecordedRun, Write
 from sim.crash.recording.trace import Printed, now_us
-from sim.crash.subjects.own_files import copy_with_imports, is_own, is_program
+from sim.crash.subjects.own_files import OwnFiles, is_own, is_program
 from sim.crash.subjects.subject import (
     DATA,
     MAX_LOG_BYTES,
@@ -29,6 +29,7 @@ from sim.crash.subjects.subject import (
     CrashTestError,
     Finding,
     Kind,
+    PackedCheck,
     Session,
     empty_in_place_of,
     garbled_in_place_of,
@@ -52,8 +53,14 @@ _SLOW_CHECKS_REPEATED: Final = 0.2
 """A check that takes longer than `_SLOW_CHECK_S` is repeated only after this share of the cuts."""
 _FOLDER_HINT: Final = 'The commands start in the data folder, so give your own files with a full path, such as "$PWD/NAME"'
 _PATH: Final = re.compile(r"""(?<=')/[^']+(?=')|(?<=")/[^"]+(?=")|(?<![\w@}])/[^\s'"=:,;<>|&()]+""")
+_PYTHON_ALIAS: Final = """\
+# Outside of a virtual environment, many machines have only python3.
+if ! command -v python > /dev/null; then
+    mkdir bin && printf '#!/bin/sh\\nexec python3 "$@"\\n' > bin/python && chmod +x bin/python && PATH=$PATH:$work/bin
+fi
+"""
 _ARCHIVED_CHECK: Final = """\
-export RIDETHROUGH_DATA="$work/data" RIDETHROUGH_ACKNOWLEDGED="$work/acknowledged"
+export RIDETHROUGH_DATA="$work/data" RIDETHROUGH_ACKNOWLEDGED="$work/acknowledged" TERM=dumb NO_COLOR=1
 cd data && sh -c "$(sed "s|@WORK@|$work|g" ../command)" < ../acknowledged
 code=$?
 echo "The check has ended with exit code $code."
@@ -97,19 +104,28 @@ class ShellSubject:
     def not_covered(self, names: Sequence[str]) -> str:
         return f"{NOT_CHECKED}changes to {listed(names)} before the first line of --run, because only --setup allows cuts there"
 
-    def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
+    def write_check(self, folder: Path, run: RecordedRun, position: int) -> PackedCheck:
         (folder / "acknowledged").write_bytes(_lines_before(run, position))
-        command, programs = self._check.replace(str(DATA), "@WORK@/data"), []
-        for word in sorted(set(_PATH.findall(command)), key=len, reverse=True):
-            if is_own(Path(word)):
-                copy_with_imports(Path(word), folder / "files")
-                command = command.replace(word, f"@WORK@/files/{Path(word).name}")
-            elif is_program(Path(word)):
-                programs.append(str(Path(word).parent))
-                command = command.replace(word, Path(word).name)
+        command = self._check.replace(str(DATA), "@WORK@/data")
+        paths = [Path(word) for word in _PATH.findall(command)]
+        named, programs = list(filter(is_own, paths)), list(filter(is_program, paths))
+        own = OwnFiles(named)
+        moved = {path: f"@WORK@/{own.place(path)}" for path in named} | {path: path.name for path in programs}
+        command = _PATH.sub(lambda word: moved.get(Path(word[0]), word[0]), command)
         (folder / "command").write_bytes(os.fsencode(f"{command}\n"))
-        search = f"PATH={shlex.quote(':'.join(dict.fromkeys(programs)))}:$PATH\n" if programs else ""
-        return search + _ARCHIVED_CHECK
+        script = own.copy_to(folder)
+        if programs:
+            script += f"PATH={shlex.quote(':'.join(dict.fromkeys(str(path.parent) for path in programs)))}:$PATH\n"
+        if any(re.search(r"\bpython\b", text) for text in (command, *own.sources.values())):
+            script += _PYTHON_ALIAS
+        commands = {"set-up": self._setup, "run": self._run, "check": self._check}
+        return PackedCheck(
+            script=script + _ARCHIVED_CHECK,
+            command=self._check,
+            commands={purpose: text for purpose, text in commands.items() if text},
+            files=own.files,
+            sources=own.sources,
+        )
 
     def _start(self, redirection: str, command: str, tracer: sandbox.Tracer | None = None, **variables: str) -> sandbox.Program:
         # TERM and NO_COLOR: the lines must not have colours because they go to a terminal.
@@ -256,7 +272,7 @@ class ShellSubject:
         if code is None:
             text = f"--check did not end within {seconds:g} s; allow more time with --timeout"
             return Finding(Kind.NO_START, text, output, hung=True, undecided=True)
-        return Finding(EXIT_CODES.get(code, Kind.CHECK_FAILED), f"--check ended with exit code {code}", output)
+        return Finding(EXIT_CODES.get(code, Kind.CHECK_FAILED), f"--check ended with exit code {code}", output, exit_code=code)
 
 
 def _lines_before(run: RecordedRun, position: int) -> bytes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
@@ -52,10 +52,28 @@ class Finding:
     """It took the whole timeout."""
     undecided: bool = False
     """The program might have recovered with more time. This is no failure, but the test cannot pass. `text` says what to do."""
+    exit_code: int | None = None
+    """That of `--check`."""
 
     def during(self, step: str) -> Finding:
         """Returns the same finding, with the step at which it was made."""
         return replace(self, text=f"{step}, {self.text}")
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class PackedCheck:
+    """What a subject has put into an archive."""
+
+    script: str
+    """The lines of a shell script that runs the check in a copy of the archive's folder, which is `$work`."""
+    command: str
+    """What that script starts, with the paths of this machine."""
+    commands: Mapping[str, str]
+    """All commands of the test by their purpose, for the reader."""
+    files: Collection[Path]
+    """The user's files that were copied."""
+    sources: Mapping[Path, str]
+    """The text of the scripts among them."""
 
 
 class Observer(sandbox.Tracer, Protocol):
@@ -98,9 +116,8 @@ class Subject(Protocol):
     def not_covered(self, names: Sequence[str]) -> str:
         """Returns a note about the files that the program has changed before the first cut."""
 
-    def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
-        """Fill an archive's folder with what the check of a cut needs, beside `data`. Returns the lines of a shell script that
-        runs the check in a copy of that folder, which is `$work`."""
+    def write_check(self, folder: Path, run: RecordedRun, position: int) -> PackedCheck:
+        """Fill an archive's folder with what the check of a cut needs, beside `data`. Raises OSError."""
 
     def record(self, session: Session) -> RecordedRun:
         """Run the program under load, and note its writes and the position of the first cut."""

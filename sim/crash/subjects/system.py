@@ -21,7 +21,7 @@ from sim.crash.recording.trace import now_us
 from sim.crash.subjects import archived_check, load
 from sim.crash.subjects.allowed_values import allowed_values, continued
 from sim.crash.subjects.load import LoadSize
-from sim.crash.subjects.own_files import copy_with_imports, is_own
+from sim.crash.subjects.own_files import OwnFiles, is_own
 from sim.crash.subjects.subject import (
     CONFIG,
     DATA,
@@ -31,6 +31,7 @@ from sim.crash.subjects.subject import (
     CrashTestError,
     Finding,
     Kind,
+    PackedCheck,
     Session,
     empty_in_place_of,
     with_output,
@@ -41,6 +42,7 @@ from sim.local import sandbox
 from sim.systems.system import System
 
 INSTALL_S: Final = 120
+_SHIPPED: Final = "sim.systems"
 _TRIAL_S: Final = 3.0
 """A trial of large values writes for at most this much longer than the run will."""
 _DISK_SHARE: Final = 16
@@ -99,25 +101,43 @@ class SystemSubject:
     def not_covered(self, names: Sequence[str]) -> str:
         return f"{NOT_CHECKED}cuts during the program's first start and create(), which changed {listed(names)}"
 
-    def write_check(self, folder: Path, run: RecordedRun, position: int) -> str:
+    def write_check(self, folder: Path, run: RecordedRun, position: int) -> PackedCheck:
         kind, module = type(self._system), self._module
         if module is None or not module.is_file():
             raise OSError(f"the class {kind.__name__} has no source file")
         with self._adapter("command"):
-            command = self._command(self._system.command(NODE, [NODE]))
-        for file in (module, *(Path(word) for word in map(str, command) if word.startswith("/") and is_own(Path(word)))):
-            if not file.is_relative_to(PLACE):
-                copy_with_imports(file, folder / "files")
+            command = [str(word) for word in self._command(self._system.command(NODE, [NODE]))]
+        named = [
+            Path(word) for word in command if word.startswith("/") and not word.startswith(str(PLACE)) and is_own(Path(word))
+        ]
+        bases = [base for base in kind.__mro__ if base.__module__.startswith(f"{_SHIPPED}.") and base is not System]
+        shipped = [Path(inspect.getfile(base)) for base in bases]
+        name = module.stem if kind.__module__ == "__main__" else kind.__module__
+        # The folder from which the class was imported lies one level up for each package around it.
+        top = module.parents[: name.count(".") + (module.stem == "__init__") + 1][-1]
+        own = OwnFiles([module, *shipped, *named], imported=None if kind in bases else (top, name))
+        script = own.copy_to(folder)
         shutil.copy(inspect.getfile(System), folder / "contract.py")
         shutil.copy(archived_check.__file__, folder / "check.py")
         copy_config(CONFIG, folder / "config")
         values = allowed_values(run.writes, position)
         plan = {
-            "module": module.stem, "class": kind.__name__, "host": NODE.host, "ports": NODE.ports, "timeout_s": self._recovery_s,
+            "module": name, "class": kind.__name__, "host": NODE.host, "ports": NODE.ports, "timeout_s": self._recovery_s,
+            "shipped": [str(own.place(file.parent)) for file in shipped],
+            "moved": {str(one): str(own.place(one)) for one in named},
             "allowed": {key: [archived_check.digest(value) for value in allowed] for key, allowed in values.items()},
         }  # fmt: skip
         (folder / "plan.json").write_text(json.dumps(plan))
-        return f"PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH\npython3 check.py\n"
+        return PackedCheck(
+            script=f"{script}PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH\npython3 check.py\n",
+            command=shlex.join([sys.executable, *command]),
+            commands={
+                "run": shlex.join(command),
+                "check": f"check.py, which starts the program and reads its keys with {self.name}",
+            },
+            files=own.files,
+            sources=own.sources,
+        )
 
     def _start(self, tracer: sandbox.Tracer | None = None) -> sandbox.Program:
         with self._adapter("command"):
