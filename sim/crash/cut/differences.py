@@ -18,6 +18,7 @@ from sim.crash.recording.hazards import Hazard, Place
 from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
 from sim.crash.wording import count
+from sim.local.recorded_disk.images import data_ranges
 from sim.local.system_calls import file_identity
 
 QUICK_LOOK: Final = 128
@@ -211,7 +212,12 @@ class Comparison:
 
 
 def _zeros_at_end(descriptor: int, start: int, end: int) -> int:
-    return end - start - len(os.pread(descriptor, end - start, start).rstrip(b"\0"))
+    """Holes are not read, because they may be larger than the memory."""
+    for first, last in reversed(list(data_ranges(descriptor))):
+        offset = max(first, start)
+        if offset < last and (data := os.pread(descriptor, last - offset, offset).rstrip(b"\0")):
+            return end - offset - len(data)
+    return end - start
 
 
 def _zeros(piece: Piece, written: bytes, found: bytes) -> list[tuple[int, int]]:
