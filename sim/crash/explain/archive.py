@@ -14,12 +14,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from sim.crash.cut.differences import Difference
+from sim.crash.cut.differences import Comparison, Difference
 from sim.crash.cut.job import Outcome
 from sim.crash.cut.replay import Replay, Unmountable
 from sim.crash.explain import tarball
 from sim.crash.explain.archive_trial import SCRIPT, Trial, mentioned_variables
 from sim.crash.explain.excerpt import calls_around
+from sim.crash.explain.repair import repair
 from sim.crash.recording.recorded_run import NumberedCut, copy_config, special_files
 from sim.crash.subjects.subject import CONFIG, DATA, PLACE, PackedCheck, Subject
 from sim.crash.wording import cut_in_words
@@ -62,7 +63,9 @@ def write(
     may take."""
     assert outcome.finding is not None
     try:
-        check = _fill(_DAMAGED, subject, replay, outcome.cut, outcome.second_cut)
+        replay.build(outcome.cut, outcome.second_cut)
+        with replay.mounted():
+            check = _fill(_DAMAGED, subject, replay, outcome.cut)
         view = replay.view(outcome.cut)
         calls = calls_around(view, guilty_calls) if view else []
         doubt, needed = _try(check, subject, replay, outcome, seconds)
@@ -89,10 +92,9 @@ def add_advice(target: Path, paragraphs: Sequence[str]) -> None:
     tarball.extend_readme(target, _paragraphs(paragraphs).encode(errors="backslashreplace"), before=_AFTER_CAUSE.encode())
 
 
-def _fill(folder: Path, subject: Subject, replay: Replay, cut: NumberedCut, second_cut: Cut | None = None) -> PackedCheck:
-    replay.build(cut, second_cut)
-    with replay.mounted():
-        _copy_data(folder / "data")
+def _fill(folder: Path, subject: Subject, replay: Replay, cut: NumberedCut) -> PackedCheck:
+    """The disk of the cut must be mounted."""
+    _copy_data(folder / "data")
     shutil.rmtree(CONFIG, ignore_errors=True)
     copy_config(replay.folder / CONFIG.name, CONFIG)
     check = subject.write_check(folder, replay.run, cut.cut.position)
@@ -136,15 +138,13 @@ def _copy_data(target: Path) -> None:
 def _try(check: PackedCheck, subject: Subject, replay: Replay, outcome: Outcome, seconds: float) -> tuple[str, list[str]]:
     """Returns the doubt, and the variables that the script needs."""
     assert outcome.finding is not None
-    # A recording ends when the kernel has written everything back.
     end, intact = replace(outcome.cut, cut=Cut(replay.run.end, "nothing")), None
-    with contextlib.suppress(OSError, Unmountable):
+    with contextlib.suppress(OSError, Unmountable), _undamaged(replay, end):
         _fill(_INTACT, subject, replay, end)
         intact = _INTACT
 
     def intact_passes() -> bool:
-        replay.build(end)
-        with replay.mounted():
+        with _undamaged(replay, end):
             return replay.take(subject.with_timeout(seconds).recover, end) is None
 
     try:
@@ -152,6 +152,16 @@ def _try(check: PackedCheck, subject: Subject, replay: Replay, outcome: Outcome,
         return trial.doubt(), trial.variables
     except (OSError, Unmountable) as error:
         return f"its {SCRIPT} could not be tried: {error}", []
+
+
+@contextlib.contextmanager
+def _undamaged(replay: Replay, cut: NumberedCut) -> Iterator[None]:
+    """Mount the folder that the program saw at a cut, as far as the trace knows it."""
+    replay.build(cut)
+    with replay.mounted():
+        if view := replay.view(cut):
+            repair(view, DATA, [one.name for one in Comparison(view, DATA, limit=None).differences])
+        yield
 
 
 def _failure(replay: Replay, outcome: Outcome, about: Sequence[str], variables: Collection[str]) -> Iterator[str]:

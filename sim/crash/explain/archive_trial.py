@@ -154,17 +154,26 @@ class Trial:
     def _left_behind(self) -> list[str]:
         """Returns the user's files and virtual environments that the check or its error mentions, and that the archive lacks."""
         bases = [Path("/"), sandbox.home(), *dict.fromkeys(file.parent for file in self._check.sources)]
-        environments, files = [], []
+        environments: list[Path] = []
+        files: list[Path] = []
         for word in words_in(f"{self._telling_line()}\n{self._text}"):
             program = Path(shutil.which(word) or word) if is_interpreter(Path(word)) else Path(word)
             if program.is_absolute() and os.path.exists(program.parent.parent / "pyvenv.cfg"):
-                environments.append(f"what is installed in {program.parent.parent}")
+                environments.append(program.parent.parent)
                 continue
             paths = [os.path.join(base, word.removeprefix("HOME/").lstrip("/")) for base in bases]
             files += [Path(os.path.normpath(path)) for path in paths if os.path.isfile(path)]
         files = [file for file in files if file not in self._check.files and not file.is_relative_to(PLACE)]
         names = [str(file) for file in files if not is_installed(file) and not is_interpreter(file)]
-        return list(dict.fromkeys(names or (environments if _MISSING.search(self._telling_line()) else [])))
+        missed = set(words_in(self._telling_line()))
+        needed = [f"what is installed in {folder}" for folder in environments if missed & _installed_in(folder)]
+        return list(dict.fromkeys(needed or names))
+
+
+def _installed_in(environment: Path) -> set[str]:
+    """Returns the names of the modules and programs of a virtual environment."""
+    paths = [*environment.glob("lib/*/site-packages/*"), *environment.glob("bin/*")]
+    return {path.name.partition(".")[0] for path in paths}
 
 
 def _exit_code(finding: Finding) -> int:

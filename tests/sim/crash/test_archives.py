@@ -30,7 +30,7 @@ def project(files: dict[str, str]) -> Path:
 
 
 def cause_of(check: str, setup: str = "touch log", **options):
-    return run_crash_test(setup=setup, run=RUN, check=check, cuts=1, write_back=False, **options).causes[0]
+    return run_crash_test(setup=setup, run=RUN, check=check, cuts=1, write_back=False, advice_seconds=0, **options).causes[0]
 
 
 def receive(packed: Path) -> tuple[int, Path]:
@@ -75,6 +75,17 @@ def test_a_missing_file_is_named_although_the_script_silently_ends_with_the_righ
     assert str(top / "expected.txt") in cause_of(f"sh {top}/check.sh").archive_doubt
 
 
+def test_a_missing_file_is_also_noticed_if_the_recording_ends_with_data_in_memory():
+    top = project({"expected.txt": ""})
+    # These are more files than the test writes back after a run.
+    run = "for n in $(seq 30); do echo $n > $n; echo $n; done"
+    check = f"(cd {top} && test -f expected.txt) || exit 10; while read n; do test -s $n || exit 10; done"
+
+    result = run_crash_test(setup="true", run=run, check=check, cuts=1, write_back=False, advice_seconds=0)
+
+    assert "undamaged" in result.causes[0].archive_doubt
+
+
 @pytest.mark.parametrize("in_environment", [False, True])
 def test_a_virtual_environment_is_missed_only_if_the_check_needs_its_packages(in_environment):
     top = project({"check.py": IMPORTS_SHELF})
@@ -107,7 +118,7 @@ def test_a_class_in_a_package_may_extend_a_shipped_system(monkeypatch):
     )
     monkeypatch.syspath_prepend(project({"my_db/__init__.py": "", "my_db/sizes.py": "MAX = 0", "my_db/adapter.py": source}))
 
-    (cause,) = run_crash_test("my_db.adapter:Mine", cuts=1, seconds=0.3).causes
+    (cause,) = run_crash_test("my_db.adapter:Mine", cuts=1, seconds=0.3, advice_seconds=0).causes
 
     assert (cause.archive_doubt, receive(cause.archive)[0]) == ("", 10)
 
@@ -137,6 +148,15 @@ def test_holes_and_reserved_space_take_no_room():
         for file in (unpacked, packed.extractfile(f"{folder}/data/{name}")):
             file.seek(50 << 30)
             assert (file.read(8), file.seek(0, os.SEEK_END)) == (b"middle\n\0", 100 << 30)
+
+
+def test_a_huge_sparse_file_may_lose_writes_at_both_of_its_ends():
+    run = f"for at in 0 {(100 << 30) - 1}; do printf x | dd of=table bs=1 seek=$at conv=notrunc; done; echo done"
+    check = "! grep -q done || head -c1 table | grep -q x"
+
+    result = run_crash_test(setup="truncate -s 100G table", run=run, check=check, cuts=1, write_back=False, advice_seconds=0)
+
+    assert result.causes[0].archive.stat().st_size < 10_000
 
 
 @pytest.fixture
