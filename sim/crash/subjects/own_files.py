@@ -82,7 +82,7 @@ class OwnFiles:
             for group in self._loaded_by(file):
                 waiting += self._take(group)
         self._module_folders = [one for one in self._module_folders if any(file.is_relative_to(one) for file in self.files)]
-        self._top = os.path.commonpath([*self._module_folders, *(file.parent for file in self.files)] or ["/"])
+        self._top = os.path.commonpath([*self._module_folders, *(file.parent for file in self.files)] or [Path("/")])
 
     def place(self, path: Path) -> Path:
         """Returns where a path is in the archive. The files keep their places relative to each other."""
