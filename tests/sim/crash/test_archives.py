@@ -12,6 +12,7 @@ import pytest
 from sim.crash import run_crash_test
 from sim.crash.explain import archive
 from sim.crash.ownership import Handover
+from sim.local import sandbox
 from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow
@@ -20,6 +21,15 @@ CHECK = "while read n; do grep -qax $n log || exit 10; done"
 KEYS = "def keys(): return open('log').read().split()\n"
 IMPORTS_SHELF = "import sys, shelf\nsys.exit(0 if set(sys.stdin.read().split()) <= set(shelf.keys()) else 10)\n"
 CALLER = 4321
+
+
+@pytest.fixture(autouse=True)
+def open_folder(real_disk, monkeypatch):  # noqa: F811
+    """pytest's own folder is closed to the programs' user, so the project would be out of sight there anyway."""
+    with sandbox.scratch() as folder:
+        (folder / "work").mkdir()
+        monkeypatch.chdir(folder / "work")
+        yield
 
 
 def project(files: dict[str, str]) -> Path:
