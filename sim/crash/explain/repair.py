@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,9 +16,10 @@ from sim.local import sandbox
 
 def repair(view: View, folder: Path, names: Iterable[str]) -> None:
     """A file that cannot be rebuilt stays as it is. Raises OSError."""
+    repaired = set(names)
     places = {identity_at(path): path for path in folder.rglob("*")}
     # Folders come before their files, and a file may still be needed under a name that is to be removed.
-    for name in sorted(set(names), key=lambda name: (name not in view.names, name)):
+    for name in sorted(repaired, key=lambda name: (name not in view.names, name)):
         path = folder / name
         if (file := view.names.get(name)) is None:
             _remove(path)
@@ -32,6 +34,11 @@ def repair(view: View, folder: Path, names: Iterable[str]) -> None:
                 continue
         if file.type == FileType.FILE and not file.is_opaque:
             _replay(view, file, path)
+    for name, attributes in view.attributes().items():
+        # A folder that has got its name back has brought its files along.
+        is_repaired = name in repaired or any(str(parent) in repaired for parent in Path(name).parents)
+        if is_repaired and os.path.lexists(folder / name):
+            attributes.restore(folder / name)
     sandbox.give(folder)
 
 
@@ -55,12 +62,17 @@ def _create(file: File, path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     if file.type == FileType.FOLDER:
         path.mkdir(exist_ok=True)
-        return
-    _remove(path)
-    if file.type == FileType.LINK:
-        path.symlink_to(file.target)
     else:
-        path.touch()
+        _remove(path)
+        if file.type == FileType.LINK:
+            path.symlink_to(file.target)
+            return
+        if stat.S_ISFIFO(file.initial_mode) or stat.S_ISSOCK(file.initial_mode):
+            os.mknod(path, file.initial_mode)
+        else:
+            path.touch()
+    if file.initial_mode:
+        path.chmod(stat.S_IMODE(file.initial_mode))
 
 
 def _replay(view: View, file: File, path: Path) -> None:

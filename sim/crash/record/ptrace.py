@@ -6,6 +6,7 @@ disk's log and the data that was written, and it provokes the kernel at exactly 
 from __future__ import annotations
 
 import ctypes
+import mmap
 import os
 import re
 import signal
@@ -36,24 +37,43 @@ class _Architecture(NamedTuple):
     numbers: dict[str, int]
 
 
+_SAME_EVERYWHERE: Final = {
+    "io_uring_setup": 425, "openat2": 437, "fchmodat2": 452, "setxattrat": 463, "removexattrat": 466, "file_setattr": 469,
+}  # fmt: skip
 _ARCHITECTURES: Final = {
     "x86_64": _Architecture(0xC000003E, (0x1, 21), {
         "write": 1, "open": 2, "mmap": 9, "pwrite64": 18, "writev": 20, "sendfile": 40, "fsync": 74, "fdatasync": 75,
         "truncate": 76, "ftruncate": 77, "rename": 82, "mkdir": 83, "rmdir": 84, "creat": 85, "link": 86, "unlink": 87,
         "symlink": 88, "ptrace": 101, "sync": 162, "io_setup": 206, "openat": 257, "mkdirat": 258, "unlinkat": 263,
         "renameat": 264, "linkat": 265, "symlinkat": 266, "splice": 275, "fallocate": 285, "pwritev": 296, "syncfs": 306,
-        "renameat2": 316, "copy_file_range": 326, "pwritev2": 328, "io_uring_setup": 425, "openat2": 437,
+        "renameat2": 316, "copy_file_range": 326, "pwritev2": 328, "mprotect": 10, "ioctl": 16, "msync": 26, "bind": 49,
+        "chmod": 90, "fchmod": 91, "chown": 92, "fchown": 93, "lchown": 94, "utime": 132, "mknod": 133, "setxattr": 188,
+        "lsetxattr": 189, "fsetxattr": 190, "removexattr": 197, "lremovexattr": 198, "fremovexattr": 199, "utimes": 235,
+        "mknodat": 259, "fchownat": 260, "futimesat": 261, "fchmodat": 268, "utimensat": 280, "pkey_mprotect": 329,
+        **_SAME_EVERYWHERE,
     }),
     "aarch64": _Architecture(0xC00000B7, (0x401, 0), {
         "io_setup": 0, "mkdirat": 34, "unlinkat": 35, "symlinkat": 36, "linkat": 37, "renameat": 38, "truncate": 45,
         "ftruncate": 46, "fallocate": 47, "openat": 56, "write": 64, "writev": 66, "pwrite64": 68, "pwritev": 70,
         "sendfile": 71, "splice": 76, "sync": 81, "fsync": 82, "fdatasync": 83, "ptrace": 117, "mmap": 222, "syncfs": 267,
-        "renameat2": 276, "copy_file_range": 285, "pwritev2": 287, "io_uring_setup": 425, "openat2": 437,
+        "renameat2": 276, "copy_file_range": 285, "pwritev2": 287, "setxattr": 5, "lsetxattr": 6, "fsetxattr": 7,
+        "removexattr": 14, "lremovexattr": 15, "fremovexattr": 16, "ioctl": 29, "mknodat": 33, "fchmod": 52, "fchmodat": 53,
+        "fchownat": 54, "fchown": 55, "utimensat": 88, "bind": 200, "mprotect": 226, "msync": 227, "pkey_mprotect": 288,
+        **_SAME_EVERYWHERE,
     }),
 }  # fmt: skip
-_CHANGES_FILE: Final = os.O_CREAT | os.O_TRUNC
-_ONLY_IF: Final = {"open": (1, _CHANGES_FILE), "openat": (2, _CHANGES_FILE), "mmap": (3, 0x1)}
-"""These calls are traced only if an argument has one of these bits. That of `mmap` is `MAP_SHARED`."""
+FICLONE, FICLONERANGE, _FS_IOC_SETFLAGS, _FS_IOC_FSSETXATTR = 0x40049409, 0x4020940D, 0x40086602, 0x401C5820
+_MS_SYNC: Final = 0x4
+_ONLY_IF: Final = {
+    "open": (1, _IF_ANY_BIT, [os.O_CREAT, os.O_TRUNC]),
+    "openat": (2, _IF_ANY_BIT, [os.O_CREAT, os.O_TRUNC]),
+    "mmap": (3, _IF_ANY_BIT, [mmap.MAP_SHARED]),
+    "mprotect": (2, _IF_ANY_BIT, [mmap.PROT_WRITE]),
+    "pkey_mprotect": (2, _IF_ANY_BIT, [mmap.PROT_WRITE]),
+    "msync": (2, _IF_ANY_BIT, [_MS_SYNC]),
+    "ioctl": (1, _IF_EQUAL, [FICLONE, FICLONERANGE, _FS_IOC_SETFLAGS, _FS_IOC_FSSETXATTR]),
+}
+"""These calls are traced only if the argument with this index passes this test with one of these values."""
 
 AfterCall = Callable[[int], None]
 """Gets the result of a system call, which is negative for an error."""
@@ -85,8 +105,9 @@ def call_filter(ignored: Collection[str] = ()) -> bytes:
             continue
         decision = [trace]
         if name in _ONLY_IF:
-            argument, bits = _ONLY_IF[name]
-            decision = [(_LOAD, 0, 0, _ARGUMENTS_AT + 8 * argument), (_IF_ANY_BIT, 0, 1, bits), trace, allow]
+            argument, test, values = _ONLY_IF[name]
+            tests = [instruction for value in values for instruction in ((test, 0, 1, value), trace)]
+            decision = [(_LOAD, 0, 0, _ARGUMENTS_AT + 8 * argument), *tests, allow]
         program += [(_IF_EQUAL, 0, len(decision), number), *decision]
     return b"".join(struct.pack("HBBI", *instruction) for instruction in [*program, allow])
 

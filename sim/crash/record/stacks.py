@@ -33,7 +33,7 @@ _STANDARD_SOURCE: Final = re.compile(
     ^<frozen | /lib(64)?/python\d[\d.]*t?/(?!(site|dist)-packages/)  # Python
     | ^/usr/include/ | /include/c\+\+/ | /sysdeps/                   # C and C++
     | ^/rustc/ | (^|/)library/(std|core|alloc)/src/                  # Rust
-    | (^|/src/)(bufio|fmt|internal|io|os|runtime|syscall)/.*\.(go|s)$  # Go
+    | (^|/go[^/]*/src/)(bufio|fmt|internal|io|os|runtime|syscall)/.*\.(go|s)$  # Go
     """,
     re.VERBOSE,
 )

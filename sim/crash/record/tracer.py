@@ -3,23 +3,26 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import mmap
 import os
 import stat
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
+from sim.crash.record import requests, tracee
+from sim.crash.record.audit import data_ranges
 from sim.crash.record.ptrace import AfterCall
+from sim.crash.recording.attributes import Attributes, extended_attributes
 from sim.crash.recording.trace import TOP, Call, FileType, Op, Printed, Trace, now_us
 from sim.local.system_calls import file_identity
 
 MAX_CALLS: Final = 200_000
 MAX_WRITTEN_BYTES: Final = 512 << 20
 """The trace ends when it has reached one of these."""
-_CURRENT_FOLDER, _EXCHANGE, _SYNCED_WRITE, _ZEROES_RANGE = -100, 2, 2 | 4, 0x2 | 0x10
-_MAX_PATH_BYTES: Final = 4096
+MAX_REWRITTEN_BYTES: Final = 64 << 20
+"""A larger clone or hole makes its file unseen. It costs the program nothing, but a copy of it would soon fill the trace."""
 
 
 class Listener(Protocol):
@@ -32,7 +35,7 @@ class Listener(Protocol):
 
 Interceptor = Callable[[int, Call | None], None]
 """Gets a stopped thread, and the change that it is about to make, or None if it is about to print. That change is not in the
-trace yet, and has only its `op`, `name`, `source` and `offset`."""
+trace yet, and has only its `op`, `name`, `source` and `offset`. The call may still fail."""
 
 
 class Tracer:
@@ -44,8 +47,15 @@ class Tracer:
         self._position = position
         self._written = written
         self._listener = listener
-        self._trace = Trace(before=list(self._listing()))
+        self._trace = Trace()
+        self._list_existing()
         self._thread = 0
+        self._in_call: dict[int, tuple[Op, Call]] = {}
+        """For each thread, the change that it has begun."""
+        self._unsynced: set[str] = set()
+        """The files that were written since their last sync."""
+        self._read_only_mappings: set[tuple[int, int]] = set()
+        """The ranges of addresses, in any process, at which `mprotect` could make a file writable."""
         self.interceptor: Interceptor | None = None
         self.printed: list[Printed] = []
         self.program_traces = False
@@ -54,6 +64,8 @@ class Tracer:
     def trace(self) -> Trace:
         """Returns the result, when the program has ended."""
         self._trace.calls = [call for call in self._trace.calls if call.op]
+        self._trace.interrupted = [replace(call, op=op) for op, call in self._in_call.values()]
+        self._trace.attributes.sort(key=lambda change: change.time_us)
         return self._trace
 
     def is_full(self) -> bool:
@@ -68,7 +80,11 @@ class Tracer:
         descriptor = os.open(os.path.join(self._folder, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOATIME)
         try:
             if after_call := self._sync(Op.SYNC, f"/proc/self/fd/{descriptor}"):
-                os.fsync(descriptor)
+                try:
+                    os.fsync(descriptor)
+                except OSError:
+                    after_call(-1)
+                    raise
                 after_call(0)
         finally:
             os.close(descriptor)
@@ -77,108 +93,83 @@ class Tracer:
         if self.interceptor:
             self.interceptor(self._thread, Call(op, self._position(), now_us(), name, source=source, offset=offset))
 
-    def _listing(self) -> Iterator[Call]:
+    def _list_existing(self) -> None:
         for parent, folders, files in os.walk(self._folder):
             for entry in folders + files:
                 call = Call(Op.CREATE, 0, 0, os.path.relpath(os.path.join(parent, entry), self._folder))
-                self._look_up(call)
-                yield call
+                status = self._look_up(call)
+                self._trace.before.append(call)
+                self._trace.untouched[call.file] = status.st_mtime_ns
 
     def before_call(self, thread: int, name: str, arguments: Sequence[int]) -> AfterCall | None:
         """An OSError means that the thread was killed, or that the call is about to fail."""
         self._thread = thread
+        self._in_call.pop(thread, None)
         self.program_traces |= name == "ptrace"
         if self._trace.complete_until is not None:
             return None
-        if name == "foreign" or len(self._trace.calls) >= MAX_CALLS or self._written.tell() >= MAX_WRITTEN_BYTES:
+        calls = len(self._trace.calls) + len(self._trace.attributes)
+        if name == "foreign" or calls >= MAX_CALLS or self._written.tell() >= MAX_WRITTEN_BYTES:
             self._trace.complete_until = self._position()
             return None
         try:
-            after_call = self._decode(thread, name, arguments)
+            request = requests.decode(thread, name, arguments)
+            after_call = self._follow(request)
         except OSError:
             return None
+        if after_call is None:
+            return None
 
-        def if_successful(result: int) -> None:
+        def on_return(result: int) -> None:
             with contextlib.suppress(OSError):
-                if after_call and result >= 0:
+                # Only a sync is in the trace before it has succeeded, so only a sync must learn of a failure.
+                if result >= 0 or isinstance(request, requests.Sync | requests.SyncMemory):
                     after_call(result)
+                self._in_call.pop(thread, None)
 
-        return if_successful if after_call else None
+        return on_return
 
-    def _decode(self, thread: int, name: str, arguments: Sequence[int]) -> AfterCall | None:
-        first, second, third, fourth, fifth, sixth = arguments
-
-        def path(address: int, folder: int = _CURRENT_FOLDER) -> str:
-            return self._name_at(thread, folder, address)
-
-        def pointed_to(address: int) -> int | None:
-            return int.from_bytes(_memory(thread, address, 8), "little") if address else None
-
-        match name:
-            case "write" | "writev" | "sendfile":
-                return self._write(thread, first, None)
-            case "pwrite64" | "pwritev":
-                return self._write(thread, first, fourth)
-            case "pwritev2":
-                return self._write(thread, first, None if fourth >> 63 else fourth, synced=bool(sixth & _SYNCED_WRITE))
-            case "copy_file_range" | "splice":
-                return self._write(thread, third, pointed_to(fourth))
-            case "fsync" | "fdatasync":
-                return self._sync(Op.SYNC, _descriptor(thread, first))
-            case "syncfs":
-                return self._sync(Op.SYNC_ALL, _descriptor(thread, first))
-            case "sync":
-                return self._sync(Op.SYNC_ALL, self._folder)
-            case "open":
-                return self._open(path(first), second)
-            case "creat":
-                return self._open(path(first), os.O_CREAT | os.O_TRUNC)
-            case "openat":
-                return self._open(path(second, first), third)
-            case "openat2":
-                return self._open(path(second, first), pointed_to(third) or 0)
-            case "truncate":
-                return self._naming(Op.RESIZE, path(first))
-            case "ftruncate":
-                return self._resize(_descriptor(thread, first), Op.RESIZE)
-            case "fallocate":
-                return self._resize(_descriptor(thread, first), Op.UNSEEN if second & _ZEROES_RANGE else Op.RESIZE)
-            case "mmap":
-                return self._resize(_descriptor(thread, fifth), Op.UNSEEN) if third & mmap.PROT_WRITE else None
-            case "mkdir":
-                return self._naming(Op.CREATE, path(first))
-            case "mkdirat":
-                return self._naming(Op.CREATE, path(second, first))
-            case "link" | "symlink":
-                return self._naming(Op.CREATE, path(second))
-            case "linkat":
-                return self._naming(Op.CREATE, path(fourth, third))
-            case "symlinkat":
-                return self._naming(Op.CREATE, path(third, second))
-            case "rename":
-                return self._naming(Op.RENAME, path(second), path(first))
-            case "renameat" | "renameat2":
-                op = Op.EXCHANGE if name == "renameat2" and fifth & _EXCHANGE else Op.RENAME
-                return self._naming(op, path(fourth, third), path(second, first))
-            case "unlink" | "rmdir":
-                return self._naming(Op.REMOVE, path(first))
-            case "unlinkat":
-                return self._naming(Op.REMOVE, path(second, first))
-            case "io_setup" | "io_uring_setup":
+    def _follow(self, request: requests.Request | None) -> AfterCall | None:
+        match request:
+            case requests.Write():
+                return self._write(request)
+            case requests.Sync(op, descriptor):
+                return self._sync(op, descriptor or self._folder)
+            case requests.Open(path, flags):
+                return self._open(path, flags)
+            case requests.ChangeByPath(op, path, source):
+                return self._naming(op, self._name(path), self._name(source))
+            case requests.Resize(descriptor):
+                return self._resize(descriptor, Op.RESIZE)
+            case requests.Rewrite():
+                return self._rewrite(request)
+            case requests.SetAttributes():
+                return self._set_attributes(request)
+            case requests.Map():
+                return self._map(request)
+            case requests.MakeWritable(start, end):
+                return self._make_writable(start, end)
+            case requests.SyncMemory(start, end):
+                return self._sync_memory(start, end)
+            case requests.SetUpQueue():
                 call = self._begin()
                 return lambda _: self._end(call, Op.UNSEEN)
         return None
 
-    def _begin(self, name: str = "") -> Call:
+    def _begin(self, name: str = "", file: str = "") -> Call:
         """A call takes its place in the trace now, and gets its `op` when it has succeeded."""
-        call = Call("", self._position(), now_us(), name)
+        call = Call("", self._position(), now_us(), name, file)
         self._trace.calls.append(call)
         return call
 
-    def _begin_on(self, descriptor: str) -> Call:
-        file, name = file_identity(descriptor, follow=True), self._name(os.readlink(descriptor))
-        call = self._begin(name)
-        call.file = file
+    def _begin_change(self, op: Op, descriptor: str, offset: int = 0) -> Call:
+        """Begin a call that changes the content of a file."""
+        name, file = self._name_and_identity(descriptor)
+        self._announce(op, name, offset=offset)
+        call = self._begin(name, file)
+        call.offset = offset
+        self._in_call[self._thread] = op, call
+        self._trace.untouched.pop(file, None)
         return call
 
     def _end(self, call: Call, op: Op) -> None:
@@ -186,45 +177,83 @@ class Tracer:
         if self._listener:
             self._listener.after(call)
 
-    def _write(self, thread: int, number: int, offset: int | None, synced: bool = False) -> AfterCall | None:
-        descriptor = _descriptor(thread, number)
+    def _is_our_file(self, status: os.stat_result) -> bool:
+        return status.st_dev == self._device and stat.S_ISREG(status.st_mode)
+
+    def _write(self, request: requests.Write) -> AfterCall | None:
+        descriptor = request.descriptor
         status = os.stat(descriptor)
         if stat.S_ISCHR(status.st_mode):
             if self.interceptor and os.readlink(descriptor).startswith("/dev/pts/"):
-                self.interceptor(thread, None)
+                self.interceptor(self._thread, None)
             position, time_us = self._position(), now_us()
             return lambda length: self.printed.append(Printed(status.st_rdev, length, position, time_us))
-        if status.st_dev != self._device or not stat.S_ISREG(status.st_mode):
+        if not self._is_our_file(status):
             return None
-        if self.interceptor:
-            cursor, flags = _cursor_and_flags(descriptor)
-            start = cursor if offset is None else offset
-            self._announce(Op.WRITE, self._name(os.readlink(descriptor)), offset=status.st_size if flags & os.O_APPEND else start)
-        call = self._begin_on(descriptor)
+        cursor, flags = tracee.cursor_and_flags(descriptor)
+        appends = bool(flags & os.O_APPEND) if request.appends is None else request.appends
+        offset = cursor if request.offset is None else request.offset
+        call = self._begin_change(Op.WRITE, descriptor, status.st_size if appends else offset)
 
         def after_call(length: int) -> None:
             if not length:
                 return
-            cursor, flags = _cursor_and_flags(descriptor)
-            # A program that avoids the page cache must not find stale pages in it because of us.
-            file = os.open(descriptor, os.O_RDONLY | os.O_NOATIME | flags & os.O_DIRECT)
-            try:
-                call.size, call.length = os.fstat(file).st_size, length
-                if offset is None:
-                    call.offset = max(cursor - length, 0)
-                else:
-                    call.offset = max(call.size - length, 0) if flags & os.O_APPEND else offset
-                call.data = self._written.tell()
-                with mmap.mmap(-1, length) as aligned:
-                    os.preadv(file, [aligned], call.offset)
-                    self._written.write(aligned)
-            finally:
-                os.close(file)
+            call.size, call.length = os.stat(descriptor).st_size, length
+            # If another thread has written meanwhile, we cannot tell whose data came first, and so both calls get all of it.
+            if appends:
+                call.length = max(length, call.size - call.offset)
+            elif request.offset is None and call.size > cursor + length:
+                call.length = max(length, min(tracee.cursor_and_flags(descriptor)[0], call.size) - cursor)
+            self._keep_data(call, descriptor, flags)
             self._end(call, Op.WRITE)
-            if synced or flags & os.O_DSYNC:
-                sync = self._begin(call.name)
-                sync.file, sync.size, sync.ended, sync.ended_us = call.file, call.size, sync.position, sync.time_us
+            # A synchronous write makes only its own range durable, whereas a SYNC stands for the whole file.
+            if (request.is_synced or flags & os.O_DSYNC) and call.file not in self._unsynced:
+                sync = self._begin(call.name, call.file)
+                sync.size, sync.ended, sync.ended_us = call.size, sync.position, sync.time_us
                 self._end(sync, Op.SYNC)
+            else:
+                self._unsynced.add(call.file)
+
+        return after_call
+
+    def _keep_data(self, call: Call, descriptor: str, flags: int) -> None:
+        # A program that avoids the page cache must not find stale pages in it because of us. Direct reads must be aligned.
+        alignment = mmap.PAGESIZE if flags & os.O_DIRECT else 1
+        skipped = call.offset % alignment
+        end = skipped + call.length
+        with _reading(descriptor, flags & os.O_DIRECT) as file, mmap.mmap(-1, end + -end % alignment) as buffer:
+            os.preadv(file, [buffer], call.offset - skipped)
+            call.data = self._written.tell()
+            with memoryview(buffer)[skipped:end] as data:
+                self._written.write(data)
+
+    def _rewrite(self, request: requests.Rewrite) -> AfterCall | None:
+        descriptor, start, end, with_zeros = request
+        before = os.stat(descriptor)
+        if not self._is_our_file(before):
+            return None
+        if with_zeros:
+            with _reading(descriptor) as file:
+                data = list(data_ranges(file, start, min(end, before.st_size)))
+            if not data:
+                return self._resize(descriptor, Op.RESIZE)
+            start, end = data[0][0], data[-1][1]
+        call = self._begin_change(Op.WRITE, descriptor, start)
+        resize = replace(call, offset=0)
+        self._trace.calls.append(resize)
+
+        def after_call(_: int) -> None:
+            call.size = resize.size = os.stat(descriptor).st_size
+            length, explained_size = min(end, call.size) - start, before.st_size
+            if length > MAX_REWRITTEN_BYTES:
+                self._end(call, Op.UNSEEN)
+            elif length > 0:
+                call.length, explained_size = length, max(before.st_size, start + length)
+                self._keep_data(call, descriptor, tracee.cursor_and_flags(descriptor)[1])
+                self._unsynced.add(call.file)
+                self._end(call, Op.WRITE)
+            if call.size != explained_size:
+                self._end(resize, Op.RESIZE)
 
         return after_call
 
@@ -232,12 +261,18 @@ class Tracer:
         status = os.stat(descriptor)
         if status.st_dev != self._device:
             return None
-        call = self._begin_on(descriptor) if op is Op.SYNC else self._begin()
+        call = self._begin(*self._name_and_identity(descriptor)) if op is Op.SYNC else self._begin()
         call.op, call.type, call.size = op, _file_type(status), status.st_size
+        covered = self._unsynced & {call.file} if op is Op.SYNC else set(self._unsynced)
+        self._unsynced -= covered
         if self._listener:
             self._listener.before_sync(call)
 
-        def after_call(_: int) -> None:
+        def after_call(result: int) -> None:
+            if result < 0:
+                call.op = ""
+                self._unsynced |= covered
+                return
             call.ended, call.ended_us = self._position(), now_us()
             self._end(call, op)
 
@@ -245,10 +280,9 @@ class Tracer:
 
     def _resize(self, descriptor: str, op: Op) -> AfterCall | None:
         before = os.stat(descriptor)
-        if before.st_dev != self._device:
+        if not self._is_our_file(before):
             return None
-        self._announce(op, self._name(os.readlink(descriptor)))
-        call = self._begin_on(descriptor)
+        call = self._begin_change(op, descriptor)
 
         def after_call(_: int) -> None:
             call.size = os.stat(descriptor).st_size
@@ -257,73 +291,123 @@ class Tracer:
 
         return after_call
 
-    def _open(self, name: str, flags: int) -> AfterCall | None:
-        if not name:
+    def _map(self, request: requests.Map) -> AfterCall | None:
+        if request.is_writable:
+            return self._resize(request.descriptor, Op.UNSEEN)
+        if self._is_our_file(os.stat(request.descriptor)) and tracee.cursor_and_flags(request.descriptor)[1] & os.O_RDWR:
+            return lambda address: self._read_only_mappings.add((address, address + request.length))
+        return None
+
+    def _make_writable(self, start: int, end: int) -> AfterCall | None:
+        # Allocators make this call too often to read the list of mappings each time.
+        if not any(low < end and start < high for low, high in self._read_only_mappings):
             return None
-        path = os.path.join(self._folder, name)
+        return _together([self._resize(one.path, Op.UNSEEN) for one in tracee.shared_mappings(self._thread, start, end)])
+
+    def _sync_memory(self, start: int, end: int) -> AfterCall | None:
+        """The trace has no sync of a part of a file. The kernel skips the mappings of files that were opened only to read."""
+        writable = [one for one in tracee.shared_mappings(self._thread, start, end) if one.is_writable]
+        whole = [one.path for one in writable if one.offset == 0 and one.length >= os.stat(one.path).st_size]
+        return _together([self._sync(Op.SYNC, path) for path in whole])
+
+    def _set_attributes(self, request: requests.SetAttributes) -> AfterCall | None:
+        path, follow = request.path, request.is_descriptor
+        before = os.stat(path, follow_symlinks=follow)
+        if before.st_dev != self._device:
+            return None
+        file = TOP if os.path.samestat(before, os.stat(self._folder)) else file_identity(path, follow)
+        position, time_us = self._position(), now_us()
+        if request.sets_times:
+            self._trace.untouched.pop(file, None)
+
+        def after_call(_: int) -> None:
+            after = os.stat(path, follow_symlinks=follow)
+            is_file = stat.S_ISREG(after.st_mode)
+            has_new_owner = (after.st_uid, after.st_gid) != (before.st_uid, before.st_gid)
+            sets_id = is_file and bool(after.st_mode & (stat.S_ISUID | stat.S_ISGID))
+            attributes = Attributes(
+                position=position,
+                time_us=time_us,
+                file=file,
+                mode=after.st_mode,
+                extended=extended_attributes(path, follow),
+                modified_ns=after.st_mtime_ns if request.sets_times and is_file else None,
+                is_partial=request.sets_flags or has_new_owner or sets_id,
+            )
+            self._trace.attributes.append(attributes)
+
+        return after_call
+
+    def _open(self, path: str, flags: int) -> AfterCall | None:
+        if not (name := self._name(path)):
+            return None
         if not os.path.lexists(path):
             return self._naming(Op.CREATE, name) if flags & os.O_CREAT else None
         if flags & os.O_TRUNC and os.stat(path).st_size:
-            return self._naming(Op.RESIZE, self._name(os.path.realpath(path)))
+            return self._naming(Op.RESIZE, name)
         return None
 
     def _naming(self, op: Op, name: str, source: str = "") -> AfterCall | None:
         """Follow a call that names its file by a path."""
         if not name:
             return None
+        path = os.path.join(self._folder, name)
+        replaces = bool(source) and os.path.lexists(path)
+        if replaces and os.path.samestat(os.lstat(path), os.lstat(os.path.join(self._folder, source))):
+            return None  # a rename between two names of one file does nothing
         self._announce(op, name, source)
         call = self._begin(name)
-        if op is not Op.CREATE and op is not Op.RESIZE:
+        if op is not Op.CREATE:
             self._look_up(call, source)
-            call.source = source
-            call.replaces = bool(source) and os.path.lexists(os.path.join(self._folder, name))
+            call.source, call.replaces = source, replaces
+        if op is Op.RESIZE:
+            self._trace.untouched.pop(call.file, None)
+        self._in_call[self._thread] = op, call
 
         def after_call(_: int) -> None:
-            if not call.file:
+            if op is Op.CREATE:
+                call.mode = self._look_up(call).st_mode
+            elif op is Op.RESIZE:
                 self._look_up(call)
             self._end(call, op)
 
         return after_call
 
-    def _look_up(self, call: Call, name: str = "") -> None:
+    def _look_up(self, call: Call, name: str = "") -> os.stat_result:
         path = os.path.join(self._folder, name or call.name)
         status = os.lstat(path)
         call.file, call.type, call.size = file_identity(path), _file_type(status), status.st_size
         if call.type == FileType.LINK:
             call.source = os.readlink(path)
+        return status
 
-    def _name_at(self, thread: int, folder: int, address: int) -> str:
-        """Returns the name that a path in the program's memory has in the data folder, or an empty text."""
-        path = os.fsdecode(_memory(thread, address, _MAX_PATH_BYTES).partition(b"\0")[0]).rstrip("/")
-        if not path.startswith("/"):
-            start = f"/proc/{thread}/cwd" if ctypes.c_int(folder).value == _CURRENT_FOLDER else _descriptor(thread, folder)
-            path = os.path.join(os.readlink(start), path)
-        parent, last = os.path.split(path)
-        return self._name(os.path.join(os.path.realpath(parent), last))
+    def _name_and_identity(self, descriptor: str) -> tuple[str, str]:
+        """A mapped file may have no descriptor any more, so this also takes a real path."""
+        path = os.readlink(descriptor) if descriptor.startswith("/proc/") else descriptor
+        return self._name(path), file_identity(descriptor, follow=True)
 
     def _name(self, path: str) -> str:
+        """Returns the name that a real path has in the data folder, or an empty text."""
         if path == self._folder:
             return TOP
         return path[len(self._folder) + 1 :] if path.startswith(f"{self._folder}/") else ""
 
 
-def _descriptor(thread: int, number: int) -> str:
-    return f"/proc/{thread}/fd/{ctypes.c_int(number).value}"
+def _together(parts: Sequence[AfterCall | None]) -> AfterCall:
+    def after_call(result: int) -> None:
+        for part in filter(None, parts):
+            part(result)
+
+    return after_call
 
 
-def _cursor_and_flags(descriptor: str) -> tuple[int, int]:
-    with open(descriptor.replace("/fd/", "/fdinfo/"), "rb", 0) as info:
-        _, cursor, _, octal, *_ = info.read(256).split()
-    return int(cursor), int(octal, 8)
-
-
-def _memory(thread: int, address: int, size: int) -> bytes:
-    """Returns fewer bytes if the program's memory ends earlier."""
-    memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
+@contextlib.contextmanager
+def _reading(path: str, flags: int = 0) -> Iterator[int]:
+    file = os.open(path, os.O_RDONLY | os.O_NOATIME | flags)
     try:
-        return os.pread(memory, size, address & (1 << 56) - 1)  # on Arm, the highest byte of an address may be a tag
+        yield file
     finally:
-        os.close(memory)
+        os.close(file)
 
 
 def _file_type(status: os.stat_result) -> FileType:

@@ -15,6 +15,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from sim.crash.recording.attributes import Attributes
+
 CALLS, WRITTEN = "calls.json", "written.bin"
 """The files of a recording that hold the `Trace`, and the data of its writes."""
 TOP: Final = "."
@@ -30,6 +32,7 @@ class Op(StrEnum):
     EXCHANGE = "exchange"
     REMOVE = "remove"
     WRITE = "write"
+    """Also a range that was cloned, zeroed or shifted."""
     RESIZE = "resize"
     SYNC = "sync"
     SYNC_ALL = "sync all"
@@ -50,7 +53,7 @@ class FileType(StrEnum):
 
 @dataclass(slots=True)
 class Call:
-    """A system call that has succeeded, or a sync that has begun."""
+    """A system call that has succeeded, or a sync that has begun and has not failed."""
 
     op: str
     position: int
@@ -74,6 +77,8 @@ class Call:
     ended: int | None = None
     """The position at which a sync has returned."""
     ended_us: int = 0
+    mode: int = 0
+    """The `st_mode` that a file was created with, or 0 if that is not known."""
 
     @property
     def folder(self) -> str:
@@ -111,6 +116,14 @@ class Trace:
     calls: list[Call] = field(default_factory=list)
     complete_until: int | None = None
     """The position at which the trace was full."""
+    attributes: list[Attributes] = field(default_factory=list)
+    """The results of `chmod` and the like, in the order of time."""
+    mismatches: dict[str, list[str]] = field(default_factory=dict)
+    """The names that were not as the calls predict when the run had ended, each with the identities of the files concerned."""
+    interrupted: list[Call] = field(default_factory=list)
+    """The changes in which the program was killed. They are not in `calls`, and are not saved."""
+    untouched: dict[str, int] = field(default_factory=dict)
+    """For each file from before the run that no call has modified, its `st_mtime_ns` at the start. They are not saved."""
 
     def covers(self, position: int) -> bool:
         return self.complete_until is None or position < self.complete_until
@@ -137,7 +150,13 @@ class Trace:
         insort(self.calls, sync, key=lambda call: call.time_us)
 
     def save(self, folder: Path) -> None:
-        content = {"before": list(_rows(self.before)), "calls": list(_rows(self.calls)), "complete_until": self.complete_until}
+        content = {
+            "before": list(_rows(self.before)),
+            "calls": list(_rows(self.calls)),
+            "complete_until": self.complete_until,
+            "attributes": self.attributes,
+            "mismatches": self.mismatches,
+        }
         (folder / CALLS).write_text(json.dumps(content))
 
 
@@ -151,7 +170,8 @@ def load_trace(folder: Path) -> Trace | None:
     try:
         content = json.loads((folder / CALLS).read_bytes())
         before, calls = ([Call(*row) for row in content[key]] for key in ("before", "calls"))
-        return Trace(before, calls, content["complete_until"])
+        attributes = [Attributes(*row) for row in content.get("attributes", ())]
+        return Trace(before, calls, content["complete_until"], attributes, dict(content.get("mismatches", {})))
     except FileNotFoundError:
         return None
     except (KeyError, TypeError) as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -9,9 +10,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
+from sim.crash.recording.attributes import Attributes
 from sim.crash.recording.hazards import Hazard, find_hazards
 from sim.crash.recording.recorded_run import RecordedRun
-from sim.crash.recording.trace import WRITTEN, Call, FileType, Op, Patterns, Trace
+from sim.crash.recording.trace import TOP, WRITTEN, Call, FileType, Op, Patterns, Trace
 
 
 class Piece(NamedTuple):
@@ -29,12 +31,18 @@ class File:
     identity: str
     type: str
     size: int = 0
+    initial_size: int = 0
+    initial_mode: int = 0
+    attributes: Attributes | None = None
+    """None if the program has not set any."""
     target: str = ""
     is_new: bool = True
     """It was made during the run, so its calls have all of its content."""
     was_synced: bool = False
     is_opaque: bool = False
     """It can change without a call, so its content is not known."""
+    is_declared_unseen: bool = False
+    """The trace itself says that it is opaque."""
     changes: list[int] = field(default_factory=list)
     """All its writes and resizes."""
     pieces: list[Piece] = field(default_factory=list)
@@ -44,6 +52,9 @@ class File:
     emptied: int | None = None
     """The last resize that has cut data off, unless data was written and synced since."""
     renamed: int | None = None
+
+    def write(self, piece: Piece) -> None:
+        self.pieces.insert(self.cut_out(piece.start, piece.end), piece)
 
     def cut_out(self, start: int, end: int) -> int:
         """Remove a range from the pieces. Returns the place that it has among them."""
@@ -121,20 +132,50 @@ class View:
         """The latest change that is synced."""
         self.is_blind = False
         """Any file can change without a call."""
-        self._files: dict[str, File] = {}
+        self.attributes_are_intact = False
+        """A full `Comparison` has found that this cut has lost no attributes, except those that its repairs restore."""
+        self._attributes_set = 0
+        self._mismatched = {file for files in history.trace.mismatches.values() for file in files}
+        self._files = {TOP: File(TOP, FileType.FOLDER)}
         for call in history.trace.before:
             file = self.names[call.name] = self._file(call)
             file.size, file.is_new, file.was_synced = call.size, False, True
+            file.initial_size = call.size
 
     def advance(self, position: int) -> None:
         assert position >= self.position
         self.position, calls = position, self.history.calls
         while self.calls_made < len(calls) and calls[self.calls_made].position <= position:
+            self._set_attributes(before_us=calls[self.calls_made].time_us)
             self._apply(self.calls_made, calls[self.calls_made])
             self.calls_made += 1
+        self._set_attributes(before_us=math.inf)
+        self.attributes_are_intact = False
         self.unsynced_names = {name: call for name, call in self.unsynced_names.items() if not self._is_synced(call)}
         for file in list(self.unsynced_files):
             self._forget_synced(file)
+
+    def knows_everything(self) -> bool:
+        """Whether the repair of all differences gives exactly the folder that the program saw. If the program has set
+        attributes, the answer is no until a `Comparison` without a limit has looked at the cut's folder."""
+        if self.is_blind or self.history.trace.mismatches:
+            return False
+        if any(file.is_opaque for file in self.names.values()):
+            return False
+        attributes = self.attributes().values()
+        if any(one.is_partial for one in attributes):
+            return False
+        return self.attributes_are_intact or not attributes
+
+    def is_mismatched(self, name: str) -> bool:
+        """Whether the trace has missed a change to this name or to its file, at any time of the run."""
+        file = self.names.get(name)
+        return name in self.history.trace.mismatches or (file is not None and file.identity in self._mismatched)
+
+    def attributes(self) -> dict[str, Attributes]:
+        """Returns those that the program has set, by the names of their files."""
+        files = {TOP: self._files[TOP], **self.names} if self._attributes_set else {}
+        return {name: file.attributes for name, file in files.items() if file.attributes}
 
     def is_syncing(self, call: int) -> bool:
         """Whether the sync that covers a call has begun."""
@@ -160,8 +201,21 @@ class View:
 
     def _file(self, call: Call) -> File:
         if call.file not in self._files:
-            self._files[call.file] = File(call.file, call.type, target=call.source)
+            self._files[call.file] = File(call.file, call.type, target=call.source, is_opaque=call.file in self._mismatched)
         return self._files[call.file]
+
+    def _set_attributes(self, before_us: float) -> None:
+        changes = self.history.trace.attributes
+        while self._attributes_set < len(changes):
+            new = changes[self._attributes_set]
+            if new.position > self.position or new.time_us >= before_us:
+                return
+            self._attributes_set += 1
+            # A file from O_TMPFILE may not have had a call yet.
+            file = self._file(Call(Op.CREATE, new.position, new.time_us, file=new.file))
+            old = file.attributes or new
+            modified_ns = old.modified_ns if new.modified_ns is None else new.modified_ns
+            file.attributes = new._replace(modified_ns=modified_ns, is_partial=old.is_partial or new.is_partial)
 
     def _apply(self, number: int, call: Call) -> None:
         if call.op == Op.SYNC_ALL:
@@ -174,7 +228,7 @@ class View:
         file = self._file(call)
         if call.op == Op.WRITE:
             end = call.offset + call.length
-            file.pieces.insert(file.cut_out(call.offset, end), Piece(call.offset, end, number))
+            file.write(Piece(call.offset, end, number))
             self._change(file, number, max(file.size, end))
         elif call.op == Op.RESIZE:
             if call.size < file.size:
@@ -183,16 +237,18 @@ class View:
             file.resized = number
             self._change(file, number, call.size)
         elif call.op == Op.UNSEEN:
-            file.is_opaque = True
+            file.is_opaque = file.is_declared_unseen = True
         elif call.op == Op.SYNC:
             file.was_synced = True
         else:
             self._change_names(number, call, file)
         if file.type == FileType.FILE and call.op in (Op.SYNC, Op.RENAME) and call.size > file.size:
-            file.is_opaque = True  # it has grown without a write, for example as a clone of another file
+            file.is_opaque = True  # it has grown without a write, for example through io_uring
 
     def _change(self, file: File, number: int, size: int) -> None:
         file.size = size
+        if file.attributes:
+            file.attributes = file.attributes._replace(modified_ns=None)
         file.changes.append(number)
         self.unsynced_files[file] = None
 
@@ -201,6 +257,7 @@ class View:
         if call.op == Op.REMOVE:
             self._vacate(call.name, number, file)
             return
+        file.initial_mode = file.initial_mode or call.mode
         moved = {"": file}
         if call.op != Op.CREATE:
             moved |= self._take(call.source)
