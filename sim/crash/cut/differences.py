@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from sim.crash.recording.hazards import Hazard, Place
 from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
-from sim.crash.wording import count
+from sim.crash.wording import count, listed
 from sim.local.system_calls import file_identity
 
 QUICK_LOOK: Final = 128
@@ -37,7 +37,7 @@ class Damage(StrEnum):
     RENAMED_EARLY = "renamed early"
     """A rename has survived, but data that was written before it has not."""
     UNSEEN = "unseen"
-    """A file that changes without calls had dirty pages."""
+    """No cause is claimed for it: the trace has missed changes to the file, or only its attributes are lost."""
 
 
 class Key(NamedTuple):
@@ -92,13 +92,16 @@ class Comparison:
         self.survivors = [] if view.last_synced is None else [view.last_synced]
         """Some calls that have reached the disk."""
         self.differences = [*self._names(), *self._contents(), *self._unseen()]
+        lost_attributes = list(self._attributes({one.name for one in self.differences}))
+        self.differences += lost_attributes
+        view.attributes_are_intact = limit is None and not lost_attributes
 
     def reached(self) -> frozenset[Place]:
         """Returns the places at which this disk really has a step, and lacks the change before it."""
         places = set()
-        for difference in self.differences:
+        for difference in self._of_calls():
             lost = self._calls[difference.call]
-            hazards = self.view.history.hazards.get(lost.file, []) if difference.key.damage is not Damage.UNSEEN else []
+            hazards = self.view.history.hazards.get(lost.file, [])
             first = bisect_right(hazards, lost.time_us, key=lambda hazard: hazard.time_us)
             for hazard in hazards[first : first + QUICK_LOOK]:
                 is_lost = lost.op in NAMING or hazard.change.op not in NAMING  # the content is lost with the name
@@ -114,7 +117,7 @@ class Comparison:
         number = history.number_of(step)
         if number in self.survivors:
             return True
-        for difference in self.differences:
+        for difference in self._of_calls():
             lost = self._calls[difference.call]
             if lost.op in NAMING and step.op in NAMING and lost.name == step.name:
                 return step.op != Op.REMOVE and self._found.get(difference.name) == step.file
@@ -122,7 +125,13 @@ class Comparison:
                 return False
         return True
 
+    def _of_calls(self) -> Iterator[Difference]:
+        """Yields the differences that a lost call explains."""
+        return (one for one in self.differences if one.key.damage is not Damage.UNSEEN)
+
     def _difference(self, name: str, damage: Damage, call: int, text: str) -> Difference:
+        if self.view.is_mismatched(name):
+            return self._without_cause(name, text)
         history = self.view.history
         acknowledgement = history.acknowledgement_after(call, self.view.position)
         is_acknowledged = acknowledgement is not None and damage not in (Damage.GAP, Damage.RENAMED_EARLY, Damage.ZEROS)
@@ -206,8 +215,19 @@ class Comparison:
         for name, size in samples[place - 1].sizes.items() if place else ():
             if name in view.names and (view.names[name].is_opaque or (view.is_blind and not view.names[name].pieces)):
                 text = f"{size / 1024:g} KiB were only in memory; the trace does not show how it was changed"
-                key = Key(view.history.patterns.of(name), Damage.UNSEEN, is_acknowledged=False)
-                yield Difference(name=name, key=key, text=text, call=view.calls_made - 1, acknowledgement=None)
+                yield self._without_cause(name, text)
+
+    def _attributes(self, damaged: set[str]) -> Iterator[Difference]:
+        """`damaged`: the names that have another difference, whose repair also restores their attributes."""
+        for name, attributes in sorted(self.view.attributes().items(), key=lambda pair: -pair[1].time_us)[: self._limit]:
+            if name in damaged or not os.path.lexists(self._folder / name):
+                continue
+            if lost := attributes.lost_at(self._folder / name):
+                yield self._without_cause(name, f"the change of its {listed(lost)} is lost")
+
+    def _without_cause(self, name: str, text: str) -> Difference:
+        key = Key(self.view.history.patterns.of(name), Damage.UNSEEN, is_acknowledged=False)
+        return Difference(name=name, key=key, text=text, call=self.view.calls_made - 1, acknowledgement=None)
 
 
 def _zeros_at_end(descriptor: int, start: int, end: int) -> int:

@@ -215,11 +215,10 @@ class _Experiments:
                 return replace(
                     unclear, evidence=f"After all repairs, the program did not answer in {self._subject.timeout:.0f} s."
                 )
-            is_all_known = not view.is_blind and not any(file.is_opaque for file in view.names.values())
-            if is_all_known and self._is_whole_after_repair(view, known):
+            if view.knows_everything() and self._is_whole_after_repair(view, known):
                 evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
                 return replace(unclear, diagnoses=(without_any_loss(view),), evidence=evidence)
-            return replace(unclear, evidence="No repair helped. The trace does not show all changes, such as those through mmap.")
+            return replace(unclear, evidence="No repair helped. Some changes cannot be repaired, such as those by mmap or chmod.")
         diagnoses: dict[object, Diagnosis] = {}
         for example in (one for one in suspects if one.key in guilty):
             for diagnosis in diagnose(example, comparison, self._finding.kind, self._job.suspicion.danger):

@@ -10,12 +10,15 @@ from typing import Final
 
 from sim.crash import machine
 from sim.crash.record.added_syncs import Additions, Proposal
+from sim.crash.record.audit import mismatches
 from sim.crash.record.observer import Interventions, observed
 from sim.crash.record.plan import Plan
 from sim.crash.recording import recorded_run
 from sim.crash.recording.recorded_run import RecordedRun, copy_config
 from sim.crash.recording.trace import CHANGING, WRITTEN, Op, Trace, load_trace
+from sim.crash.recording.view import History
 from sim.crash.subjects.subject import CONFIG, DATA, PLACE, CrashTestError, Session, Subject
+from sim.crash.wording import listed
 from sim.local import sandbox
 from sim.local.recorded_disk.device import Device, device
 from sim.local.recorded_disk.file_systems import FileSystem
@@ -107,6 +110,9 @@ class Record:
     def _keep(self, trace: Trace, run: RecordedRun, log: Log) -> None:
         if self.subject.syncs_before_first_cut:
             trace.add_sync(run.first, run.first_us)
+        trace.mismatches = mismatches(History(self.folder, run, trace), DATA)
+        if missed := listed(list(trace.mismatches)):
+            run.notes.append(f"no cause can be named for {missed}, which changed in a way that the trace does not show")
         trace.save(self.folder)
         run.changed_nothing = not has_changed_files(run, log, trace)
         if run.can_be_judged() and not self.write_back and (names := changed_before_first_cut(run, trace)):
@@ -118,6 +124,8 @@ class Record:
 def has_changed_files(run: RecordedRun, log: Log, trace: Trace) -> bool:
     """Whether the program has changed a file while cuts were possible."""
     if trace.complete_until is not None or any(call.op in CHANGING and call.time_us >= run.first_us for call in trace.calls):
+        return True
+    if trace.mismatches or any(change.time_us >= run.first_us for change in trace.attributes):
         return True
     # What changes without a call shows only on the disk.
     unseen = any(call.op == Op.UNSEEN for call in trace.calls)
