@@ -93,9 +93,7 @@ class Comparison:
         self.survivors = [] if view.last_synced is None else [view.last_synced]
         """Some calls that have reached the disk."""
         self.differences = [*self._names(), *self._contents(), *self._unseen()]
-        lost_attributes = list(self._attributes({one.name for one in self.differences}))
-        self.differences += lost_attributes
-        view.attributes_are_intact = limit is None and not lost_attributes
+        self.differences += self._attributes({one.name for one in self.differences})
 
     def reached(self) -> frozenset[Place]:
         """Returns the places at which this disk really has a step, and lacks the change before it."""
@@ -111,7 +109,7 @@ class Comparison:
         return frozenset(places)
 
     def has_kept_step(self, hazard: Hazard) -> bool:
-        """Whether it came before the cut, and no difference speaks against its having reached the disk."""
+        """Whether it came before the cut, and has reached the disk. If later calls hide what it did, that is inferred."""
         step, history = hazard.call, self.view.history
         if step is None or hazard.position > self.view.position:
             return hazard.position <= self.view.position
@@ -124,7 +122,9 @@ class Comparison:
                 return step.op != Op.REMOVE and self._found.get(difference.name) == step.file
             if lost.file == step.file and difference.call <= number and (lost.op in NAMING or step.op not in NAMING):
                 return False
-        return True
+        commits = history.run.kernel.commits
+        was_committed = bisect_right(commits, step.position) < bisect_right(commits, self.view.position)
+        return number < max(self.survivors, default=-1) or (was_committed and step.op != Op.WRITE)
 
     def _of_calls(self) -> Iterator[Difference]:
         """Yields the differences that a lost call explains."""
@@ -150,7 +150,7 @@ class Comparison:
                 what = f"the rename from {self._calls[call].source}" if self._calls[call].op != Op.CREATE else "its creation"
                 left = "it is missing" if found[name] is None else "it is still the old file"
                 yield self._difference(name, damage, call, f"{what} is lost, so {left}")
-            elif name in names:
+            elif name in names or (found[name] is None and self.view.vacated.get(name) == call and call not in lost.values()):
                 self.survivors.append(call)
             elif found[name] is not None and call not in lost.values():
                 yield self._difference(name, Damage.REMOVAL, call, "it was removed or renamed, but it is still there")

@@ -215,7 +215,7 @@ class _Experiments:
                 return replace(
                     unclear, evidence=f"After all repairs, the program did not answer in {self._subject.timeout:.0f} s."
                 )
-            if view.knows_everything() and self._is_whole_after_repair(view, known):
+            if known == comparison.differences and view.knows_everything() and self._is_whole_after_repair(view, known):
                 evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
                 return replace(unclear, diagnoses=(without_any_loss(view),), evidence=evidence)
             return replace(unclear, evidence="No repair helped. Some changes cannot be repaired, such as those by mmap or chmod.")

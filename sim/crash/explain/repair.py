@@ -17,6 +17,9 @@ from sim.local import sandbox
 def repair(view: View, folder: Path, names: Iterable[str]) -> None:
     """A file that cannot be rebuilt stays as it is. Raises OSError."""
     repaired = set(names)
+    # What is in a folder is lost with its name.
+    folders = tuple(f"{name}/" for name in repaired if name in view.names and view.names[name].type == FileType.FOLDER)
+    repaired |= {name for name in view.names if name.startswith(folders)}
     places = {identity_at(path): path for path in folder.rglob("*")}
     # Folders come before their files, and a file may still be needed under a name that is to be removed.
     for name in sorted(repaired, key=lambda name: (name not in view.names, name)):
@@ -35,9 +38,7 @@ def repair(view: View, folder: Path, names: Iterable[str]) -> None:
         if file.type == FileType.FILE and not file.is_opaque:
             _replay(view, file, path)
     for name, attributes in view.attributes().items():
-        # A folder that has got its name back has brought its files along.
-        is_repaired = name in repaired or any(str(parent) in repaired for parent in Path(name).parents)
-        if is_repaired and os.path.lexists(folder / name):
+        if name in repaired and os.path.lexists(folder / name):
             attributes.restore(folder / name)
     sandbox.give(folder)
 

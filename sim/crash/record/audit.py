@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import sys
 from collections.abc import Iterator
@@ -11,6 +10,7 @@ from typing import Final
 
 from sim.crash.recording.trace import NAMING, FileType, Op
 from sim.crash.recording.view import File, History, Piece, View
+from sim.local.recorded_disk.images import data_ranges
 from sim.local.system_calls import file_identity
 
 _CHUNK_BYTES: Final = 1 << 20
@@ -38,17 +38,6 @@ def mismatches(history: History, folder: Path) -> dict[str, list[str]]:
         elif file and predicted not in open_files and not _is_as_predicted(history, file, folder / name):
             wrong[name] = [file.identity]
     return wrong
-
-
-def data_ranges(descriptor: int, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """Yields the parts of a range of a file that are not holes. Raises OSError."""
-    try:
-        while start < end and (first := os.lseek(descriptor, start, os.SEEK_DATA)) < end:
-            start = os.lseek(descriptor, first, os.SEEK_HOLE)
-            yield first, min(start, end)
-    except OSError as error:
-        if error.errno != errno.ENXIO:  # only a hole follows
-            raise
 
 
 def _identities(folder: Path) -> Iterator[tuple[str, str]]:

@@ -15,7 +15,7 @@ from sim.crash.record import tracee
 from sim.crash.record.ptrace import FICLONE, FICLONERANGE
 from sim.crash.recording.trace import Op
 
-_RENAME_EXCHANGE, _AT_SYMLINK_NOFOLLOW = 0x2, 0x100
+_RENAME_EXCHANGE, _AT_SYMLINK_NOFOLLOW, _AT_SYMLINK_FOLLOW = 0x2, 0x100, 0x400
 _RWF_DSYNC, _RWF_SYNC, _RWF_APPEND, _RWF_NOAPPEND = 0x2, 0x4, 0x10, 0x20
 _PUNCH_HOLE, _COLLAPSE_RANGE, _ZERO_RANGE, _INSERT_RANGE, _WRITE_ZEROES = 0x2, 0x8, 0x10, 0x20, 0x80
 _END_OF_FILE: Final = 1 << 63
@@ -163,10 +163,12 @@ def _on_names(thread: int, name: str, arguments: Sequence[int]) -> Request | Non
             return ChangeByPath(Op.CREATE, path(first))
         case "mkdirat" | "mknodat":
             return ChangeByPath(Op.CREATE, path(second, first))
-        case "link" | "symlink":
+        case "symlink":
             return ChangeByPath(Op.CREATE, path(second))
+        case "link":
+            return ChangeByPath(Op.CREATE, path(second), path(first))
         case "linkat":
-            return ChangeByPath(Op.CREATE, path(fourth, third))
+            return ChangeByPath(Op.CREATE, path(fourth, third), path(second, first, follow=bool(fifth & _AT_SYMLINK_FOLLOW)))
         case "symlinkat":
             return ChangeByPath(Op.CREATE, path(third, second))
         case "bind" if third > _FAMILY_BYTES and tracee.numbers_at(thread, second, "H") == (socket.AF_UNIX,):

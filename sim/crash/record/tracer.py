@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
 from sim.crash.record import requests, tracee
-from sim.crash.record.audit import data_ranges
 from sim.crash.record.ptrace import AfterCall
 from sim.crash.recording.attributes import Attributes, extended_attributes
 from sim.crash.recording.trace import TOP, Call, FileType, Op, Printed, Trace, now_us
+from sim.local.recorded_disk.images import data_ranges
 from sim.local.system_calls import file_identity
 
 MAX_CALLS: Final = 200_000
@@ -54,6 +54,8 @@ class Tracer:
         """For each thread, the change that it has begun."""
         self._unsynced: set[str] = set()
         """The files that were written since their last sync."""
+        self._nameless: dict[str, str] = {}
+        """A descriptor for each file that was written without having a name, by what the kernel calls it."""
         self._read_only_mappings: set[tuple[int, int]] = set()
         """The ranges of addresses, in any process, at which `mprotect` could make a file writable."""
         self.interceptor: Interceptor | None = None
@@ -77,7 +79,8 @@ class Tracer:
 
     def sync(self, name: str) -> None:
         """Sync a file or a folder, as if the program did. Raises OSError."""
-        descriptor = os.open(os.path.join(self._folder, name), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOATIME)
+        path, flags = (self._nameless[name], 0) if name in self._nameless else (os.path.join(self._folder, name), os.O_NOFOLLOW)
+        descriptor = os.open(path, flags | os.O_RDONLY | os.O_NONBLOCK | os.O_NOATIME)
         try:
             if after_call := self._sync(Op.SYNC, f"/proc/self/fd/{descriptor}"):
                 try:
@@ -165,6 +168,8 @@ class Tracer:
     def _begin_change(self, op: Op, descriptor: str, offset: int = 0) -> Call:
         """Begin a call that changes the content of a file."""
         name, file = self._name_and_identity(descriptor)
+        if name.endswith(" (deleted)"):
+            self._nameless[name] = descriptor
         self._announce(op, name, offset=offset)
         call = self._begin(name, file)
         call.offset = offset

@@ -99,6 +99,8 @@ class Unsynced:
         self._only = only
         self._by_identity: dict[str, _File] = {}
         self._by_name: dict[str, _File] = {}
+        self._nameless: dict[str, _File] = {}
+        """Files from `O_TMPFILE`, by what the kernel calls them."""
         self._files: dict[_File, None] = {}
         self._names: dict[str, Call] = {}
         """These two have what is not synced, the latest last."""
@@ -142,7 +144,10 @@ class Unsynced:
 
     def _in_renamed(self, call: Call) -> Iterator[tuple[str, Call]]:
         """Yields the unsynced changes within what a rename or a hard link gives a new name."""
-        moved = self._by_identity.get(call.file) if call.file else self._by_name.get(call.source)
+        if call.file:
+            moved = self._by_identity.get(call.file)
+        else:
+            moved = self._by_name.get(call.source) or self._nameless.get(call.source)
         if moved is None or call.op not in NAMING or call.op == Op.REMOVE:
             return
         if moved.changes:
@@ -160,6 +165,8 @@ class Unsynced:
         elif call.op in (Op.WRITE, Op.RESIZE, Op.UNSEEN) and call.file:
             file = self._file(call)
             file.size = max(call.size, call.offset + call.length)
+            if call.name and call.name not in self._by_name:
+                self._nameless[call.name] = file
             if self._only in ("", call.file):
                 file.changes.append(call)
                 self._files.pop(file, None)

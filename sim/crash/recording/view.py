@@ -132,8 +132,6 @@ class View:
         """The latest change that is synced."""
         self.is_blind = False
         """Any file can change without a call."""
-        self.attributes_are_intact = False
-        """A full `Comparison` has found that this cut has lost no attributes, except those that its repairs restore."""
         self._attributes_set = 0
         self._mismatched = {file for files in history.trace.mismatches.values() for file in files}
         self._files = {TOP: File(TOP, FileType.FOLDER)}
@@ -150,22 +148,17 @@ class View:
             self._apply(self.calls_made, calls[self.calls_made])
             self.calls_made += 1
         self._set_attributes(before_us=math.inf)
-        self.attributes_are_intact = False
         self.unsynced_names = {name: call for name, call in self.unsynced_names.items() if not self._is_synced(call)}
         for file in list(self.unsynced_files):
             self._forget_synced(file)
 
     def knows_everything(self) -> bool:
-        """Whether the repair of all differences gives exactly the folder that the program saw. If the program has set
-        attributes, the answer is no until a `Comparison` without a limit has looked at the cut's folder."""
+        """Whether repairs can give exactly the folder that the program saw."""
         if self.is_blind or self.history.trace.mismatches:
             return False
         if any(file.is_opaque for file in self.names.values()):
             return False
-        attributes = self.attributes().values()
-        if any(one.is_partial for one in attributes):
-            return False
-        return self.attributes_are_intact or not attributes
+        return not any(one.is_partial for one in self.attributes().values())
 
     def is_mismatched(self, name: str) -> bool:
         """Whether the trace has missed a change to this name or to its file, at any time of the run."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import sys
 from collections.abc import Iterable, Iterator
 from random import Random
 
@@ -31,18 +32,15 @@ def punch_zeros(file: int) -> None:
                     content.madvise(mmap.MADV_REMOVE, at, len(zeros))
 
 
-def data_ranges(file: int) -> Iterator[tuple[int, int]]:
-    """Yields the start and the end of each part of a file that is not a hole."""
-    end = 0
-    while True:
-        try:
-            start = os.lseek(file, end, os.SEEK_DATA)
-        except OSError as error:
-            if error.errno == errno.ENXIO:
-                return
+def data_ranges(file: int, start: int = 0, end: int = sys.maxsize) -> Iterator[tuple[int, int]]:
+    """Yields start and end of each part of a file, or of a range of it, that is not a hole. Raises OSError."""
+    try:
+        while start < end and (first := os.lseek(file, start, os.SEEK_DATA)) < end:
+            start = os.lseek(file, first, os.SEEK_HOLE)
+            yield first, min(start, end)
+    except OSError as error:
+        if error.errno != errno.ENXIO:  # only a hole follows
             raise
-        end = os.lseek(file, start, os.SEEK_HOLE)
-        yield start, end
 
 
 class Images:

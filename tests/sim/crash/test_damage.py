@@ -61,7 +61,7 @@ class Program:
     def explain(self, kind=Kind.LOST) -> list[str]:
         view = self.view()
         comparison = Comparison(view, self.data, None)
-        return [diagnose(one, view, comparison.survivors, kind).text for one in comparison.differences]
+        return [found.text for one in comparison.differences for found in diagnose(one, comparison, kind, lambda place: 1)]
 
     def repaired(self) -> dict[str, bytes]:
         view = self.view()
@@ -97,7 +97,10 @@ def test_a_file_that_is_lost_with_its_name_is_rebuilt_from_the_trace(program):
     replace_head(program, synced=False)
     program.acknowledge()
     program.left("head", "a", b"old")
-    assert program.explain() == ["head was replaced before acknowledgement 1, but neither it nor its folder was synced."]
+    assert program.explain() == [
+        "next was renamed to head before its data was synced.",
+        "head was replaced before acknowledgement 1, but its folder was not synced.",
+    ]
     assert program.repaired() == {"head": b"new"}
 
 
@@ -105,7 +108,10 @@ def test_a_new_file_that_was_written_before_the_acknowledgement_needs_both_syncs
     program.call(Op.CREATE, "log", "a")
     program.write("log", "a", 0, b"1")
     program.acknowledge()
-    assert program.explain() == ["log was created before acknowledgement 1, but neither it nor its folder was synced."]
+    assert program.explain() == [
+        "log was written before acknowledgement 1, but it was not synced.",
+        "log was created before acknowledgement 1, but its folder was not synced.",
+    ]
 
 
 def test_a_rename_that_has_overtaken_its_data(program):

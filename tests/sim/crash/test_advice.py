@@ -1,0 +1,69 @@
+"""When advice counts as confirmed, and what the next trial gets. The trials are made up."""
+
+from collections import Counter
+
+import pytest
+
+from sim.crash.explain.advice import Advice, Trial, find_advice
+from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis
+from sim.crash.explain.inquiry import Inquiry
+from sim.crash.record.added_syncs import ANY, AddedSync, Additions
+from sim.crash.recording.hazards import Act, Part, Place, Step
+from sim.crash.subjects.subject import Kind
+
+LATE = Place(Part.DATA, "log", Step(Act.ACKNOWLEDGE))
+EARLY = Place(Part.DATA, "log", Step(Act.RENAME, "head"))
+
+
+def blaming(*places: Place, also=()) -> list[Inquiry]:
+    diagnoses = (*(Diagnosis(place.pattern, "It is lost.", place=place) for place in places), *also)
+    return [Inquiry(cut=1, kind=Kind.LOST, keys=frozenset(), diagnoses=diagnoses)]
+
+
+def failing(place: Place) -> Trial:
+    return Trial(additions=[], passed_cuts=0, failed=True, inquiries=blaming(place), doubt="")
+
+
+def passing(*made: Place, doubt="") -> Trial:
+    additions = Additions([AddedSync(place, None) for place in made], Counter(place.step for place in made))
+    return Trial(additions=[additions], passed_cuts=20, failed=False, inquiries=[], doubt=doubt)
+
+
+def advise(inquiries, *trials, prints=True) -> tuple[list[Place], list[list[Place]]]:
+    """Returns the confirmed places, and those that each trial got."""
+    advice, asked = Advice(""), []
+
+    def try_syncs(places):
+        asked.append(places)
+        return trials[len(asked) - 1]
+
+    find_advice(advice, inquiries, try_syncs, prints)
+    assert bool(advice.doubt) != bool(advice.syncs)
+    return list(advice.syncs), asked
+
+
+def test_a_sync_that_comes_too_late_gives_way_to_an_earlier_one():
+    assert advise(blaming(LATE), failing(EARLY), passing(EARLY)) == ([EARLY], [[LATE], [LATE, EARLY]])
+
+
+@pytest.mark.parametrize(
+    "trial",
+    [failing(EARLY), passing(), passing(LATE), passing(EARLY, doubt="a check hung")],
+    ids=["fails", "makes no sync", "never renames", "is void"],
+)
+def test_nothing_is_confirmed_by_a_trial_that(trial):
+    assert advise(blaming(LATE, EARLY), trial)[0] == []
+
+
+def test_names_are_ignored_once_they_turn_out_to_vary():
+    _, asked = advise(blaming(EARLY), failing(EARLY._replace(pattern="other")), passing())
+
+    assert asked[1] == [EARLY._replace(pattern=ANY)]
+
+
+def test_a_server_is_synced_right_after_the_change():
+    assert advise(blaming(LATE), passing(), prints=False)[1] == [[LATE._replace(step=Step(Act.GO_ON))]]
+
+
+def test_no_sync_is_tried_while_another_cause_is_beyond_syncs():
+    assert advise(blaming(LATE, also=[IN_RECOVERY]), passing()) == ([], [[]])
