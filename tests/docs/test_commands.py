@@ -38,7 +38,7 @@ NOT_RUN: Final = {
     r"^(kubectl|docker) |^cd clusters/pods": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
-    r'crash-test --(setup "\$script|system \S*valkey)': "needs other programs; tests/sim/crash_answers has shorter tests",
+    r'crash-test --(setup "\$script|system \S*valkey)': "needs other programs; tests/sim/crash_answers tests most of them",
     r"^make test": "would run this test again",
 }
 """Commands that are not run -> why."""

@@ -38,7 +38,8 @@ for top in ("consensus", "node", "ridethrough", "sim"):
                 print(module.name)
         except ModuleNotFoundError as error:
             is_for_developers = error.name in ("pytest", "hypothesis", "mypyc")
-            tests_another_program = module.name.startswith("sim.examples.crash.") and error.name in ("tantivy", "transaction")
+            is_another_program = error.name in ("chromadb", "orbax", "tantivy", "transaction")
+            tests_another_program = module.name.startswith("sim.examples.crash.") and is_another_program
             if not (is_for_developers or tests_another_program):
                 raise
 """
