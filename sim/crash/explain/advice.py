@@ -4,7 +4,7 @@ If a cut of that *trial* fails, its cause may show that a further sync is needed
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -12,7 +12,7 @@ from sim.crash.explain.diagnosis import Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import ANY, AddedSync, Additions, covers, covers_step
 from sim.crash.recording.hazards import Act, Occurrence, Part, Place, Step
-from sim.crash.recording.trace import NAMING, in_words, pattern
+from sim.crash.recording.trace import in_words, pattern
 from sim.crash.wording import count, listed, step_in_words
 
 MAX_TRIALS: Final = 5
@@ -110,45 +110,42 @@ def _conclude(advice: Advice, places: Sequence[Place], trial: Trial) -> None:
 
 
 def recipe(syncs: Sequence[AddedSync]) -> str:
-    """Returns sentences that name exactly the syncs that were made, by one example of each kind."""
+    """Returns a sentence that names exactly the syncs that were made, by one example of each kind."""
     by_step: dict[Step, list[AddedSync]] = {}
     for sync in syncs:
         by_step.setdefault(sync.proposed.step, []).append(sync)
-    return " ".join(_sentence(step, alike) for step, alike in by_step.items())
+    clauses = [f"an fsync of {' and of '.join(_targets(alike))} {_when(alike[0])}" for alike in by_step.values()]
+    if len(clauses) > 1:
+        return f"The missing calls are {'; '.join(clauses[:-1])}; and {clauses[-1]}."
+    return f"The missing call is {clauses[0]}." if clauses else ""
 
 
-def _sentence(step: Step, syncs: Sequence[AddedSync]) -> str:
-    first = syncs[0].hazard
-    if step.act is Act.GO_ON:
-        when = "right after each change to it"
-    elif step.pattern == ANY:
-        when = f"before each step like {step_in_words(first)}, whatever the name"
-    else:
-        when = f"before {step_in_words(first)}"
-    targets = _targets(syncs)
-    if len(targets) == 1:
-        return f"The missing call is an fsync of {targets[0]} {when}."
-    return f"The missing calls are fsyncs of {listed(targets, len(targets))} {when.replace(' to it', ' to them')}."
+def _when(sync: AddedSync) -> str:
+    if sync.proposed.step.act is Act.GO_ON:
+        return "right after each change to it"
+    if sync.proposed.step.pattern == ANY:
+        return f"before each step like {step_in_words(sync.hazard)}, whatever the name"
+    return f"before {step_in_words(sync.hazard)}"
 
 
-def _targets(syncs: Sequence[AddedSync]) -> list[str]:
-    targets = []
+def _targets(syncs: Sequence[AddedSync]) -> Iterator[str]:
     if renamed := next((sync.hazard for sync in syncs if sync.proposed.part is Part.RENAMED), None):
         assert renamed.call is not None
-        source = renamed.call.source
-        is_folder = renamed.name.startswith(f"{source}/")
-        targets = [source, "of each changed file and folder in it"] if is_folder else [renamed.name]
-    for of_folders in (False, True):
-        names: dict[str, dict[str, None]] = {}
-        for proposed, hazard in syncs:
-            if proposed.part is not Part.RENAMED and (hazard.change.op in NAMING) == of_folders:
-                names.setdefault(pattern(hazard.to_sync), {})[in_words(hazard.to_sync) if of_folders else hazard.to_sync] = None
-        noun = "folder" if of_folders else "file"
-        if len(names) > _NAMED or (len(names) > 1 and any(sync.proposed.pattern == ANY for sync in syncs)):
-            targets.append(f"each changed {noun} ({listed([next(iter(alike)) for alike in names.values()])})")
-        else:
-            targets += [f"each changed {noun} like {first}" if more else first for first, *more in names.values()]
-    return targets
+        is_folder = renamed.name.startswith(f"{renamed.call.source}/")
+        yield f"{renamed.call.source} and of each changed file and folder in it" if is_folder else renamed.name
+    for part, noun in ((Part.DATA, "file"), (Part.NAME, "folder")):
+        own = [sync for sync in syncs if sync.proposed.part is part]
+        examples: dict[str, str] = {}
+        for sync in own:
+            examples.setdefault(pattern(sync.hazard.to_sync), sync.hazard.to_sync)
+        if len(examples) > (1 if any(sync.proposed.pattern == ANY for sync in own) else _NAMED):
+            yield f"each changed {noun} ({listed(list(examples.values()))})"
+            continue
+        for kind, name in examples.items():
+            if kind != name:
+                yield f"each changed {noun} like {name}"
+            else:
+                yield name if part is Part.DATA else in_words(name)
 
 
 def confirmation(advice: Advice, with_others: bool) -> str:

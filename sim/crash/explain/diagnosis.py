@@ -40,7 +40,9 @@ def without_any_loss(view: View) -> Diagnosis:
     return Diagnosis(subject, text, (last,) if last else (), is_beyond_syncs=True)
 
 
-def diagnose(difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[Place], float]) -> list[Diagnosis]:
+def diagnose(
+    difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[Place], tuple[float, int]]
+) -> list[Diagnosis]:
     """`kind`: what the check has found. `danger`: how likely a cut that reaches a place is to fail."""
     view = comparison.view
     hazards = list(_hazards_of(difference, view))
@@ -52,10 +54,17 @@ def diagnose(difference: Difference, comparison: Comparison, kind: Kind, danger:
         found.append(first)
         suspects = [one for one in suspects if one.place.part is Part.NAME and one.change.time_us >= first.time_us]
     for of_name in (False, True):
-        # Of equally dangerous steps the first is taken, because a sync before it also protects the later ones.
         if alike := [one for one in suspects if (one.place.part is Part.NAME) == of_name]:
-            found.append(max(alike, key=lambda one: (danger(one.place), one.place.step.act not in ADDING, -one.time_us)))
+            found.append(max(alike, key=lambda one: (danger(one.place), _plausibility(one))))
     return [_of_hazard(one, difference, view) for one in found] or [_of_interruption(difference, comparison)]
+
+
+def _plausibility(hazard: Hazard) -> tuple[bool, int]:
+    """Decides between steps that the cuts do not tell apart. A sync before the first rename, overwrite or the like also protects
+    the later ones. If there are only appends and creations, the last is the likeliest to mark the work as complete."""
+    if hazard.place.step.act in ADDING:
+        return False, hazard.time_us
+    return True, -hazard.time_us
 
 
 def _hazards_of(difference: Difference, view: View) -> Iterator[Hazard]:
@@ -122,7 +131,7 @@ def _of_interruption(difference: Difference, comparison: Comparison) -> Diagnosi
         text = f"{name} {zeros}, because its new size reached the disk before its data, and the program cannot cope with that."
         return Diagnosis(subject, text, (lost,))
     before = _change_before(view, difference.call)
-    since = f" after {call_in_words(before)}, and" if before else ""
+    since = f" after {call_in_words(before)}, and" if before and call_in_words(before) != call_in_words(lost) else ""
     text = f"The program does not recover from a cut that comes{since} before {call_in_words(lost)} is wholly on the disk."
     return Diagnosis(subject, text, (lost,))
 

@@ -63,10 +63,11 @@ class Suspicion:
 
         return sorted(differences, key=rank, reverse=True)
 
-    def danger(self, place: Place) -> float:
-        """Returns the share of failures among the cuts that have reached a place, with one more failure for the cut at hand."""
+    def danger(self, place: Place) -> tuple[float, int]:
+        """Returns the share of failures among the cuts that have reached a place, and their number. The cut at hand counts once
+        more, because the quick look after a cut may have overlooked the place."""
         failed = self._reached[place, True] + 1
-        return failed / (failed + self._reached[place, False])
+        return failed / (failed + self._reached[place, False]), failed
 
     def in_words(self, key: Key) -> str:
         failed = f"in {self.in_failed[key]:,} of {count(self.failed, 'failed cut')}"

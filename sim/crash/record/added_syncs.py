@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from sim.crash.record import stacks
 from sim.crash.recording.hazards import Act, Hazard, Occurrence, Part, Place, Step, Unsynced
-from sim.crash.recording.trace import CHANGING, NAMING, Call, Patterns
+from sim.crash.recording.trace import CHANGING, NAMING, Call, Patterns, folder_of
 
 ANY: Final = "/"
 """In a proposed place, this stands for all patterns. No name has it."""
@@ -47,7 +47,11 @@ def covers_step(proposed: Step, step: Step) -> bool:
 
 
 def covers(proposed: Place, place: Place) -> bool:
-    return proposed.part is place.part and proposed.pattern in (ANY, place.pattern) and covers_step(proposed.step, place.step)
+    if proposed.part is not place.part or not covers_step(proposed.step, place.step):
+        return False
+    if proposed.part is Part.NAME and folder_of(proposed.pattern) == folder_of(place.pattern):
+        return True  # a sync of a folder covers all its names
+    return proposed.pattern in (ANY, place.pattern)
 
 
 class SyncAdder:

@@ -263,7 +263,7 @@ class View:
 
     def _vacate(self, name: str, number: int, file: File) -> None:
         self.unsynced_names[name] = number
-        if file.was_synced:
+        if file.was_synced or file.type == FileType.LINK:  # a symbolic link cannot be synced
             self.vacated[name] = number
 
     def _take(self, name: str) -> dict[str, File]:
