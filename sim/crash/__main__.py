@@ -4,6 +4,7 @@ import os
 import sys
 from multiprocessing.connection import Connection
 
+import sim.crash.steps  # noqa: F401 - loads the code of all jobs while this worker is still waiting for its own
 from sim.crash.workers import main
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ from sim.crash.subjects.shell import ShellSubject
 from sim.crash.subjects.subject import CrashTestError, Subject
 from sim.crash.subjects.system import INSTALL_S, SystemSubject
 from sim.crash.trials import try_advice
-from sim.crash.workers import CLIENT_OUTPUT
+from sim.crash.workers import CLIENT_OUTPUT, Workers
 from sim.engine import cores
 from sim.linux import require_linux
 from sim.local.recorded_disk.device import Unsupported, mkfs
@@ -131,7 +131,7 @@ def run_crash_test(
         seconds=seconds,
         losses=losses,
         jobs=jobs,
-        silence_s=3 * INSTALL_S + 20 * subject.timeout + 20 * seconds,
+        workers=Workers(folder, silence_s=3 * INSTALL_S + 20 * subject.timeout + 20 * seconds),
         progress=progress,
     )
     result, began = None, time.monotonic()
@@ -146,6 +146,7 @@ def run_crash_test(
     except OSError as error:
         raise CrashTestError(f"{folder} cannot hold the results: {error}; give another --out") from None
     finally:
+        test.workers.close()
         _tidy(folder, result, keep_recording=test.evidence.interrupted or test.evidence.findings() > 0)
         handover.finish(folder)
     if result.interrupted:

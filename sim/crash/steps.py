@@ -22,7 +22,7 @@ from sim.crash.recording.trace import CALLS, WRITTEN, Trace, load_trace
 from sim.crash.report.verdict import MAX_HANGS, Evidence, TriedRun
 from sim.crash.subjects.shell import ShellSubject
 from sim.crash.subjects.subject import CrashTestError, Subject
-from sim.crash.workers import in_workers
+from sim.crash.workers import Workers
 from sim.local.recorded_disk.recording import Log
 
 
@@ -38,7 +38,7 @@ class CrashTest:
     seconds: float
     losses: Sequence[str]
     jobs: int
-    silence_s: float
+    workers: Workers
     progress: Callable[[str], None]
     not_traced: str = ""
     """Why the program's calls must not be traced."""
@@ -105,7 +105,7 @@ class CrashTest:
         jobs = min(self.jobs, len(cuts))
         shares = [TryCuts(self.subject, tried.folder.absolute(), cuts[start::jobs]) for start in range(jobs)]
         done, failed, hangs = len(evidence.outcomes()), evidence.findings(), evidence.hangs()
-        with contextlib.closing(in_workers(shares, evidence.folder, self.silence_s, self.deadline)) as outcomes:
+        with contextlib.closing(self.workers.run(shares, self.deadline)) as outcomes:
             for outcome in outcomes:
                 tried.outcomes.append(outcome)
                 done += 1
@@ -132,7 +132,7 @@ class CrashTest:
             about=[f"{name}: {evidence.system[name]}" for name in ("name", "version", "settings") if evidence.system.get(name)],
         )
         self.progress(f"looking for the causes of {len(failures):,} failed cuts")
-        with contextlib.closing(in_workers([job], evidence.folder, self.silence_s, self.deadline)) as inquiries:
+        with contextlib.closing(self.workers.run([job], self.deadline)) as inquiries:
             for inquiry in inquiries:
                 evidence.inquiries.append(inquiry)
                 self.progress(f"cut {inquiry.cut} was examined")
@@ -155,7 +155,7 @@ class CrashTest:
         )
         recorded: RecordedRun
         try:
-            ((recorded, additions),) = in_workers([job], self.evidence.folder, self.silence_s, self.deadline)
+            ((recorded, additions),) = self.workers.run([job], self.deadline)
         except ProgramTraces as reason:
             remove_recording(folder)
             self.not_traced = str(reason)

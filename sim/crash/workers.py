@@ -10,7 +10,6 @@ Ctrl-C. And their processes are either forked from the caller, who may have thre
 from __future__ import annotations
 
 import contextlib
-import math
 import os
 import pickle
 import subprocess
@@ -38,51 +37,73 @@ class OutOfTime(Exception):
     pass
 
 
-def in_workers(
-    jobs: Sequence[Callable[[], Iterator[object]]], folder: Path, silence: float, deadline: float = math.inf
-) -> Generator[Any, None, None]:
-    """Run each job in a worker, and yield what they yield. `silence`: seconds after which they must be stuck. Raises
-    OutOfTime at the `deadline`, which is a time of the monotonic clock."""
-    try:
-        pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
-    except Exception as error:
-        raise CrashTestError(f"the system cannot be copied to another process: {error}; keep connections out of it") from None
-    with contextlib.ExitStack() as stack:
-        output = stack.enter_context(open(folder / CLIENT_OUTPUT, "ab"))
-        workers: dict[Any, subprocess.Popen[bytes]] = {}
-        for _ in jobs:
-            ours, theirs = Pipe()
-            stack.enter_context(ours)
-            with theirs:
-                command = [*module_command("sim.crash"), str(theirs.fileno()), str(os.getpid())]
-                workers[ours] = worker = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=[theirs.fileno()],
-                    start_new_session=True,
-                )  # fmt: skip
-            stack.callback(worker.wait)
-            stack.callback(worker.kill)
-        for ours, job in zip(workers, pickles, strict=True):
-            with contextlib.suppress(ConnectionError):  # reported below
-                ours.send((sys.path, job))
-        while workers:
-            ready = wait(list(workers), min(silence, deadline - time.monotonic()))
-            if time.monotonic() >= deadline:
-                raise OutOfTime
-            if not ready:
-                raise CrashTestError(f"nothing has happened for {silence:g} s; does install() or command() hang?")
-            for connection in ready:
-                assert isinstance(connection, Connection)
-                try:
-                    message = connection.recv()
-                except (EOFError, ConnectionError):
-                    text = f"a worker process ended with code {workers[connection].wait()}"
-                    raise CrashTestError(with_output(text, tail(folder / CLIENT_OUTPUT, 0, 10))) from None
-                if isinstance(message, CrashTestError):
-                    raise message
-                if message is None:
-                    del workers[connection]
-                else:
-                    yield message
+class _Worker:
+    def __init__(self, log: Path) -> None:
+        self.connection, theirs = Pipe()
+        with theirs, open(log, "ab") as output:
+            command = [*module_command("sim.crash"), str(theirs.fileno()), str(os.getpid())]
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=[theirs.fileno()],
+                start_new_session=True,
+            )  # fmt: skip
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()
+        self.connection.close()
+
+
+class Workers:
+    """`folder`: gets their output. `silence_s`: the time without a message after which they must be stuck.
+
+    A test has many short jobs, and Python takes a quarter of a second to start. So the next worker is started in advance."""
+
+    def __init__(self, folder: Path, silence_s: float) -> None:
+        self._log = folder / CLIENT_OUTPUT
+        self._silence_s = silence_s
+        self._spare: _Worker | None = None
+
+    def close(self) -> None:
+        if self._spare:
+            self._spare.close()
+
+    def run(self, jobs: Sequence[Callable[[], Iterator[object]]], deadline: float) -> Generator[Any, None, None]:
+        """Run each job in a worker, and yield what they yield. Raises OutOfTime at the `deadline` of the monotonic clock."""
+        try:
+            pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
+        except Exception as error:
+            raise CrashTestError(f"the system cannot be copied to another process: {error}; keep connections out of it") from None
+        with contextlib.ExitStack() as stack:
+            workers: dict[Any, _Worker] = {}
+            for _ in jobs:
+                worker, self._spare = self._spare or _Worker(self._log), None
+                stack.callback(worker.close)
+                workers[worker.connection] = worker
+            self._spare = _Worker(self._log)
+            for connection, job in zip(workers, pickles, strict=True):
+                with contextlib.suppress(ConnectionError):  # reported below
+                    connection.send((sys.path, job))
+            while workers:
+                ready = wait(list(workers), min(self._silence_s, deadline - time.monotonic()))
+                if time.monotonic() >= deadline:
+                    raise OutOfTime
+                if not ready:
+                    raise CrashTestError(f"nothing has happened for {self._silence_s:g} s; does install() or command() hang?")
+                for connection in ready:
+                    if (message := self._receive(workers[connection])) is None:
+                        del workers[connection]
+                    else:
+                        yield message
+
+    def _receive(self, worker: _Worker) -> object:
+        try:
+            message = worker.connection.recv()
+        except (EOFError, ConnectionError):
+            text = f"a worker process ended with code {worker.process.wait()}"
+            raise CrashTestError(with_output(text, tail(self._log, 0, 10))) from None
+        if isinstance(message, CrashTestError):
+            raise message
+        return message
 
 
 def _make_place() -> None:

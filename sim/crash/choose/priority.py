@@ -39,7 +39,7 @@ _NAMED_FILES: Final = 3
 IDLE: Final = "some seconds after the run had ended"
 ACKNOWLEDGED: Final = "right after an acknowledgement"
 WRITTEN_BACK: Final = "between a write-back and the next flush"
-OVERTAKEN: Final = "when a step was durable, and an earlier change was not synced"
+OVERTAKEN: Final = "when a step had overtaken an unsynced change"
 COMMITTED: Final = "after a commit of the file system's journal"
 
 

@@ -48,15 +48,27 @@ def diagnose(
     hazards = list(_hazards_of(difference, view))
     suspects = [one for one in hazards if comparison.has_kept_step(one) and not _is_for_another_client(one, view, kind)]
     found = []
-    # Whatever this cut shows, a file needs its content before it gets its final name. Only a log is in use before its rename.
-    first = next((one for one in hazards if one.place.part is Part.RENAMED or one.call is None), None)
-    if first and first.place.part is Part.RENAMED and difference.key.damage is not Damage.GAP:
-        found.append(first)
-        suspects = [one for one in suspects if one.place.part is Part.NAME and one.change.time_us >= first.time_us]
+    # Whatever this cut shows, a file needs its content before it gets its final name.
+    if difference.key.damage is not Damage.GAP and (rename := _final_rename(hazards, suspects)):
+        found.append(rename)
+        suspects = [one for one in suspects if one.place.part is Part.NAME and one.change.time_us >= rename.time_us]
     for of_name in (False, True):
         if alike := [one for one in suspects if (one.place.part is Part.NAME) == of_name]:
             found.append(max(alike, key=lambda one: (danger(one.place), _plausibility(one))))
     return [_of_hazard(one, difference, view) for one in found] or [_of_interruption(difference, comparison)]
+
+
+def _final_rename(hazards: Sequence[Hazard], kept: Sequence[Hazard]) -> Hazard | None:
+    """Returns the rename that puts a file to use. One that comes after an acknowledgement does not, as when a log is rotated."""
+    final, name = None, ""
+    for hazard in hazards:
+        if hazard.call is None:
+            break
+        # A file may be renamed within a temporary folder first.
+        is_outer = name.startswith(f"{hazard.call.source}/") and (hazard in kept or final not in kept)
+        if hazard.place.part is Part.RENAMED and (final is None or is_outer):
+            final, name = hazard, hazard.call.name
+    return final
 
 
 def _plausibility(hazard: Hazard) -> tuple[bool, int]:

@@ -59,6 +59,13 @@ MISTAKES = {
         advice="of tmp and of each .* before the rename of tmp",
         saves=1,
     ),
+    "rename within a renamed folder": Mistake(
+        setup="true",
+        save=f"{FILL}; mv tmp/part tmp/ready; mv tmp/ready tmp/part; ~; @; mv tmp step$n; sync .",
+        check=STEPS,
+        sync="sync tmp/part/weights tmp/meta tmp/part tmp",
+        advice="call is an fsync of tmp and of each .* before the rename of tmp to",
+    ),
     "parent of a renamed folder": Mistake(
         setup="true",
         save=f"{FILL}; sync tmp/part/weights tmp/meta tmp/part tmp; ~; mv tmp step$n; @",
