@@ -35,7 +35,7 @@ _FIRST_TIMES: Final = 3
 _MAX_FIRST_TIMES: Final = 200
 """Random names would make every call one of a new kind."""
 _LATER_CHANCE: Final = 0.3
-_MAX_DELAY: Final = 0.5
+_MAX_DELAY: Final = 0.3
 """Later provocations may delay the program by this share of its own time."""
 _PHASES: Final = ((1.0, 0.025), (0.0, 0.05), (1.0, 0.0), (0.2, 0.025))
 """The chances of a write-back and of a commit in each random step. They take turns, because an eager write-back leaves no file
@@ -129,7 +129,10 @@ class Provoker:
         if call.op not in CHANGING:
             self._follow_other(call)
             return
-        step, hazards = self._unsynced.step_of(call), list(self._unsynced.hazards(call))
+        step = self._unsynced.step_of(call)
+        # Of several like steps in a row, such as the writes to a few tables, the last may be the one that does harm.
+        is_routine = self._count(("taken", step)) > LATEST
+        hazards = list(self._unsynced.new_hazards(call, call.time_us) if is_routine else self._unsynced.hazards(call))
         size_before = self._unsynced.size_of(call.file)
         self._unsynced.follow(call)
         is_awaited = self._plan.follow(call, hazards)
@@ -212,7 +215,7 @@ class Provoker:
         """Let a write reach the disk before the next change is made, so that a cut can come between the two."""
         if self._plan.holds(file.write):
             return
-        untried = set(self._open_places(self._unsynced.hazards(following), file.write.file)) - self._provoked
+        untried = set(self._open_places(self._unsynced.hazards(following, latest=1), file.write.file)) - self._provoked
         if min((self._count(("spared", place)) for place in untried), default=_FIRST_TIMES) < _FIRST_TIMES:
             return
         if not self._is_due((file.step, self._unsynced.step_of(following))):

@@ -5,7 +5,7 @@ and only a cut can tell. A hazard that recurs in each round of a loop has the sa
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -14,10 +14,12 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from sim.crash.recording.recorded_run import RecordedRun
-from sim.crash.recording.trace import CHANGING, NAMING, Call, FileType, Op, Patterns, Trace, folder_of
+from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, Trace, folder_of
 
 LATEST: Final = 32
 """A step is compared with so many of the latest unsynced files and names, and with all that it renames."""
+FREQUENT: Final = 500
+"""A step that was taken so often is compared only with the latest two, so that a busy program's trace stays cheap to search."""
 
 
 class Act(StrEnum):
@@ -85,7 +87,6 @@ class Hazard(NamedTuple):
 class _File:
     name: str
     size: int = 0
-    is_folder: bool = False
     changes: list[Call] = field(default_factory=list)
     """Those that are not synced."""
 
@@ -104,8 +105,13 @@ class Unsynced:
         self._files: dict[_File, None] = {}
         self._names: dict[str, Call] = {}
         """These two have what is not synced, the latest last."""
+        self._entries: defaultdict[str, dict[str, None]] = defaultdict(dict)
+        """For each folder, the names that it has or had."""
+        self._taken: dict[Step, tuple[int, int]] = {}
+        """How often, and when for the last time."""
         for call in existing:
             self._by_name[call.name] = self._file(call)
+            self._entries[call.folder][call.name] = None
 
     def name_of(self, identity: str) -> str:
         return self._by_identity[identity].name
@@ -126,8 +132,8 @@ class Unsynced:
             act = Act.OVERWRITE if call.offset else Act.OVERWRITE_START
         return Step(act, self.pattern(call.name))
 
-    def hazards(self, call: Call | None, latest: int | None = LATEST) -> Iterator[Hazard]:
-        """Yields those of a step, as for `step_of`."""
+    def hazards(self, call: Call | None, latest: int | None = LATEST, since_us: int = 0) -> Iterator[Hazard]:
+        """Yields those of a step, as for `step_of`. Changes before `since_us` count only if the step renames them."""
         step = self.step_of(call)
         renamed = list(self._in_renamed(call)) if call else []
         for name, change in renamed:
@@ -135,12 +141,21 @@ class Unsynced:
         # What a step removes or replaces is not needed afterwards.
         settled = {name for name, _ in renamed} | ({call.name, call.source} if call and call.op in NAMING else set())
         for file in islice(reversed(self._files), latest):
+            if file.changes[-1].time_us < since_us:
+                break
             if file.name in self._by_name and file.name not in settled and _can_overtake_data(call, file):
                 yield Hazard(Place(Part.DATA, self.pattern(file.name), step), file.changes[-1], file.name, call)
         if step.act not in ADDING:
             for name, change in islice(reversed(self._names.items()), latest):
-                if name not in settled and _can_overtake_name(call, name, change):
+                if change.time_us >= since_us and name not in settled and _can_overtake_name(call, name, change):
                     yield Hazard(Place(Part.NAME, self.pattern(name), step), change, name, call)
+
+    def new_hazards(self, call: Call | None, time_us: int) -> Iterator[Hazard]:
+        """Like `hazards`, but a change counts only once at each place."""
+        step = self.step_of(call)
+        times, since_us = self._taken.get(step, (0, 0))
+        self._taken[step] = times + 1, time_us
+        return self.hazards(call, LATEST if times < FREQUENT else 2, since_us)
 
     def _in_renamed(self, call: Call) -> Iterator[tuple[str, Call]]:
         """Yields the unsynced changes within what a rename or a hard link gives a new name."""
@@ -152,9 +167,17 @@ class Unsynced:
             return
         if moved.changes:
             yield moved.name, moved.changes[-1]
-        if moved.is_folder:
-            yield from ((file.name, file.changes[-1]) for file in self._files if file.name.startswith(f"{moved.name}/"))
-            yield from ((name, change) for name, change in self._names.items() if name.startswith(f"{moved.name}/"))
+        for name in self._below(moved.name):
+            if name in self._by_name and self._by_name[name].changes:
+                yield name, self._by_name[name].changes[-1]
+            if name in self._names:
+                yield name, self._names[name]
+
+    def _below(self, folder: str) -> list[str]:
+        names = list(self._entries.get(folder, ()))
+        for name in names:
+            names += self._entries.get(name, ())
+        return names
 
     def follow(self, call: Call) -> None:
         """Take note of a call that has ended."""
@@ -174,7 +197,7 @@ class Unsynced:
 
     def _file(self, call: Call) -> _File:
         if call.file not in self._by_identity:
-            self._by_identity[call.file] = _File(call.name, call.size, call.type == FileType.FOLDER)
+            self._by_identity[call.file] = _File(call.name, call.size)
         return self._by_identity[call.file]
 
     def _sync(self, sync: Call) -> None:
@@ -184,10 +207,9 @@ class Unsynced:
             file.changes = [change for change in file.changes if change.time_us > sync.time_us]
             if not file.changes:
                 self._files.pop(file, None)
-        if covers_all or sync.type == FileType.FOLDER:
-            for name, change in list(self._names.items()):
-                if change.time_us <= sync.time_us and (covers_all or folder_of(name) == sync.name):
-                    del self._names[name]
+        for name in list(self._names) if covers_all else self._names.keys() & self._entries.get(sync.name, {}).keys():
+            if self._names[name].time_us <= sync.time_us:
+                del self._names[name]
 
     def _change_names(self, call: Call) -> None:
         file = self._file(call)
@@ -199,35 +221,30 @@ class Unsynced:
         if gone is not None and gone.name == call.name:
             self._files.pop(gone, None)
         if call.op == Op.REMOVE:
-            if file.is_folder:
-                self._names = {name: change for name, change in self._names.items() if folder_of(name) != call.name}
-            self._vacate(call.name, call)
+            for name in self._entries.pop(call.name, ()):
+                self._names.pop(name, None)
+            self._note_name(call.name, call)
             return
         if call.op == Op.RENAME:
             self._move({call.source: call.name})
-            self._vacate(call.source, call)
+            self._names.pop(call.source, None)  # file systems make both halves of a rename durable together
         file.name, self._by_name[call.name] = call.name, file
         self._note_name(call.name, call)
 
     def _move(self, new_names: dict[str, str]) -> None:
         """A folder takes along what is in it."""
-        below: dict[str, str] = {}
-        for old, new in new_names.items():
-            if old in self._by_name and self._by_name[old].is_folder:
-                below |= {name: new + name[len(old) :] for name in (*self._by_name, *self._names) if name.startswith(f"{old}/")}
+        below = {name: new + name[len(old) :] for old, new in new_names.items() for name in self._below(old)}
         moved = {new: self._by_name.pop(old) for old, new in (new_names | below).items() if old in self._by_name}
         for name, file in moved.items():
             file.name, self._by_name[name] = name, file
-        if below:
-            self._names = {below.get(name, name): change for name, change in self._names.items()}
-
-    def _vacate(self, name: str, call: Call) -> None:
-        """Of a rename, only the new name counts, because file systems make both of its halves durable together."""
-        self._names.pop(name, None)
-        if call.op == Op.REMOVE:
-            self._note_name(name, call)
+        self._names |= {new: self._names.pop(old) for old, new in below.items() if old in self._names}
+        for old in (*new_names, *below):
+            self._entries.pop(old, None)
+        for new in below.values():
+            self._entries[folder_of(new)][new] = None
 
     def _note_name(self, name: str, call: Call) -> None:
+        self._entries[folder_of(name)][name] = None
         self._names.pop(name, None)
         if self._only in ("", call.file):
             self._names[name] = call
@@ -252,18 +269,16 @@ def _can_overtake_name(call: Call | None, name: str, change: Call) -> bool:
 
 
 def find_hazards(run: RecordedRun, trace: Trace, only: str = "") -> list[Hazard]:
-    """Returns those that a cut can reach, in the order of time. A change counts once at each place. `only`: see `Unsynced`."""
+    """Returns those that a cut can reach, in the order of time. `only`: see `Unsynced`."""
     unsynced = Unsynced(trace.before, patterns_of(trace), only)
     found: list[Hazard] = []
-    counted: dict[Place, int] = {}
     acknowledgements = 0
     for time_us, position, call in _events(run, trace):
         acknowledgements += call is None
         if time_us >= run.first_us and (call is None or call.op in CHANGING):
-            new = [one for one in unsynced.hazards(call) if one.change.time_us > counted.get(one.place, -1)]
-            for hazard in new:
-                counted[hazard.place] = max(hazard.change.time_us, counted.get(hazard.place, -1))
-                found.append(hazard._replace(acknowledgement=0 if call else acknowledgements, position=position, time_us=time_us))
+            number = 0 if call else acknowledgements
+            for one in unsynced.new_hazards(call, time_us):
+                found.append(Hazard(one.place, one.change, one.name, call, number, position, time_us))
         if call:
             unsynced.follow(call)
     return found

@@ -271,5 +271,6 @@ class View:
         file = self.names.pop(name, None)
         if file is None:
             return {}
-        below = [other for other in self.names if other.startswith(f"{name}/")] if file.type == FileType.FOLDER else []
+        prefix = f"{name}/"
+        below = [other for other in self.names if other.startswith(prefix)] if file.type == FileType.FOLDER else []
         return {"": file, **{other[len(name) :]: self.names.pop(other) for other in below}}

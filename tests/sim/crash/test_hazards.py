@@ -15,7 +15,10 @@ def traced(script: str) -> tuple[RecordedRun, Trace]:
     """Runs commands such as `write log 0; sync log; ack` on paper. The files `log`, `table` and `head` exist."""
     files = {name: name for name in ("log", "table", "head", ".")}
     folders = {"."}
-    run, trace = RecordedRun(subject="--run"), Trace([Call(Op.CREATE, 0, 0, name, name, size=OLD_BYTES) for name in files])
+    run, trace = (
+        RecordedRun(subject="--run"),
+        Trace([Call(Op.CREATE, 0, 0, name, name, size=OLD_BYTES) for name in files if name != "."]),
+    )
     for time_us, (verb, *words) in enumerate(map(str.split, script.strip("; ").split(";")), 1):
         if verb == "ack":
             run.writes.append(Write("", "line", 0, 0, acknowledged_us=time_us))
