@@ -163,7 +163,7 @@ def _can_test_advice(test: CrashTest, seconds: float) -> bool:
     if not seconds:
         evidence.advice.doubt = "--advice-seconds is 0"
         return False
-    if not any(one.calls for inquiry in evidence.inquiries for one in inquiry.diagnoses):
+    if not any(one.calls or one.place for inquiry in evidence.inquiries for one in inquiry.diagnoses):
         evidence.advice.doubt = "no call of the run is at fault"
         return False
     return not evidence.interrupted

@@ -37,8 +37,9 @@ class Damage(StrEnum):
     """The file has its new size, but zeros where data was written."""
     RENAMED_EARLY = "renamed early"
     """A rename has survived, but data that was written before it has not."""
+    ATTRIBUTES = "attributes"
     UNSEEN = "unseen"
-    """No cause is claimed for it: the trace has missed changes to the file, or only its attributes are lost."""
+    """No cause is claimed for it: the trace has missed changes to the file."""
 
 
 class Key(NamedTuple):
@@ -128,11 +129,11 @@ class Comparison:
 
     def _of_calls(self) -> Iterator[Difference]:
         """Yields the differences that a lost call explains."""
-        return (one for one in self.differences if one.key.damage is not Damage.UNSEEN)
+        return (one for one in self.differences if one.key.damage not in (Damage.UNSEEN, Damage.ATTRIBUTES))
 
     def _difference(self, name: str, damage: Damage, call: int, text: str) -> Difference:
         if self.view.is_mismatched(name):
-            return self._without_cause(name, text)
+            return self._without_call(name, text)
         history = self.view.history
         acknowledgement = history.acknowledgement_after(call, self.view.position)
         is_acknowledged = acknowledgement is not None and damage not in (Damage.GAP, Damage.RENAMED_EARLY, Damage.ZEROS)
@@ -216,7 +217,7 @@ class Comparison:
         for name, size in samples[place - 1].sizes.items() if place else ():
             if name in view.names and (view.names[name].is_opaque or (view.is_blind and not view.names[name].pieces)):
                 text = f"{size / 1024:g} KiB were only in memory; the trace does not show how it was changed"
-                yield self._without_cause(name, text)
+                yield self._without_call(name, text)
 
     def _attributes(self, damaged: set[str]) -> Iterator[Difference]:
         """`damaged`: the names that have another difference, whose repair also restores their attributes."""
@@ -224,10 +225,11 @@ class Comparison:
             if name in damaged or not os.path.lexists(self._folder / name):
                 continue
             if lost := attributes.lost_at(self._folder / name):
-                yield self._without_cause(name, f"the change of its {listed(lost)} is lost")
+                damage = Damage.UNSEEN if self.view.is_mismatched(name) else Damage.ATTRIBUTES
+                yield self._without_call(name, f"the change of its {listed(lost)} is lost", damage)
 
-    def _without_cause(self, name: str, text: str) -> Difference:
-        key = Key(self.view.history.patterns.of(name), Damage.UNSEEN, is_acknowledged=False)
+    def _without_call(self, name: str, text: str, damage: Damage = Damage.UNSEEN) -> Difference:
+        key = Key(self.view.history.patterns.of(name), damage, is_acknowledged=False)
         return Difference(name=name, key=key, text=text, call=self.view.calls_made - 1, acknowledgement=None)
 
 

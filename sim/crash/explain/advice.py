@@ -111,20 +111,24 @@ def _conclude(advice: Advice, places: Sequence[Place], trial: Trial) -> None:
 
 def recipe(syncs: Sequence[AddedSync]) -> str:
     """Returns a sentence that names exactly the syncs that were made, by one example of each kind."""
-    by_step: dict[Step, list[AddedSync]] = {}
+    by_moment: dict[tuple[Step, bool], list[AddedSync]] = {}
     for sync in syncs:
-        by_step.setdefault(sync.proposed.step, []).append(sync)
-    clauses = [f"an fsync of {' and of '.join(_targets(alike))} {_when(alike[0])}" for alike in by_step.values()]
+        by_moment.setdefault((sync.proposed.step, sync.proposed.part is Part.ATTRIBUTES), []).append(sync)
+    clauses = [f"an fsync of {' and of '.join(_targets(alike))} {_when(alike[0])}" for alike in by_moment.values()]
     if len(clauses) > 1:
         return f"The missing calls are {'; '.join(clauses[:-1])}; and {clauses[-1]}."
     return f"The missing call is {clauses[0]}." if clauses else ""
 
 
 def _when(sync: AddedSync) -> str:
+    if sync.proposed.part is Part.ATTRIBUTES:
+        return "right after each change to its attributes"
     if sync.proposed.step.act is Act.GO_ON:
         return "right after each change to it"
     if sync.proposed.step.pattern == ANY:
         return f"before each step like {step_in_words(sync.hazard)}, whatever the name"
+    if "*" in sync.proposed.step.pattern:
+        return f"before {step_in_words(sync.hazard)}, and before each step like it"
     return f"before {step_in_words(sync.hazard)}"
 
 
@@ -133,7 +137,7 @@ def _targets(syncs: Sequence[AddedSync]) -> Iterator[str]:
         assert renamed.call is not None
         is_folder = renamed.name.startswith(f"{renamed.call.source}/")
         yield f"{renamed.call.source} and of each changed file and folder in it" if is_folder else renamed.name
-    for part, noun in ((Part.DATA, "file"), (Part.NAME, "folder")):
+    for part, noun in ((Part.DATA, "file"), (Part.ATTRIBUTES, "file"), (Part.NAME, "folder")):
         own = [sync for sync in syncs if sync.proposed.part is part]
         examples: dict[str, str] = {}
         for sync in own:
@@ -145,7 +149,7 @@ def _targets(syncs: Sequence[AddedSync]) -> Iterator[str]:
             if kind != name:
                 yield f"each changed {noun} like {name}"
             else:
-                yield name if part is Part.DATA else in_words(name)
+                yield in_words(name) if part is Part.NAME else name
 
 
 def confirmation(advice: Advice, with_others: bool) -> str:

@@ -44,7 +44,10 @@ def diagnose(
     difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[Place], tuple[float, int]]
 ) -> list[Diagnosis]:
     """`kind`: what the check has found. `danger`: how likely a cut that reaches a place is to fail."""
-    view = comparison.view
+    view, pattern = comparison.view, difference.key.pattern
+    if difference.key.damage is Damage.ATTRIBUTES:
+        text = f"{difference.name} has its content, but {difference.text}. An fdatasync does not cover such a change."
+        return [Diagnosis(pattern, text, place=Place(Part.ATTRIBUTES, pattern, Step(Act.GO_ON)))]
     hazards = list(_hazards_of(difference, view))
     suspects = [one for one in hazards if comparison.has_kept_step(one) and not _is_for_another_client(one, view, kind)]
     found = []
@@ -85,8 +88,12 @@ def _hazards_of(difference: Difference, view: View) -> Iterator[Hazard]:
     for hazard in find_hazards(history.run, history.trace, only="" if lost.type == FileType.FOLDER else lost.file):
         if lost.op not in NAMING:
             is_lost = hazard.change.op not in NAMING and hazard.change.time_us >= lost.time_us
-        else:  # the content is lost with the name
-            is_lost = hazard.change.file == lost.file or (hazard.call is lost and hazard.place.part is Part.RENAMED)
+        elif hazard.call is lost:
+            is_lost = hazard.place.part is Part.RENAMED
+        else:  # the content is lost with the name, whereas the file's earlier names do not matter
+            is_lost = hazard.change.file == lost.file and (
+                hazard.change.op not in NAMING or hazard.change.time_us >= lost.time_us
+            )
         sync = history.syncs[history.number_of(lost if lost.op not in NAMING else hazard.change)]
         was_synced = (
             sync is not None and sync.ended is not None and (sync.ended_us < hazard.time_us or sync.ended < view.position)

@@ -219,7 +219,7 @@ class _Experiments:
             if known == comparison.differences and view.knows_everything() and self._is_whole_after_repair(view, known):
                 evidence = f"Cut {unclear.cut} also fails when its folder is made what the program saw."
                 return replace(unclear, diagnoses=(without_any_loss(view),), evidence=evidence)
-            return replace(unclear, evidence="No repair helped. Some changes cannot be repaired, such as those by mmap or chmod.")
+            return replace(unclear, evidence="No repair helped. Some changes cannot be repaired, such as those through mmap.")
         diagnoses: dict[object, Diagnosis] = {}
         for example in (one for one in suspects if one.key in guilty):
             for diagnosis in diagnose(example, comparison, self._finding.kind, self._job.suspicion.danger):

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from sim.crash.record import stacks
 from sim.crash.recording.hazards import Act, Hazard, Occurrence, Part, Place, Step, Unsynced
-from sim.crash.recording.trace import CHANGING, NAMING, Call, Patterns, folder_of
+from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, folder_of
 
 ANY: Final = "/"
 """In a proposed place, this stands for all patterns. No name has it."""
@@ -84,6 +84,12 @@ class SyncAdder:
         self._unsynced.follow(call)
         for proposed in self._proposal.places:
             self._remove(proposed, [self._right_after(call)])
+
+    def after_attributes(self, thread: int, name: str) -> None:
+        place = Place(Part.ATTRIBUTES, self._unsynced.pattern(name), Step(Act.GO_ON))
+        for proposed in self._proposal.places:
+            if self._remove(proposed, [Hazard(place, Call(Op.UNSEEN, 0, 0, name), name, None)]):
+                self._note_lines(proposed, thread)
 
     def _right_after(self, call: Call) -> Hazard:
         part = Part.NAME if call.op in NAMING else Part.DATA

@@ -99,6 +99,7 @@ class _Child:
                     self._provoker.start(tracer.existing())
                 if self._proposal:
                     self._adder = SyncAdder(self._proposal, tracer.existing(), tracer.sync)
+                    tracer.after_attributes = self._adder.after_attributes
                 if self._provoker or self._adder:
                     tracer.interceptor = self._before
                 self._tracer = tracer

@@ -34,6 +34,8 @@ _FIRST_TIMES: Final = 3
 """So often, each kind of call is provoked in any case."""
 _MAX_FIRST_TIMES: Final = 200
 """Random names would make every call one of a new kind."""
+_ROUTINE: Final = 32
+"""What a program does more often than this gets less care, so that it is not slowed down."""
 _LATER_CHANCE: Final = 0.3
 _MAX_DELAY: Final = 0.3
 """Later provocations may delay the program by this share of its own time."""
@@ -108,6 +110,7 @@ class Provoker:
         """The identity of the file, if the latest change was a write."""
         self._provoked: set[Place] = set()
         self._mapped: dict[str, Call] = {}
+        self._truncated: set[str] = set()
         self._is_blind = False
         self._written_names: set[str] = set()
 
@@ -121,9 +124,17 @@ class Provoker:
         if previous := self._dirty.get(self._last_written):
             self._write_back_in_order(previous, call)
         self._last_written = ""
-        # ext4 begins to write a file back when it replaces another. The commit must come before that write ends.
-        if call.op == Op.RENAME and any(self._plan.holds(one.change) for one in self._unsynced.hazards(call, latest=0)):
-            self._kernel.disk.delay_next_write()
+        if self._starts_write_back(call):
+            self._kernel.disk.delay_next_write()  # so that the commit of the next step can begin before that write ends
+
+    def _starts_write_back(self, call: Call) -> bool:
+        """ext4 begins to write a file back when it replaces another, and when it is closed after it was truncated."""
+        if call.op == Op.RESIZE:
+            self._truncated.add(call.name)
+        elif call.op == Op.WRITE and call.name in self._truncated:
+            self._truncated.remove(call.name)
+            return self._count("rewritten") <= _ROUTINE or self._count(("rewritten", self._unsynced.step_of(call))) == 1
+        return call.op == Op.RENAME and any(self._plan.holds(one.change) for one in self._unsynced.hazards(call, latest=0))
 
     def after(self, call: Call) -> None:
         if call.op not in CHANGING:
@@ -131,7 +142,7 @@ class Provoker:
             return
         step = self._unsynced.step_of(call)
         # Of several like steps in a row, such as the writes to a few tables, the last may be the one that does harm.
-        is_routine = self._count(("taken", step)) > LATEST
+        is_routine = self._count(("taken", step)) > _ROUTINE
         hazards = list(self._unsynced.new_hazards(call, call.time_us) if is_routine else self._unsynced.hazards(call))
         size_before = self._unsynced.size_of(call.file)
         self._unsynced.follow(call)

@@ -59,6 +59,8 @@ class Tracer:
         self._read_only_mappings: set[tuple[int, int]] = set()
         """The ranges of addresses, in any process, at which `mprotect` could make a file writable."""
         self.interceptor: Interceptor | None = None
+        self.after_attributes: Callable[[int, str], None] | None = None
+        """Gets a stopped thread, and the name of the file whose attributes it has just set."""
         self.printed: list[Printed] = []
         self.program_traces = False
         """The program has tried to trace its own processes, which it cannot while we do."""
@@ -316,7 +318,7 @@ class Tracer:
         return _together([self._sync(Op.SYNC, path) for path in whole])
 
     def _set_attributes(self, request: requests.SetAttributes) -> AfterCall | None:
-        path, follow = request.path, request.is_descriptor
+        path, follow, thread = request.path, request.is_descriptor, self._thread
         before = os.stat(path, follow_symlinks=follow)
         if before.st_dev != self._device:
             return None
@@ -340,6 +342,8 @@ class Tracer:
                 is_partial=request.sets_flags or has_new_owner or sets_id,
             )
             self._trace.attributes.append(attributes)
+            if self.after_attributes and (name := self._name(os.readlink(path) if follow else path)):
+                self.after_attributes(thread, name)
 
         return after_call
 
@@ -350,6 +354,8 @@ class Tracer:
             return self._naming(Op.CREATE, name) if flags & os.O_CREAT else None
         if flags & os.O_TRUNC and os.stat(path).st_size:
             return self._naming(Op.RESIZE, name)
+        if flags & os.O_TRUNC:  # that changes nothing, but ext4 takes note of it
+            self._announce(Op.RESIZE, name)
         return None
 
     def _naming(self, op: Op, name: str, source: str = "") -> AfterCall | None:

@@ -52,6 +52,8 @@ class Part(StrEnum):
 
     DATA = "data"
     NAME = "name"
+    ATTRIBUTES = "attributes"
+    """Only an advice has this, because the trace does not say whether a sync covers attributes."""
     RENAMED = "renamed"
     """The content of the very file or folder to which the step gives a new name."""
 

@@ -51,6 +51,7 @@ def test_a_lost_attribute_is_shown_and_not_blamed_on_a_kill(run, promise, lost):
     result = failed(run, promise)
 
     assert "kill" not in causes(result)
+    assert [cause.confirmed for cause in result.causes] == [True]
     assert lost in result.failures[0].differences[0]
 
 

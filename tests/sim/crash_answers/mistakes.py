@@ -132,6 +132,21 @@ MISTAKES = {
         sync="sync $t",
         advice=r"fsync of tmp/\w+ before the creation of new/1",
     ),
+    "rewritten file on ext4": Mistake(
+        setup="true",
+        # There is no pause, because ext4 writes such a file back as soon as it is closed.
+        save="touch next; seq 100 > next; @; mv next copy$n; sync .",
+        check="for f in copy*; do test ! -e $f || seq 100 | cmp -s - $f || exit 12; done",
+        sync="sync next",
+        advice="fsync of next before the rename",
+    ),
+    "mode after fdatasync": Mistake(
+        setup="true",
+        save="echo $n > job$n; sync job$n .; ~; chmod +x job$n; @; sync -d job$n",
+        check="while read n; do test -x job$n || exit 10; done",
+        sync="sync job$n",
+        advice="job1 right after each change to its attributes",
+    ),
     "random name in a manifest": Mistake(
         setup="seq 100 > first; echo first > head",
         save="f=$(tr -dc a-z < /dev/urandom | head -c 8); seq 100 > $f; ~; @; echo $f > next; sync next; mv next head; sync . $f",
