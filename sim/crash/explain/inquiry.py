@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import time
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -221,7 +222,8 @@ class _Experiments:
                 return replace(unclear, diagnoses=(without_any_loss(view),), evidence=evidence)
             return replace(unclear, evidence="No repair helped. Some changes cannot be repaired, such as those through mmap.")
         diagnoses: dict[object, Diagnosis] = {}
-        for example in (one for one in suspects if one.key in guilty):
+        for key in guilty:
+            example = self._needed_file(view, [one for one in known if one.key in guilty], key)
             for diagnosis in diagnose(example, comparison, self._finding.kind, self._job.suspicion.danger):
                 diagnoses.setdefault(diagnosis.place or diagnosis.subject, diagnosis)
         return replace(
@@ -248,6 +250,16 @@ class _Experiments:
             if len(needed) > 1 and helps(fewer := [other for other in needed if other != key]):
                 needed = fewer
         return needed
+
+    def _needed_file(self, view: View, repaired: Sequence[Difference], key: Key) -> Difference:
+        """Several files may have a difference of one kind, and the latest is often harmless. This returns one that is not."""
+        alike = sorted((one for one in repaired if one.key == key), key=lambda one: one.call)
+        others = [one.name for one in repaired if one.key != key]
+
+        def helps_up_to(last: int) -> bool:
+            return self._passes(view, [*others, *(one.name for one in alike[: last + 1])])
+
+        return alike[bisect_left(range(len(alike) - 1), True, key=helps_up_to)]
 
     def _is_whole_after_repair(self, view: View, differences: Sequence[Difference]) -> bool:
         """Whether the repairs really give the folder that the program saw. They do not if a file was lost that has no trace."""

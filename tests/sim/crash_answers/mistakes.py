@@ -147,6 +147,13 @@ MISTAKES = {
         sync="sync job$n",
         advice="job1 right after each change to its attributes",
     ),
+    "earlier of two segments": Mistake(
+        setup="truncate -s 4096 1.seg 2.seg",
+        save="test $n != 1 || echo x 1<> 1.seg; ~; @; echo $n | dd of=2.seg seek=$n conv=notrunc status=none; sync 2.seg",
+        check="! read n || grep -qax x 1.seg || exit 10",
+        sync="sync 1.seg",
+        advice="like 1.seg before",
+    ),
     "random name in a manifest": Mistake(
         setup="seq 100 > first; echo first > head",
         save="f=$(tr -dc a-z < /dev/urandom | head -c 8); seq 100 > $f; ~; @; echo $f > next; sync next; mv next head; sync . $f",
