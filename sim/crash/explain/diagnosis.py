@@ -58,7 +58,9 @@ def diagnose(
     for of_name in (False, True):
         if alike := [one for one in suspects if (one.place.part is Part.NAME) == of_name]:
             found.append(max(alike, key=lambda one: (danger(one.place), _plausibility(one))))
-    return [_of_hazard(one, difference, view) for one in found] or [_of_interruption(difference, comparison)]
+    diagnoses = [_of_hazard(one, difference, view) for one in found]
+    is_gap = difference.key.damage is Damage.GAP and difference.acknowledgement is None
+    return [_of_interruption(difference, comparison), *diagnoses] if is_gap or not found else diagnoses
 
 
 def _final_rename(hazards: Sequence[Hazard], kept: Sequence[Hazard]) -> Hazard | None:
@@ -129,7 +131,7 @@ def _of_hazard(hazard: Hazard, difference: Difference, view: View) -> Diagnosis:
 
 
 def _of_interruption(difference: Difference, comparison: Comparison) -> Diagnosis:
-    """Diagnose a cut that has kept no step which could depend on the lost change."""
+    """Diagnose a cut in the middle of a change that the program cannot recover from."""
     view, name, damage, subject = comparison.view, difference.name, difference.key.damage, difference.key.pattern
     calls, file = view.history.calls, view.names.get(name)
     lost = calls[difference.call]

@@ -85,8 +85,6 @@ class Inquiry:
     """The kinds of differences that are at fault, or if that is not clear, all that the cut has."""
     diagnoses: tuple[Diagnosis, ...] = ()
     """Together they are the cause. Without any, the cause is not clear."""
-    reached: frozenset[Place] = frozenset()
-    """The places that are at fault, as far as the cut has reached them."""
     occurrences: dict[int, Occurrence] = field(default_factory=dict)
     """Of the calls at fault, by their time."""
     evidence: str = ""
@@ -108,7 +106,7 @@ class Inquiry:
             return False
         if outcome.second_cut is not None or IN_RECOVERY in self.diagnoses:
             return outcome.second_cut is not None and IN_RECOVERY in self.diagnoses
-        if self.diagnoses and (outcome.differences is None or not self.reached <= outcome.reached):
+        if self.diagnoses and outcome.differences is None:
             return False
         return self.keys <= _keys(outcome) if self.diagnoses and self.keys else self.keys == _keys(outcome)
 
@@ -230,7 +228,6 @@ class _Experiments:
             unclear,
             diagnoses=tuple(diagnoses.values()),
             keys=frozenset(guilty),
-            reached=self._outcome.reached.intersection(diagnoses),
             evidence=f"Cut {unclear.cut} passed when the test repaired only this damage.",
         )
 

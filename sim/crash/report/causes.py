@@ -99,7 +99,7 @@ def _cause(group: _Group, evidence: Evidence, with_others: bool) -> CrashCause:
     mended = [one for one in (*group.diagnoses, *advice.diagnoses) if any(_mends(place, one) for place in group.places)]
     told: dict[object, Diagnosis] = {}
     for one in mended or group.diagnoses:
-        told.setdefault((one.place.part, one.place.step.act) if one.place else one.calls[0].op if one.calls else None, one)
+        told.setdefault(_sort_of(one), one)
     diagnoses = list(told.values())[:_SENTENCES]
     text = " ".join(one.text for one in diagnoses)
     remedy = recipe([sync for place in group.places for sync in advice.syncs[place]])
@@ -121,6 +121,13 @@ def _cause(group: _Group, evidence: Evidence, with_others: bool) -> CrashCause:
         confirmed=bool(remedy),
         source_lines=tuple(dict.fromkeys(_source_lines(group, diagnoses, advice))),
     )
+
+
+def _sort_of(diagnosis: Diagnosis) -> object:
+    """A cause has one sentence of each sort."""
+    if diagnosis.place:
+        return diagnosis.place.part, diagnosis.place.step.act
+    return tuple(call.op for call in diagnosis.calls)
 
 
 def _source_lines(group: _Group, diagnoses: Sequence[Diagnosis], advice: Advice) -> Iterator[str]:
