@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from sim.crash.cut.differences import identity_at
-from sim.crash.recording.trace import FileType, Op
+from sim.crash.recording.trace import TOP, FileType, Op
 from sim.crash.recording.view import File, Piece, View
 from sim.local import sandbox
 
@@ -18,11 +18,11 @@ def repair(view: View, folder: Path, names: Iterable[str]) -> None:
     """A file that cannot be rebuilt stays as it is. Raises OSError."""
     repaired = set(names)
     # What is in a folder is lost with its name.
-    folders = tuple(f"{name}/" for name in repaired if name in view.names and view.names[name].type == FileType.FOLDER)
+    folders = tuple(f"{name}/" for name in repaired if _is_lost_folder(view.names.get(name), folder / name))
     repaired |= {name for name in view.names if name.startswith(folders)}
     places = {identity_at(path): path for path in folder.rglob("*")}
     # Folders come before their files, and a file may still be needed under a name that is to be removed.
-    for name in sorted(repaired, key=lambda name: (name not in view.names, name)):
+    for name in sorted(repaired - {TOP}, key=lambda name: (name not in view.names, name)):
         path = folder / name
         if (file := view.names.get(name)) is None:
             _remove(path)
@@ -41,6 +41,10 @@ def repair(view: View, folder: Path, names: Iterable[str]) -> None:
         if name in repaired and os.path.lexists(folder / name):
             attributes.restore(folder / name)
     sandbox.give(folder)
+
+
+def _is_lost_folder(file: File | None, path: Path) -> bool:
+    return file is not None and file.type == FileType.FOLDER and identity_at(path) != file.identity
 
 
 def _remove(path: Path) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from sim.crash import CrashResult, run_crash_test
+from sim.crash.choose.priority import OVERTAKEN
 from sim.crash.recording import recorded_run
 from sim.examples import crash as examples
 from tests.support.real_disk import require_real_disk
@@ -38,7 +39,7 @@ def test_a_store_without_syncs_is_found_corrupt(name: str):
 
 def test_a_log_that_is_synced_after_the_data_was_written_is_found():
     failures = cut_store("log-late", cuts=80).failures
-    assert "between a write-back and the next flush" in {failure.aim for failure in failures}
+    assert OVERTAKEN in {failure.aim for failure in failures if failure.write_back}
 
 
 @pytest.mark.parametrize("file_system", FILE_SYSTEMS)
