@@ -85,7 +85,7 @@ class _Cuts(click.ParamType[int | str]):
 )
 @click.option(
     "--advice-seconds",
-    type=Finite(),
+    type=Finite(*crash.LIMITS["advice_seconds"]),
     help="Longest time for running a failed program again with the syncs that it seems to lack; 0 leaves that out.  "
     f"[default: {crash.ADVICE_S:g}, or {crash.ADVICE_FACTOR} times the test's own time if that is more]",
 )
