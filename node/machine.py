@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from consensus.core import offering
@@ -155,6 +156,25 @@ class FadesVotes(Protocol):
         """Return how many votes this process has taken away from such users, and of how many, for the node's status."""
 
 
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Usage:
+    """How much of one of its limits a machine uses."""
+
+    used: int
+    limit: int
+    makes_room: bool = False
+    """Whether the machine drops old data at this limit, instead of refusing new data."""
+    expired: int = 0
+    """How many it has dropped so far. Always 0 for bytes."""
+
+
+class ReportsUsage(Protocol):
+    """Optional addition to `Machine`, for a machine that can become full."""
+
+    def usage(self) -> dict[str, Usage]:
+        """Return what is limited (`users`, `items` or `bytes`) -> its usage, for the node's status."""
+
+
 class MachineAbilities:
     """Which of the optional members a machine has. Each field is the machine itself, or None if it lacks that member."""
 
@@ -172,6 +192,7 @@ class MachineAbilities:
         self.formats: HasFormats | None = offering(machine, "format_of")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
         self.fading: FadesVotes | None = offering(machine, "faded_votes")
+        self.usage: ReportsUsage | None = offering(machine, "usage")
 
 
 class ApplyFailed(Exception):

@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgpack
 import numpy as np
 
-from node.machine import QueryError, apply_each
+from node.machine import QueryError, Usage, apply_each
 from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching
 from node.ranking.commands import (
     FIRST_RULES_KEY,
@@ -550,6 +550,15 @@ class RankingMachine:
         """Return the votes that the rule against floods has taken away in this process, and all votes before that rule
         (`node.machine.FadesVotes`)."""
         return self._vote_count.faded // ONE, self._vote_count.votes // ONE
+
+    def usage(self) -> dict[str, Usage]:
+        """Return the users, items and bytes with their limits (`node.machine.ReportsUsage`)."""
+        state = self._state
+        return {
+            "users": Usage(used=self._user_count(), limit=state.settings.max_users),
+            "items": Usage(used=self._item_count(), limit=state.settings.max_items),
+            "bytes": Usage(used=state.size(), limit=self._most),
+        }
 
     def title(self, item: Id) -> str | None:
         """Return the title of an item, or None if the item is unknown."""
