@@ -31,6 +31,15 @@ def _in_asyncio() -> bool:
     return False
 
 
+def result_of(future: Future[T]) -> T:
+    """Like `future.result()`, but Ctrl-C always ends the wait. A thread that blocks on a lock is not woken by a signal that came
+    just before, or that went to another thread. So this wakes up by itself, and lets Python run the signal's handler."""
+    while not future.done():
+        with contextlib.suppress(TimeoutError):
+            future.exception(_POLL_SECONDS)
+    return future.result()
+
+
 def run(function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
     """Like `trio.run`. That refuses to run inside trio, and takes away asyncio's signal handling, so another thread is used
     there."""
@@ -58,7 +67,7 @@ def run(function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) 
     thread = threading.Thread(target=work, name="ridethrough-call", daemon=True)
     thread.start()
     try:
-        return outcome.result()
+        return result_of(outcome)
     finally:
         interrupted.set()
         thread.join()

@@ -19,6 +19,7 @@ import trio
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io import fork
 from sim.exception_groups import first
+from sim.local.blocking import result_of
 from sim.virtual.clients.trio_clock import TaskOrder, WorldClock
 from sim.virtual.environment import Verdict
 
@@ -95,7 +96,7 @@ class Stepper:
                 raise self._why_unusable()
             try:
                 self._calls.put(call)
-                return call.outcome.result()
+                return result_of(call.outcome)
             finally:
                 if not call.outcome.done():
                     self._interrupt(call)

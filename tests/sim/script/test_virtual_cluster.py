@@ -92,9 +92,11 @@ def test_a_loop_that_only_polls_the_status_sees_an_election(cluster):
     assert any(cluster.status().leader for _ in range(1000))
 
 
-def test_the_cluster_goes_on_after_an_interrupt(cluster):
+# A signal to the simulation's thread does not wake the caller. Nor does one that reaches the caller just before it blocks.
+@pytest.mark.parametrize("receiver", [threading.main_thread, threading.current_thread], ids=["caller", "simulation"])
+def test_the_cluster_goes_on_after_an_interrupt(cluster, receiver):
     async def interrupt_and_wait(_):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+        signal.pthread_kill(receiver().ident, signal.SIGINT)
         await trio.sleep_forever()
 
     client = cluster.client()
