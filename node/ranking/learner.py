@@ -8,10 +8,11 @@ from typing import Final
 import numpy as np
 
 from node.ranking import compiled, layout, regulars
+from node.ranking.columns import NEIGHBOUR_COLUMNS
 from node.ranking.layout import REACH, SLOT, Int64s
 from node.ranking.recent import CLOCK
 from node.ranking.settings import ModelSettings
-from node.ranking.state import NEIGHBOUR_COLUMNS, State
+from node.ranking.state import State
 
 _RULE: Final = {
     layout.RATE: "rate",

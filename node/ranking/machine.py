@@ -15,6 +15,7 @@ import numpy as np
 
 from node.machine import QueryError, Usage, apply_each
 from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching
+from node.ranking.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.commands import (
     FIRST_RULES_KEY,
     FORMAT,
@@ -40,9 +41,10 @@ from node.ranking.learner import FADED_VOTES, VOTES, Learner, VoteCount
 from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, encode_ranking, rank
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
-from node.ranking.state import ITEMS, USERS, Image, State, Version, bytes_of_rows
+from node.ranking.state import Image, State
 from node.ranking.store import RESERVED_ROWS
 from node.ranking.surge import Surge
+from node.ranking.versions import Version
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""

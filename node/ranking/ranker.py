@@ -12,14 +12,16 @@ import numpy as np
 
 from node.machine import QueryError
 from node.ranking import compiled, recent
+from node.ranking.columns import ITEMS, NEIGHBOUR_COLUMNS
 from node.ranking.commands import show
 from node.ranking.ids import Id
 from node.ranking.layout import BLOCK, RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCORE, UNTRAINED_SCORE, Bytes, Int32s, Int64s
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
 from node.ranking.sketch import Sketch
-from node.ranking.state import ITEMS, NEIGHBOUR_COLUMNS, PublishedVersion, State, Version
+from node.ranking.state import State
 from node.ranking.store import Table, grown, zeros
+from node.ranking.versions import PublishedVersion, Version
 
 History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""

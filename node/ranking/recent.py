@@ -10,7 +10,7 @@ import numpy as np
 
 from node.ranking.layout import EPOCH_SHIFT, ONE, Int64s
 from node.ranking.settings import ModelSettings
-from node.ranking.state import Version
+from node.ranking.versions import Version
 
 CLOCK: Final = "clock"
 """The key of the clock in `State.extra`."""

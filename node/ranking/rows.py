@@ -15,7 +15,8 @@ from node.ranking.ids import Id
 from node.ranking.layout import Int32s, Int64s
 from node.ranking.settings import ModelSettings
 from node.ranking.slots import Texts
-from node.ranking.state import State, Version
+from node.ranking.state import State
+from node.ranking.versions import Version
 
 ANSWER_BYTES: Final = 256 << 10
 """An answer has about this many bytes, so that it does not delay the node's other work."""

@@ -12,8 +12,8 @@ import numpy as np
 from node.ranking import compiled, recent
 from node.ranking.layout import BLOCK, FOR_SKETCH, NOTES_SIZE, TILE, TILE_BLOCKS, Bytes, Int32s, Int64s
 from node.ranking.settings import ModelSettings
-from node.ranking.state import Version
 from node.ranking.store import Array, Table, grown, zeros
+from node.ranking.versions import Version
 
 MOST_STALE: Final = 1 / 2
 """To renew more than this share of the blocks takes longer than to score every item."""

@@ -36,6 +36,7 @@ from consensus.marks import sometimes
 from node.chunks import Lazy, rest
 from node.formats import check_version
 from node.ranking import layout
+from node.ranking.columns import BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, Column
 from node.ranking.commands import LIVE
 from node.ranking.digests import Gradual
 from node.ranking.ids import FIRST_TEXT
@@ -44,21 +45,9 @@ from node.ranking.layout import PAGE_ITEMS, Int64s
 from node.ranking.lists import IdList, TextList
 from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.state import (
-    BY_NAME,
-    COLUMNS,
-    ITEMS,
-    MODEL_KEY,
-    NEIGHBOURS,
-    PAGES,
-    USERS,
-    Column,
-    Image,
-    PublishedVersion,
-    State,
-    Version,
-)
+from node.ranking.state import MODEL_KEY, Image, State
 from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
+from node.ranking.versions import PublishedVersion, Version
 
 FORMAT: Final = 4
 CHUNK_BYTES: Final = 1 << 20

@@ -10,103 +10,23 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from copy import deepcopy
-from dataclasses import KW_ONLY, dataclass, replace
-from math import prod
+from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
 
 from node.ranking import compiled, digests, layout, regulars
+from node.ranking.columns import BLOCK_ROWS, BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, VERSIONED, Column, bytes_of_rows
 from node.ranking.commands import LIVE, RULES_KEY
 from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
 from node.ranking.import_counts import ImportCounts
-from node.ranking.layout import BLOCK, LAST_PAGE, LIMIT, PAGE_ITEMS, Int32s, Int64s
+from node.ranking.layout import BLOCK, LAST_PAGE, PAGE_ITEMS, Int32s, Int64s
 from node.ranking.lists import FrozenList, IdList
-from node.ranking.settings import MODEL, OF_A_VERSION, ModelSettings, RankingSettings
+from node.ranking.settings import OF_A_VERSION, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, row_bytes, with_room, zeros
-
-USERS: Final = "users"
-ITEMS: Final = "items"
-NEIGHBOURS: Final = "neighbours"
-"""Has a row for each item, like ITEMS. Negative samples change nearly every block of ITEMS, but not of this table."""
-PAGES: Final = "pages"
-"""The pages of the users' lists of seen items (`node.ranking.store_loops.push`)."""
-BLOCK_ROWS: Final = {USERS: 8, ITEMS: 64, NEIGHBOURS: 8, PAGES: 32}
-"""Table -> how many of its rows model 2 hashes together."""
-
-
-@dataclass(slots=True, frozen=True)
-class Column:
-    """The description of a column, which is the attribute `name` of the state."""
-
-    name: str
-    table: str
-    kind: str
-    """The type of its elements, in numpy's notation."""
-    _: KW_ONLY
-    width: str | int | None = None
-    """Elements in a row: a number, or the name of a setting. None: one, and the array has one dimension."""
-    versioned: int = 0
-    """The first model in which it is part of a published version. 0: in none."""
-    bounds: tuple[int, int | str] | None = None
-    """(minimum, maximum) of the elements, which are checked in a snapshot. The name of a table stands for its last row. The
-    compiled loops do not check bounds, so a column of slots must have this."""
-    model: int = 1
-    """The first model that has it."""
-    flags: int = 0
-    """Bits that model 2 may set in addition to a value within `bounds`."""
-
-    def is_versioned(self, model: int) -> bool:
-        return 0 < self.versioned <= model and self.model <= model
-
-    def shape(self, rows: int, settings: RankingSettings | ModelSettings) -> tuple[int, ...]:
-        if self.width is None:
-            return (rows,)
-        return rows, getattr(settings, self.width) if isinstance(self.width, str) else self.width
-
-
-_PARAMETER: Final = (-LIMIT, LIMIT)
-_COUNT: Final = (0, 1 << 62)
-COLUMNS: Final = (
-    # The code of each id, or -1 if it was removed.
-    Column("user_ids", USERS, "<i8"),
-    Column("item_ids", ITEMS, "<i8"),
-    # The factors of users; those of items as candidates and as part of a user's history; the biases of items.
-    Column("users", USERS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
-    Column("items", ITEMS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
-    Column("history", ITEMS, "<i4", width="factors", versioned=1, bounds=_PARAMETER),
-    Column("biases", ITEMS, "<i4", versioned=1, bounds=_PARAMETER),
-    # A ring buffer with the slots of a user's latest items, and how many have ever been written to it.
-    Column("ring", USERS, "<i4", width="history", bounds=(0, ITEMS), flags=layout.ENTRY_FLAGS),
-    Column("total", USERS, "<i8", bounds=_COUNT),
-    # The sum of the values of an item's interactions.
-    Column("popularity", ITEMS, "<i8", versioned=2, bounds=(-(1 << 62), 1 << 62)),
-    # A user's list of seen items: its newest page, and its length.
-    Column("seen_last", USERS, "<i4", bounds=(0, PAGES), model=2),
-    Column("seen_count", USERS, "<i4", bounds=(0, 1 << 20), model=2),
-    Column("pages", PAGES, "<i4", width=1 + PAGE_ITEMS, model=2),
-    # How busy a user has been lately, and the number of all interactions at the user's last one. Model 3 keeps both in `stamps`
-    # (`node.ranking.blend_loops`).
-    Column("loads", USERS, "<i4", bounds=(0, layout.MAX_LOAD), model=2),
-    Column("stamps", USERS, "<i8", bounds=_COUNT, model=2),
-    # 1 if a user has ever disliked an item. The others' histories need not be searched for that.
-    Column("dislikes", USERS, "|u1", bounds=(0, 1), model=2),
-    Column("recent", ITEMS, "<i8", versioned=2, bounds=(0, (1 << 63) - 1), model=2),
-    Column("hidden", ITEMS, "|u1", bounds=(0, layout.DELETED), model=2),
-    # The slots of an item's neighbours, their strengths, and the sum of all strengths that the item has given out.
-    Column("neighbours", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, ITEMS), model=2),
-    Column("strengths", NEIGHBOURS, "<i4", width="neighbours", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
-    Column("strength_sums", NEIGHBOURS, "<i4", versioned=2, bounds=(0, layout.MAX_STRENGTH), model=2),
-    # What `total` was when the tables last learned from the user. It is lower than `total` if a reset has undone interactions.
-    Column("taught", USERS, "<i8", versioned=3, bounds=_COUNT, model=3),
-    # 1 until a like of the item is learned, or it is given factors or a bias.
-    Column("untrained", ITEMS, "|u1", versioned=3, bounds=(0, 1), model=3),
-)
-"""All columns. Their order is part of the digest."""
-BY_NAME: Final = {column.name: column for column in COLUMNS}
-NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS)
+from node.ranking.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, with_room, zeros
+from node.ranking.versions import FrozenVersion, PublishedVersion, Version
 
 MODEL_KEY: Final = "model"
 """From model 3 on, `State.extra` has the number of the model under this key. So a version tells which model published it."""
@@ -116,8 +36,6 @@ version's own `extra`, because a version of model 1 has none."""
 _ONLY_LIVE: Final = (_KEPT_SETTINGS, regulars.LATEST)
 """The keys of `State.extra` whose values are large, and of no use to a published version."""
 
-ROW_COST: Final = {1: 200, 2: 24}
-"""Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
 PAGES_SHARE: Final = 4
 """The lists of seen items may take the limit on the state's size divided by this, in addition to that limit. A page is taken
 when an interaction is learned, which is too late to refuse the command."""
@@ -131,124 +49,6 @@ _COPY_COST: Final = 4
 """Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
 _ITEM_STREAM: Final = 1
 """Added to the seed for the initial values of items, so that they use other random numbers than the negative samples."""
-
-
-class Version:
-    """The parameters of one version of the model. Each versioned column is an attribute, with exactly the rows that existed at
-    the time of the PUBLISH command. Those of a published version change only by `erase`. Those of the live version are views."""
-
-    def __init__(
-        self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None = None
-    ) -> None:
-        self.columns = columns
-        self.user_count = user_count
-        self.item_count = item_count
-        self.learned = learned
-        """Number of interactions that the model had learned from."""
-        self.extra = extra
-        """`State.extra` as it was. None in a version of model 1."""
-        self.absent: dict[str, Values] = {}
-        """Zeros for the columns that a version of model 1 lacks."""
-        self.settings: ModelSettings | None = None
-        """The settings with which it ranks, if it keeps its own (`State.settings_of`)."""
-
-    def __getattr__(self, name: str) -> Any:
-        """Return a column. Just after publishing, this has to copy it: if a few rows are enough, use `some`."""
-        if name not in BY_NAME:
-            raise AttributeError(name)
-        column = self.__dict__[name] = (self.columns.get(name) or self.absent[name]).whole()[: self.rows(name)]
-        return column
-
-    def some(self, name: str, rows: Sequence[int] | Array) -> Any:
-        """Return a column, of which only `rows` may be read."""
-        return (self.columns.get(name) or self.absent[name]).some(rows)[: self.rows(name)]
-
-    def is_copying(self, names: Sequence[str]) -> bool:
-        """Return whether reading these columns as a whole would have to copy rows."""
-        read = self.__dict__
-        for name in names:  # noqa: SIM110 - quicker than `any`, and every ranking asks
-            if name not in read and name in self.columns and self.columns[name].source is not None:
-                return True
-        return False
-
-    def rows(self, name: str) -> int:
-        """Return the number of rows of a column."""
-        return self.user_count if BY_NAME[name].table == USERS else self.item_count
-
-    def size(self) -> int:
-        """Return the size of the columns in bytes."""
-        return sum(self.rows(name) * row_bytes(values.raw) for name, values in self.columns.items())
-
-
-class PublishedVersion(Version):
-    """A published version."""
-
-    def __init__(
-        self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None
-    ) -> None:
-        super().__init__({}, user_count, item_count, learned, extra)
-        self.tables: dict[str, Table] = {}
-        self.root: list[bytes] = []
-        """The hash of the content, as soon as a digest has computed it. The list is replaced when the content changes."""
-        self.hashes: dict[str, BlockHashes] = {}
-        for name, values in columns.items():
-            self.put(name, values)
-        self.forget_hashes()
-        # Every command that adds a row asks for this. It stays true, because only columns without rows are ever replaced.
-        self._size = super().size()
-
-    def size(self) -> int:
-        return self._size
-
-    def put(self, name: str, values: Values) -> None:
-        table = self.tables.setdefault(BY_NAME[name].table, Table())
-        table.rows = self.rows(name)
-        table.put(name, values)
-        self.columns[name] = values
-        self.__dict__.pop(name, None)
-
-    def erase(self, name: str, slots: Int64s) -> None:
-        """Set those of some rows of a table to zero that the version has."""
-        table = self.tables.get(name)
-        if table is None:
-            return
-        present = slots[slots < table.rows]
-        if len(present):
-            table.erase(present)
-            self.root = []
-
-    def forget_hashes(self) -> None:
-        """Let the next digest hash everything."""
-        self.root, self.hashes = [], {name: BlockHashes(2) for name in self.tables}
-        for table in self.tables.values():
-            table.touch_all()
-
-
-class FrozenVersion:
-    """A published version as it is now. `whole`: freeze its tables even if its hash is known."""
-
-    def __init__(self, version: PublishedVersion, whole: bool) -> None:
-        self.learned, self.extra, self._root = version.learned, version.extra, version.root
-        self._known = bool(self._root)  # decided now, because the thread of a snapshot may find the hash at any time
-        self._counts = (version.user_count, version.item_count, version.learned)
-        self.tables = {
-            name: FrozenTable(table.rows, BLOCK_ROWS[name], table.freeze(), [])
-            for name, table in version.tables.items()
-            if whole or not self._known
-        }
-        self.columns = {name: self.tables[BY_NAME[name].table].columns[name] for name in version.columns if self.tables}
-
-    def digest(self, model: int) -> Steps:
-        """Return the hash of the version."""
-        if self._known:
-            return self._root[0]
-        if model == 1:
-            root = yield from digests.hash_columns("{} {} {} ".format(*self._counts).encode(), self.columns.values())
-        else:
-            extra = None if self.extra is None else sorted(self.extra.items())
-            root = digests.combine(model, [*self._counts, extra], (yield from digests.hash_tables(model, self.tables.values())))
-        self._root.append(root)
-        return root
 
 
 class Image:
@@ -663,7 +463,7 @@ class State:
         """Return the live tables as a version. Its arrays are views, so they change with the tables."""
         live = self._live
         if live is None or live.item_count != self.item_count:
-            columns = {column.name: self._values(column.name) for column in _VERSIONED[self.model]}
+            columns = {column.name: self._values(column.name) for column in VERSIONED[self.model]}
             live = self._live = Version(columns, self.user_count, self.item_count, 0, self.extra if self.model > 1 else None)
         if live.user_count != self.user_count:
             live.user_count = self.user_count
@@ -702,7 +502,7 @@ class State:
         frozen: dict[str, FrozenColumn] = {}
         for table in version.tables.values():
             frozen |= table.freeze_as_sources(list(table.columns))
-        for column in _VERSIONED[self.model]:
+        for column in VERSIONED[self.model]:
             self.assign(column.name, frozen.get(column.name))
         self.initialise(version.item_count, self.item_count)
 
@@ -724,20 +524,6 @@ class State:
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state."""
         return self.begin_digest()[1].finish()
-
-
-_VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2, 3)}
-
-
-def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL) -> tuple[int, int]:
-    """Return the approximate bytes of memory for each user, and for each item without its title."""
-    if isinstance(settings, RankingSettings):
-        return 4 * (settings.factors + settings.history) + ROW_COST[1], 8 * settings.factors + ROW_COST[1]
-    sizes = dict.fromkeys(BLOCK_ROWS, 0)
-    for column in COLUMNS:
-        if column.model <= model:
-            sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
-    return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS]
 
 
 def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:
