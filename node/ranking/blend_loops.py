@@ -27,6 +27,7 @@ from node.ranking.layout import (
     DELETED,
     DISLIKED,
     EPOCH_SHIFT,
+    EVERY_BIRTH,
     FADED_VOTES,
     HALF_LIFE,
     KNOWN,
@@ -54,7 +55,7 @@ from node.ranking.layout import (
     VOTES,
 )
 from node.ranking.loops import LOOPS as LOOPS
-from node.ranking.loops import context_of, descend
+from node.ranking.loops import context_of, descend, has_item
 from node.ranking.store_loops import DOT_WIDTH, dot, inlined, loop, part, prefetch, push, touch
 
 MAX_REPEATS: Final = 8
@@ -109,13 +110,16 @@ def _mark_unlearned(
     oldest_in_ring = max(total[user] - width, 0)
     for number in range(max(first, oldest_in_ring), total[user]):
         ring[user, number % width] |= UNLEARNED
-    first_in_list = seen_count[user] - (oldest_in_ring - first)
-    page = seen_last[user]
-    for start in range(0, seen_count[user], PAGE_ITEMS):
-        page = pages[page, 0]
-        for place in range(max(start, first_in_list), min(start + PAGE_ITEMS, seen_count[user])):
-            touch(guard, page)
-            pages[page, 1 + place - start] |= UNLEARNED
+    # The list ends where the ring begins. A first round counts back to its start, and a second one sets the flags.
+    number, page = oldest_in_ring, seen_last[user]
+    for direction in (-1, 1):
+        for start in range(0, seen_count[user], PAGE_ITEMS):
+            page = pages[page, 0]
+            for column in range(1, 1 + min(seen_count[user] - start, PAGE_ITEMS)):
+                if direction > 0 and number >= first:
+                    touch(guard, page)
+                    pages[page, column] |= UNLEARNED
+                number += direction * (-int(pages[page, column]) if pages[page, column] < 0 else 1)
 
 
 @part
@@ -217,23 +221,24 @@ def _link_history(
     "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[:, ::1],"
     "int64[::1], int64[::1], int64[::1], uint8[::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[::1], int64[::1],"
     "int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1],"
-    "int64[::1], int64[::1], int64[::1], uint8[::1], int64[::1], uint8[::1])"
+    "int64[::1], int64[::1], int64[::1], uint8[::1], int64[::1], uint8[::1], int64[::1], int32[::1], int64[::1])"
 )
 def learn(
     users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
     recent: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, loads: Any, stamps: Any, seen_last: Any,
     seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
-    counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any,
+    counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any, living: Any,
+    living_rows: Any, births: Any,
 ) -> None:  # fmt: skip
     """Like `node.ranking.loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC,
     KNOWN_USERS, VOTES and FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither
-    `taught` nor `untrained`."""
+    `taught` nor `untrained`. The last three arrays are empty before the rules 3."""
     width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
     # In model 3, a dislike is no repeat of a like, so it can take that back.
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
     for event in range(users.shape[0]):
         user, item, value = users[event], items[event], values[event]
-        counters[KNOWN] = max(counters[KNOWN], item + 1)
+        counters[KNOWN] = max(counters[KNOWN], (np.int64(living_rows[item]) if living_rows.shape[0] else item) + 1)
         touch(user_guard, user)
         touch(item_guard, item)
         if is_model_3:
@@ -260,7 +265,7 @@ def learn(
                 untrained[item] = 0
             descend(
                 user, item, value > 0, min(vote, ONE), LONGEST_CONTEXT, U, V, P, b, ring, total, item_guard, rule, counters,
-                context, gradient,
+                context, gradient, living, births,
             )  # fmt: skip
             signed = vote if value > 0 else -vote
             _link_history(user, item, signed, ring, total, hidden, neighbours, strengths, sums, neighbour_guard, earlier)
@@ -376,14 +381,14 @@ def _score_neighbours(
     # The user's own items are neighbours of each other, which says nothing about taking them again. Only being its own
     # neighbour counts for such an item.
     for column in range(length):
-        place = _place(ring[user, column] & SLOT, every, places)
+        place = _place(ring[user, column] & SLOT, every, places) if ring[user, column] >= 0 else -1
         if place >= 0:
             scores[place] = 0
     share = weight << 32
     for back in range(min(length, window)):
         row = np.int64(ring[user, newest - back]) & SLOT
-        place = _place(row, every, places)
-        if row < known and place >= 0:
+        place = _place(row, every, places) if row < known else -1
+        if place >= 0:
             own = np.int32(0)
             for column in range(neighbours.shape[1]):
                 own = np.int32(own + strengths[row, column] * (neighbours[row, column] == np.int32(row)))
@@ -412,8 +417,9 @@ def recent_scale(clock: Any, weight: Any) -> Any:
 
 @inlined
 def _add_recent(
-    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, slots: Any, scores: Any
-) -> None:
+    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, births: Any, newest: Any,
+    slots: Any, scores: Any,
+) -> None:  # fmt: skip
     known = recent.shape[0]
     scale &= _AMOUNT  # changes nothing, but allows a faster multiplication
     if slots.shape[0] == 0:
@@ -424,35 +430,38 @@ def _add_recent(
             scores[slot] = SKIP if hidden[slot] else score
         for slot in range(known, scores.shape[0]):
             scores[slot] = SKIP if hidden[slot] else UNKNOWN_SCORE
+        for slot in range(known if births.shape[0] and newest < EVERY_BIRTH else 0):
+            scores[slot] = min(scores[slot], UNKNOWN_SCORE) if births[slot] > newest else scores[slot]
     for place in range(slots.shape[0]):
         slot = slots[place]
         if slot >= 0 and hidden[slot]:
             scores[place] = SKIP
-        elif 0 <= slot < known:
+        elif 0 <= slot < known and has_item(slot, births, newest):
             votes = (faded(recent[slot], epoch) * scale) >> 16
             scores[place] = untrained_score + votes if untrained[slot] else max(scores[place] + votes, least)
         else:
             scores[place] = UNKNOWN_SCORE
 
 
-@loop("void(int64[::1], int64, int64, uint8[::1], uint8[::1], int64, int64, int64[::1], int64[::1])")
+@loop("void(int64[::1], int64, int64, uint8[::1], uint8[::1], int64, int64, int64[::1], int64, int64[::1], int64[::1])")
 def add_recent(
-    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, slots: Any, scores: Any
-) -> None:
-    """Add recent popularity, times `scale` in Q16, to `scores`. Items beyond `recent` get UNKNOWN_SCORE, and hidden ones SKIP.
-    Untrained items start from `untrained_score` instead of their score, and the others get at least `least`."""
-    _add_recent(recent, epoch, scale, hidden, untrained, untrained_score, least, slots, scores)
+    recent: Any, epoch: Any, scale: Any, hidden: Any, untrained: Any, untrained_score: Any, least: Any, births: Any, newest: Any,
+    slots: Any, scores: Any,
+) -> None:  # fmt: skip
+    """Add recent popularity, times `scale` in Q16, to `scores`. Items that the version lacks get UNKNOWN_SCORE, and hidden ones
+    SKIP. Untrained items start from `untrained_score` instead of their score, and the others get at least `least`."""
+    _add_recent(recent, epoch, scale, hidden, untrained, untrained_score, least, births, newest, slots, scores)
 
 
 @loop(
     "void(int64, int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int64, int32[:, ::1],"
     "int32[:, ::1], int32[::1], int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1], int32[::1], int64[::1], int32[::1],"
-    "uint8[::1], int64)"
+    "uint8[::1], int64, int64[::1], int64)"
 )
 def blend(
     user: Any, ring: Any, total: Any, window: Any, U: Any, V: Any, P: Any, b: Any, weight: Any, neighbours: Any, strengths: Any,
     sums: Any, recent: Any, clock: Any, recent_weight: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any,
-    narrow: Any, untrained: Any, model: Any,
+    narrow: Any, untrained: Any, model: Any, births: Any, newest: Any,
 ) -> None:  # fmt: skip
     """Like `node.ranking.loops.score`, for models 2 and 3: the factors, the neighbours times `weight`, and recent popularity."""
     every, known, factors = slots.shape[0] == 0, V.shape[0], V.shape[1]
@@ -461,7 +470,7 @@ def blend(
     _enter(slots, places, 1)
     _score_neighbours(model, user, ring, total, window, weight, neighbours, strengths, sums, scores, every, places)
     _enter(slots, places, 0)
-    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, context)
+    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, births, newest, context)
     for f in range(factors):
         narrow[f] = context[f]
     if every and factors == DOT_WIDTH:  # the default width, at which a loop over the factors costs more than their products
@@ -474,7 +483,9 @@ def blend(
             if 0 <= slot < known:
                 scores[place] += (np.int64(b[slot]) << 16) + _product(V, slot, narrow)
     scale = recent_scale(clock, recent_weight)
-    _add_recent(recent, clock >> EPOCH_SHIFT, scale, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, slots, scores)
+    _add_recent(
+        recent, clock >> EPOCH_SHIFT, scale, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, births, newest, slots, scores
+    )
 
 
 @inlined
@@ -482,6 +493,8 @@ def _apply_entries(table: Any, row: Any, start: Any, stop: Any, exclude: Any, sc
     """`apply_history` for a part of a row. A later entry overrules an earlier one."""
     for column in range(start, stop):
         entry = table[row, np.uint64(column)]
+        if entry < 0:
+            continue
         place = entry & SLOT if every else places[entry & SLOT] - 1
         if place >= 0 and exclude:
             scores[place] = SKIP
@@ -504,7 +517,8 @@ def apply_history(
         page = pages[page, 0]
         if left >= PAGE_ITEMS and exclude and every:  # the compiler unrolls this loop, whose length is constant
             for column in range(1, 1 + PAGE_ITEMS):
-                scores[pages[np.uint64(page), column] & SLOT] = SKIP
+                if pages[np.uint64(page), column] >= 0:
+                    scores[pages[np.uint64(page), column] & SLOT] = SKIP
         else:
             _apply_entries(pages, page, 1, 1 + min(left, PAGE_ITEMS), exclude, scores, every, places)
         left -= PAGE_ITEMS

@@ -10,7 +10,7 @@ import numpy as np
 
 from node.ranking import layout
 from node.ranking.layout import LIMIT, PAGE_ITEMS
-from node.ranking.settings import MODEL, ModelSettings, RankingSettings
+from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
 
 USERS: Final = "users"
 ITEMS: Final = "items"
@@ -18,7 +18,11 @@ NEIGHBOURS: Final = "neighbours"
 """Has a row for each item, like ITEMS. Negative samples change nearly every block of ITEMS, but not of this table."""
 PAGES: Final = "pages"
 """The pages of the users' lists of seen items (`node.ranking.store_loops.push`)."""
-BLOCK_ROWS: Final = {USERS: 8, ITEMS: 64, NEIGHBOURS: 8, PAGES: 32}
+LIVING: Final = "living"
+"""With the rules 3, a list of the items that exist, without gaps."""
+DELETIONS: Final = "deletions"
+"""With the rules 3, the latest deletions (`node.ranking.deletions`)."""
+BLOCK_ROWS: Final = {USERS: 8, ITEMS: 64, NEIGHBOURS: 8, PAGES: 32, LIVING: 64, DELETIONS: 64}
 """Table -> how many of its rows model 2 hashes together."""
 
 
@@ -40,6 +44,8 @@ class Column:
     compiled loops do not check bounds, so a column of slots must have this."""
     model: int = 1
     """The first model that has it."""
+    rules: int = 1
+    """The first rules that have it."""
     flags: int = 0
     """Bits that model 2 may set in addition to a value within `bounds`."""
 
@@ -88,21 +94,39 @@ COLUMNS: Final = (
     Column("taught", USERS, "<i8", versioned=3, bounds=_COUNT, model=3),
     # 1 until a like of the item is learned, or it is given factors or a bias.
     Column("untrained", ITEMS, "|u1", versioned=3, bounds=(0, 1), model=3),
+    # Which owner a row has, and when and how often that one was used (`node.ranking.layout`).
+    Column("user_births", USERS, "<i8", bounds=_COUNT, model=3, rules=3),
+    Column("item_births", NEIGHBOURS, "<i8", bounds=(-(1 << 62), 1 << 62), model=3, rules=3),
+    Column("user_uses", USERS, "<i8", bounds=_COUNT, model=3, rules=3),
+    Column("item_uses", NEIGHBOURS, "<i8", bounds=_COUNT, model=3, rules=3),
+    # The slot of each item that exists, and for each slot its row in that list.
+    Column("living", LIVING, "<i8", bounds=(0, ITEMS), model=3, rules=3),
+    Column("living_rows", NEIGHBOURS, "<i4", bounds=(0, LIVING), model=3, rules=3),
+    Column("deleted_keys", DELETIONS, "<i8", model=3, rules=3),
 )
 """All columns. Their order is part of the digest."""
 BY_NAME: Final = {column.name: column for column in COLUMNS}
-NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS)
+NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS and column.versioned)
 VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2, 3)}
+TABLES_OF: Final = {USERS: (USERS,), ITEMS: (ITEMS, NEIGHBOURS)}
+"""The tables that have a row for each user, and those that have one for each item."""
+BIRTHS: Final = {USERS: "user_births", ITEMS: "item_births"}
+USES: Final = {USERS: "user_uses", ITEMS: "item_uses"}
 ROW_COST: Final = {1: 200, 2: 24}
 """Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
 
 
-def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL) -> tuple[int, int]:
+def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL, rules: int = RULES) -> tuple[int, int]:
     """Return the approximate bytes of memory for each user, and for each item without its title."""
     if isinstance(settings, RankingSettings):
         return 4 * (settings.factors + settings.history) + ROW_COST[1], 8 * settings.factors + ROW_COST[1]
     sizes = dict.fromkeys(BLOCK_ROWS, 0)
     for column in COLUMNS:
-        if column.model <= model:
+        if column.model <= model and column.rules <= rules:
             sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
-    return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS]
+    return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS] + sizes[LIVING]
+
+
+def kind_of(table: str) -> str:
+    """Return USERS or ITEMS for a table that has a row for each of these. Other tables are a kind of their own."""
+    return ITEMS if table == NEIGHBOURS else table

@@ -20,7 +20,7 @@ A machine runs model 1 until CONFIGURE switches it to model 2 or 3. Only these c
 byte for byte like a node that does not know them.
 
     CONFIGURE [9, 2 | 3 | nil, names, values, expected revision | nil]     the model's number and all its settings
-              The last name may be `rules` or `first_rules`, with the value 2.
+              The last name may be `rules` or `first_rules`, with the value 2 or 3. `expire` may be left out.
     OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
     HIDE      [12, items, hidden]       DELETE [13, items]       FORGET [14, users]       1 .. 256 ids
     SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
@@ -40,11 +40,11 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import RULES, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, RULES, ModelSettings, RankingSettings
 
-FORMAT: Final = 5
-"""Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3, and
-version 5 its rules 2."""
+FORMAT: Final = 6
+"""Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
+version 5 its rules 2, and version 6 its rules 3 with the setting `expire`."""
 RULES_KEY: Final = "rules"
 """Among the names in CONFIGURE: model 3 follows these rules from now on (`settings.RULES`)."""
 FIRST_RULES_KEY: Final = "first_rules"
@@ -173,8 +173,12 @@ class Result:
 
     @property
     def text(self) -> str:
-        """What went wrong. Empty if nothing did."""
-        return "" if self.ok else str(self.fields[0])
+        """What went wrong, and for a full model what to do. Empty if nothing did."""
+        if self.ok:
+            return ""
+        stored_text = str(self.fields[0])
+        ways_out = [advice for words, advice in _WAYS_OUT.items() if self.status == Status.FULL and words in stored_text]
+        return ". ".join([stored_text, *ways_out])
 
 
 def decode_result(data: bytes) -> Result:
@@ -203,6 +207,16 @@ _HOW_TO_SWITCH: Final = (
     "the model does not know this kind of command; nothing was changed. Negative values, hiding, deleting, forgetting, setting"
     " factors and resetting need model 2 or later: switch with `ridethrough model configure model=3`"
 )
+USERS_DO_NOT_FIT: Final = "new users do not fit"
+ITEMS_DO_NOT_FIT: Final = "new items do not fit"
+STATE_IS_LIMITED: Final = "the state is limited to"
+"""These words are in results with the status FULL. They must stay, too, so `Result.text` adds the advice."""
+_OR_EXPIRE: Final = "or let idle ids expire with `ridethrough model configure rules=3 expire=1`"
+_WAYS_OUT: Final = {
+    USERS_DO_NOT_FIT: f"Raise the setting max_users, forget users, {_OR_EXPIRE}",
+    ITEMS_DO_NOT_FIT: f"Raise the setting max_items, delete items, {_OR_EXPIRE}. Hidden items never expire",
+    STATE_IS_LIMITED: f"Raise limits.max_state_bytes, switch to rules=3 and forget users or delete items, {_OR_EXPIRE}",
+}
 
 
 # ------------------------------------------------------------------------------------------------------- building
@@ -285,9 +299,10 @@ def configure(
     """Return a CONFIGURE command with all `settings` (None: the defaults). `expected`: the command has no effect unless the
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
     3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
-    `rules`: switch model 3 to these rules, 1 or 2, unless it has later ones. None: a machine that this command switches to
-    model 3 gets the newest rules, and the others keep theirs. Release 0.4.0 needs `rules=1` or `model=2`."""
-    table = (settings or ModelSettings()).to_table()
+    `rules`: switch model 3 to these rules, 1 to 3, unless it has later ones. None: a machine that this command switches to
+    model 3 gets the newest rules, and the others keep theirs. Release 0.4.0 needs `rules=1` or `model=2`, and release
+    0.5.0 at most `rules=2`."""
+    table = (settings or ModelSettings()).stored_table()
     if rules is None and model != 2:
         table[FIRST_RULES_KEY] = RULES
     elif rules not in (None, 1):
@@ -431,14 +446,14 @@ def _check_configure(fields: list[Any]) -> None:
     _, model, names, values, expected = fields
     if model is not None and (type(model) is not int or model not in (2, 3)):
         raise CommandError(f"CONFIGURE: this release knows the settings of models 2 and 3, not of model {show(model)}")
-    defaults = ModelSettings().to_table()
-    allowed = ([*defaults], [*defaults, RULES_KEY], [*defaults, FIRST_RULES_KEY])
+    required = [*ModelSettings().stored_table()]
+    allowed = [[*required, *expire, *rules] for expire in ((), (EXPIRE_KEY,)) for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))]
     if names not in allowed or type(values) is not list or len(values) != len(names):
-        raise CommandError(f"CONFIGURE needs a value for each of these names: {', '.join(defaults)}, and perhaps {RULES_KEY}")
+        raise CommandError(f"CONFIGURE takes a value for each of: {', '.join(required)}, and perhaps expire and rules")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
-    rules = {names[-1]: values.pop()} if len(names) > len(defaults) else {}
-    if rules and rules[names[-1]] != RULES:
-        raise CommandError(f"CONFIGURE: this release can switch to the rules {RULES}, not to the rules {rules[names[-1]]}")
+    rules = {names[-1]: values.pop()} if names[-1] in (RULES_KEY, FIRST_RULES_KEY) else {}
+    if rules and not 2 <= rules[names[-1]] <= RULES:
+        raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {rules[names[-1]]}")
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:

@@ -25,6 +25,12 @@ find_slots: Loop
 link_slots: Loop
 unlink_slot: Loop
 list_seen: Loop
+sweep_users: Loop
+sweep_neighbours: Loop
+find_keys: Loop
+index_rows: Loop
+note_uses: Loop
+take_idlest: Loop
 
 
 def load() -> None:

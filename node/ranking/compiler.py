@@ -27,11 +27,31 @@ from node.ranking.object_code import BrokenAssumption, Loop, ObjectFile
 
 Say = Callable[[str], None]
 
-_SOURCES: Final = ("blend_loops.py", "layout.py", "loops.py", "sketch_loops.py", "store_loops.py")
+_SOURCES: Final = (
+    "blend_loops.py",
+    "expiry_loops.py",
+    "layout.py",
+    "loops.py",
+    "sketch_loops.py",
+    "store_loops.py",
+    "sweep_loops.py",
+)
 """The loops, and what they import."""
 _TOOLS: Final = ("compiler.py", "object_code.py", "public_numba.py")
 
-_KEEP_LOCK: Final = ("initialise", "touch_row", "undo", "find_slots", "link_slots", "unlink_slot", "list_seen")
+_KEEP_LOCK: Final = (
+    "initialise",
+    "touch_row",
+    "undo",
+    "find_slots",
+    "link_slots",
+    "unlink_slot",
+    "list_seen",
+    "find_keys",
+    "index_rows",
+    "note_uses",
+    "take_idlest",
+)
 """Loops that keep Python's global interpreter lock; the others run without it. These are called for single rows, and while a
 snapshot is made, getting the lock back may take half a millisecond each time."""
 
@@ -71,7 +91,7 @@ def store(folder: Path) -> None:
 
 def _load(say: Say) -> dict[str, Loop]:
     if is_disabled():
-        from node.ranking.sketch_loops import LOOPS
+        from node.ranking.expiry_loops import LOOPS
 
         return {name: function for name, (_, function) in LOOPS.items()}
     if (files := _object_files(say)) is not None:

@@ -28,6 +28,8 @@ _ERASED_A_UNIT: Final = 2
 """So many rows of one version, or pages of a list of seen items, are erased in a unit."""
 _LISTED_ID: Final = 8
 """Work for entering an id in a list of `node.ranking.lists`, or removing it."""
+_SWEPT_ID: Final = 2
+"""With the rules 3, the work of the sweep for each id that a command names (`node.ranking.turnover.ID_WORK`)."""
 _VERSION: Final = 256
 """Work for beginning a version, a reset or new settings."""
 _COPIED_A_UNIT: Final = 1024
@@ -43,7 +45,8 @@ def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> in
             continue
         # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
         with suppress(Exception):
-            extra += min(_work(decode(command), state), block_bytes)
+            fields = decode(command)
+            extra += min(_work(fields, state) + _sweeping(fields, state), block_bytes)
     return extra
 
 
@@ -65,6 +68,11 @@ def _work(fields: list[Any], state: State) -> int:
     if kind == Kind.FORGET:
         return _erasing(len(fields[1]), state) + _pages_of(fields[1], state) // _ERASED_A_UNIT
     return 0
+
+
+def _sweeping(fields: list[Any], state: State) -> int:
+    ids = {Kind.UPSERT: 1, Kind.DELETE: 1, Kind.FORGET: 1, Kind.SET: 2}.get(fields[0])
+    return _ERASE + _SWEPT_ID * len(fields[ids]) if ids and state.rules >= 3 else 0
 
 
 def _listing(ids: int, state: State) -> int:

@@ -4,7 +4,8 @@ An id is stored as an integer from 0 to LARGEST_ID, or as a text. A decimal numb
 A number above LARGEST_ID is stored as text. `"042"` is not the decimal form of a number, so it is a text.
 
 In the model's tables, an integer stands for each id: its *code*. The code of an integer id is the id itself. The code of a text
-id is FIRST_TEXT + the row number of that user or item. So the compiled loops handle only integers."""
+id is FIRST_TEXT + the row number of that user or item. So the compiled loops handle only integers. With the rules 3, the code of
+an item also has its birth, in the bits above the row number. Codes decide between equal scores, so the older item comes first."""
 
 from __future__ import annotations
 

@@ -7,12 +7,14 @@ from typing import Final
 
 import numpy as np
 
-from node.ranking import compiled, layout, regulars
-from node.ranking.columns import NEIGHBOUR_COLUMNS
+from node.ranking import compiled, layout, regulars, sweep
+from node.ranking.columns import ITEMS, NEIGHBOUR_COLUMNS, USERS
 from node.ranking.layout import REACH, SLOT, Int64s
 from node.ranking.recent import CLOCK
 from node.ranking.settings import ModelSettings
 from node.ranking.state import State
+from node.ranking.store import Array
+from node.ranking.turnover import Turnover
 
 _RULE: Final = {
     layout.RATE: "rate",
@@ -33,6 +35,8 @@ VOTES, FADED_VOTES = "votes", "faded_votes"
 _MAX_VOTES: Final = 1 << 62
 _ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
 """Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
+_BEFORE_RULES_3: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), np.zeros(0, np.int64))
+"""Stand-ins for `living`, `living_rows` and `item_births`."""
 
 
 @dataclass(slots=True)
@@ -45,9 +49,10 @@ class VoteCount:
 
 class Learner:
     """Collects the interactions of applied commands, so that one call of the compiled loop handles many commands. It must be
-    replaced when the state's settings change. It adds the votes to `count`."""
+    replaced when the state's settings change. It adds the votes to `count`. `turnover`: None before the rules 3."""
 
-    def __init__(self, state: State, count: VoteCount) -> None:
+    def __init__(self, state: State, count: VoteCount, turnover: Turnover | None) -> None:
+        self._turnover = turnover
         self._state = state
         self._count = count
         self.users: list[int] = []
@@ -68,6 +73,14 @@ class Learner:
         self._gradient: Int64s = np.zeros(settings.factors, np.int64)
         self._earlier: Int64s = np.zeros(REACH, np.int64)
 
+    def complete_steps(self) -> int:
+        """Do the steps of the sweep that are due among the collected interactions, so that new ids get the same rows however the
+        interactions are grouped. Returns the number of further interactions after which the next step is due."""
+        in_step = int(self._state.counters[layout.RECORDED]) % regulars.STEP + len(self.users)
+        if in_step >= regulars.STEP:
+            self.flush()
+        return regulars.STEP - in_step % regulars.STEP
+
     def flush(self) -> None:
         """Record the collected interactions in the state, and learn from them."""
         if not self.users:
@@ -83,8 +96,8 @@ class Learner:
         self.values.clear()
 
     def _learn_in_steps(self, users: Int64s, items: Int64s, values: Int64s) -> None:
-        """Learn by the rules 2, which set another pace between two steps."""
-        extra, rule = self._state.extra, self._rule
+        """Learn by the rules 2 or 3. Between two steps, these set another pace, and the latter go on with the sweep."""
+        extra, rule, turnover = self._state.extra, self._rule, self._turnover
         recorded, start = int(self._state.counters[layout.RECORDED]), 0
         while start < len(users):
             stop = min(start + regulars.STEP - (recorded + start) % regulars.STEP, len(users))
@@ -93,6 +106,11 @@ class Learner:
             regulars.note(extra, users[start:stop], items[start:stop], recorded + stop)
             for key, place in ((VOTES, layout.VOTES), (FADED_VOTES, layout.FADED_VOTES)):
                 extra[key] = min(extra.get(key, 0) + int(rule[place]), _MAX_VOTES)
+            if turnover is not None:
+                turnover.idleness[USERS].note_uses(users[start:stop], interactions=True)
+                turnover.idleness[ITEMS].note_uses(items[start:stop], interactions=True)
+                if (recorded + stop) % regulars.STEP == 0:
+                    turnover.step()
             start = stop
 
     def _learn(self, users: Int64s, items: Int64s, values: Int64s) -> None:
@@ -121,6 +139,7 @@ class Learner:
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
                 state.pages, state.pool, state.user_guard, state.item_guard, state.neighbour_guard, state.page_guard, rule,
                 state.counters, self._context, self._gradient, self._earlier, state.dislikes, *of_model_3,
+                *self._of_rules_3(),
             )  # fmt: skip
             state.extra[CLOCK] = int(rule[layout.CLOCK])
             self._count.votes += int(rule[layout.VOTES])
@@ -128,3 +147,10 @@ class Learner:
             if state.model >= 3:
                 state.extra[_TRAFFIC] = int(rule[layout.TRAFFIC])
                 state.extra[_KNOWN_USERS] = int(rule[layout.KNOWN_USERS])
+
+    def _of_rules_3(self) -> tuple[Array, ...]:
+        state = self._state
+        if self._turnover is None:
+            return _BEFORE_RULES_3
+        # Histories name removed items only while rows wait. Otherwise the loop need not look.
+        return state.living, state.living_rows, state.item_births if sweep.waiting(state) else _BEFORE_RULES_3[2]

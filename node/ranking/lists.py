@@ -68,7 +68,7 @@ class IdList:
         """Raises ValueError if one of `texts` is no id, or occurs twice."""
         self._list = TextList() if texts is None else texts
         self._row_of: dict[Id, int] = {}
-        for row, text in enumerate(self._list.texts.between(0, self.rows)):
+        for row, text in enumerate(self.texts()):
             if text:
                 identity = stored(text)
                 if identity is None or identity in self._row_of:
@@ -84,6 +84,10 @@ class IdList:
     @property
     def rows(self) -> int:
         return self._list.rows
+
+    def texts(self) -> list[str]:
+        """Return the id in each row as a text, which is empty if the row is."""
+        return self._list.texts.between(0, self.rows)
 
     def row_of(self, identity: Id) -> int | None:
         return self._row_of.get(identity)

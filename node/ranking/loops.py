@@ -29,6 +29,7 @@ from node.ranking.layout import (
     DECAY,
     DISLIKED,
     DRAWS,
+    EVERY_BIRTH,
     HISTORY_RATE,
     KNOWN,
     LEARNED,
@@ -47,6 +48,7 @@ from node.ranking.layout import (
     Int64s,
 )
 from node.ranking.store_loops import LOOPS as LOOPS
+from node.ranking.store_loops import inlined as _inlined
 from node.ranking.store_loops import loop as _loop
 from node.ranking.store_loops import part as _part
 from node.ranking.store_loops import touch
@@ -114,23 +116,29 @@ def clamp(value: Any) -> Any:
     return min(max(value, -LIMIT), LIMIT)
 
 
-@_loop("void(int32[:, ::1], int64, int64, int64, int64)")
-def initialise(table: Any, start: Any, stop: Any, scale: Any, stream: Any) -> None:
-    """Fill the rows from `start` up to `stop` - 1 with random values from [-scale, scale). Each value depends only on its row,
-    its column and `stream`."""
+@_loop("void(int32[:, ::1], int64[::1], int64, int64)")
+def initialise(table: Any, rows: Any, scale: Any, stream: Any) -> None:
+    """Fill some rows with random values from [-scale, scale). Each value depends only on its row, its column and `stream`."""
     factors = table.shape[1]
-    for row in range(start, stop):
+    for row in rows:
         for f in range(factors):
             table[row, f] = ((mix(row * factors + f, stream) * (2 * scale)) >> 32) - scale
 
 
+@_inlined
+def has_item(slot: Any, births: Any, newest: Any) -> Any:
+    """Return whether a row of a version belongs to the item that now has this slot. `births`, `newest`: `State.membership`."""
+    return births.shape[0] == 0 or 0 < births[slot] <= newest
+
+
 @_part
 def context_of(
-    user: Any, left_out: Any, flags: Any, known: Any, window: Any, U: Any, P: Any, ring: Any, total: Any, context: Any
-) -> Any:
+    user: Any, left_out: Any, flags: Any, known: Any, window: Any, U: Any, P: Any, ring: Any, total: Any, births: Any,
+    newest: Any, context: Any,
+) -> Any:  # fmt: skip
     """Compute context(u) in Q16 over the last `window` items of the user's history (`ring`), and write it to `context`. The item
-    `left_out`, entries with one of `flags`, and items with a row number of `known` or more are skipped. `total`: for each user,
-    how many items were ever written to `ring`. Returns the number of items used."""
+    `left_out`, entries with one of `flags`, items with a row number of `known` or more, and those that the version does not have
+    are skipped. `total`: for each user, how many items were ever written to `ring`. Returns the number of items used."""
     factors = context.shape[0]
     for f in range(factors):
         context[f] = 0
@@ -140,7 +148,7 @@ def context_of(
     for back in range(min(total[user], window)):
         entry = ring[user, (last - back) % width]
         h = entry & SLOT
-        if h != left_out and h < known and not entry & flags:
+        if h != left_out and h < known and not entry & flags and has_item(h, births, newest):
             length += 1
             for f in range(factors):
                 context[f] += np.int64(P[h, f])
@@ -157,15 +165,16 @@ def context_of(
 @_part
 def descend(
     user: Any, item: Any, liked: Any, vote: Any, longest: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any,
-    item_guard: Any, rule: Any, counters: Any, context: Any, gradient: Any,
+    item_guard: Any, rule: Any, counters: Any, context: Any, gradient: Any, living: Any, births: Any,
 ) -> None:  # fmt: skip
     """Take one step of gradient descent on an item, and if it was `liked` also on `rule[NEGATIVES]` random known items. The rates
-    are multiplied by `vote`, which is at most 1.0 in Q16. The rows of the user and the item must have been touched.
+    are multiplied by `vote`, which is at most 1.0 in Q16. The rows of the user and the item must have been touched. `living`: the
+    slots of the known items, or an empty array if they are the first ones. `births`: as for `has_item`.
 
     A step changes a score in proportion to the square of the context's length. Steps that overshoot make the context longer, and
     the factors explode. So unless `longest` is 0, a step changes a score no more than with a context of that length."""
     factors, width, known, decay, window = U.shape[1], ring.shape[1], counters[KNOWN], rule[DECAY], rule[WINDOW]
-    length = context_of(user, item, DISLIKED | UNLEARNED, known, window, U, P, ring, total, context)
+    length = context_of(user, item, DISLIKED | UNLEARNED, P.shape[0], window, U, P, ring, total, births, EVERY_BIRTH, context)
     if longest:
         square = 1
         for f in range(factors):
@@ -180,6 +189,8 @@ def descend(
         target, label = item, ONE if liked else 0
         if sample:
             target = (mix(counters[DRAWS], rule[SEED]) * known) >> 32
+            if living.shape[0]:
+                target = living[target]
             label = 0
             counters[DRAWS] += 1
             if target == item:
@@ -207,7 +218,7 @@ def descend(
     for back in range(min(total[user], window)):
         entry = ring[user, (total[user] - 1 - back) % width]
         h = entry & SLOT
-        if h != item and not entry & (DISLIKED | UNLEARNED):
+        if h != item and not entry & (DISLIKED | UNLEARNED) and has_item(h, births, EVERY_BIRTH):
             touch(item_guard, h)
             for f in range(factors):
                 P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
@@ -225,7 +236,7 @@ def observe(
     `rule[NEGATIVES]` random known items. `users` and `items` contain row numbers, `values` are >= 1. `node.ranking.state.State`
     describes the arrays from `ring` to `item_guard`, and `node.ranking.layout` describes `rule` and `counters`. `context` and
     `gradient` are buffers with one element for each factor."""
-    width = ring.shape[1]
+    width, empty = ring.shape[1], total[:0]
     for event in range(users.shape[0]):
         user, item = users[event], items[event]
         if item >= counters[KNOWN]:
@@ -233,7 +244,9 @@ def observe(
         touch(user_guard, user)
         touch(item_guard, item)
         if learning:
-            descend(user, item, True, ONE, 0, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient)
+            descend(
+                user, item, True, ONE, 0, U, V, P, b, ring, total, item_guard, rule, counters, context, gradient, empty, empty
+            )
             counters[LEARNED] += 1
         ring[user, total[user] % width] = item
         total[user] += 1
@@ -330,7 +343,7 @@ def score(
     older version, with fewer users and items than `ring` refers to. `context` and `narrow` are buffers with one element for each
     factor."""
     factors = V.shape[1]
-    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, context)
+    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, total[:0], EVERY_BIRTH, context)
     for f in range(factors):
         narrow[f] = context[f]
     every = slots.shape[0] == 0

@@ -14,17 +14,21 @@ import msgpack
 import numpy as np
 
 from node.machine import QueryError, Usage, apply_each
-from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching
+from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching, turnover
 from node.ranking.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.commands import (
     FIRST_RULES_KEY,
     FORMAT,
+    ITEMS_DO_NOT_FIT,
     LIVE,
     MAX_IMPORTS,
+    MAX_ROWS,
     RULES_KEY,
     SERVING,
+    STATE_IS_LIMITED,
     TOO_MANY_IMPORTS,
     UNKNOWN_KIND,
+    USERS_DO_NOT_FIT,
     CommandError,
     Kind,
     Status,
@@ -34,44 +38,54 @@ from node.ranking.commands import (
     encode_result,
     show,
 )
+from node.ranking.expiry import EXPIRED, Expiry, Need
 from node.ranking.fallback import Fallback
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, ONE, RECORDED
 from node.ranking.learner import FADED_VOTES, VOTES, Learner, VoteCount
-from node.ranking.queries import ImportProgress, Rank, Ranking, Rows, decode_query, decode_ranking, encode_ranking, rank
+from node.ranking.queries import (
+    LATER_RULES_KEY,
+    ImportProgress,
+    Rank,
+    Ranking,
+    Rows,
+    decode_query,
+    decode_ranking,
+    encode_ranking,
+    rank,
+)
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
-from node.ranking.state import Image, State
+from node.ranking.state import VACANT, Image, State
 from node.ranking.store import RESERVED_ROWS
 from node.ranking.surge import Surge
+from node.ranking.turnover import ID_WORK, Turnover
 from node.ranking.versions import Version
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
-MAX_DELETED_IDS: Final = 100_000
-"""Model 3 remembers the ids of so many of the latest deletions. Like the next limit, this is part of the log's meaning."""
 MAX_HIDDEN_IDS: Final = 100_000
 """In model 3, so many ids can be hidden before their first use. With the rules 2, hidden items that are deleted may exceed this,
-because a deletion must never fail."""
+because a deletion must never fail. This limit is part of the log's meaning."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 
+_MOSTLY_HIDDEN: Final = 0.8
+"""If this share of `max_items` is hidden, the operator is warned although other items expire."""
+
 _CONFIGURE: Final = int(Kind.CONFIGURE)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
-_WITHDRAWALS: Final = frozenset({Kind.HIDE, Kind.DELETE})
 _MALFORMED: Final = encode_result(Status.MALFORMED, "this is no valid command of any kind that model 2 knows")
 """Results are part of the state. With this one, the wording of `check` may change."""
 _COLUMNS: Final = {Table.USER: "users", Table.ITEM: "items", Table.HISTORY: "history", Table.BIAS: "biases"}
-# Keys of `State.extra`: how often the settings were set, how many items are hidden, and how many rows were removed.
-_REVISION, _HIDDEN, _FORGOTTEN, _DELETED = "revision", "hidden", "forgotten", "deleted"
-_NEXT_DELETED: Final = "next_deleted"
-"""The key of `State.extra` with the row of `State.deleted_ids` that the next deleted id takes."""
+# Keys of `State.extra`: how often the settings were set, and how many items are hidden.
+_REVISION, _HIDDEN = "revision", "hidden"
 
 
 class RankingMachine:
     """The ranking model. Implements the protocols `Machine`, `LargeMachine` and `HasCheaperQueries` of `node.machine`. All
     arithmetic uses integers, so all replicas have the same state. The state does not depend on how interactions are grouped into
-    commands, only on their order."""
+    commands, only on their order, until the model is full."""
 
     block_bytes = 4 << 10
     """Maximum bytes of commands in a log entry. That is at most 2,000 interactions, and usually 500. Other commands count for
@@ -104,10 +118,17 @@ class RankingMachine:
             Kind.RESET: self._rollback,
         }
 
-    def _use(self, state: State) -> None:
-        """Use another state, or the same one with other settings."""
+    def _use(self, state: State, present: Turnover | None = None) -> None:
+        """Use another state, or the same one with other settings. `present`: its `Turnover`, if it has one yet."""
         self._state = state
-        self._learner = Learner(state, self._vote_count)
+        self._turnover = turnover.of(state, present)
+        """None before the rules 3."""
+        self._rows = self._turnover or state
+        """What creates and removes users and items."""
+        self._expiry = None
+        if self._turnover and self._turnover.expires:
+            self._expiry = Expiry(self._turnover, {USERS: self._remove_users, ITEMS: self._remove_items})
+        self._learner = Learner(state, self._vote_count, self._turnover)
         self._ranker = ranker.Ranker(state, self.settings.static)
         self.fallback = Fallback(state, self._popular)
 
@@ -141,8 +162,6 @@ class RankingMachine:
             return UNKNOWN_KIND
         if fields[0] not in _INTERACTIONS:
             self._learner.flush()
-        if fields[0] in _WITHDRAWALS:
-            self.fallback.items_are_withdrawn()
         return self._handlers[fields[0]](fields)
 
     def cost(self, commands: Sequence[bytes]) -> int:
@@ -182,7 +201,7 @@ class RankingMachine:
         """Return the result FULL if the state cannot count the rows of a source. Else return None."""
         state = self._state
         if state.model > 2:
-            return None if source in state.import_counts else self._too_large(import_counts.SOURCE_BYTES)
+            return None if source in state.import_counts else self._too_large(import_counts.SOURCE_BYTES, can_expire=True)
         if source in state.imports:
             return None
         if len(state.imports) >= MAX_IMPORTS:
@@ -193,28 +212,85 @@ class RankingMachine:
         """Add interactions to those that the learner will record. Create unknown users and items. If there is no room for them,
         return the result FULL and change nothing; else return None."""
         state = self._state
-        user_slots = state.user_slots.find(users)
-        item_slots = state.item_slots.find(items)
+        user_slots, item_slots = state.user_slots.find(users), state.item_slots.find(items)
         if -1 in user_slots or -1 in item_slots:
-            full = self._no_room_for_new(_unknown(users, user_slots), _unknown(items, item_slots))
+            new_users, new_items = _unknown(users, user_slots), _unknown(items, item_slots)
+            until_step = self._complete_steps()
+            full = self._no_room_for_new(new_users, new_items)
             if full:
                 return full
+            portion = self._portion(new_users, new_items)
+            if len(users) > min(portion, until_step):
+                self._collect_in_portions(users, items, values, portion)
+                return None
+        self._collect_portion(users, items, values, user_slots, item_slots)
+        return None
+
+    def _collect_in_portions(self, users: list[Id], items: list[Id], values: list[int] | None, portion: int) -> None:
+        state, start = self._state, 0
+        while start < len(users):
+            part = slice(start, start + min(portion, self._complete_steps()))
+            slots = state.user_slots.find(users[part]), state.item_slots.find(items[part])
+            self._collect_portion(users[part], items[part], values and values[part], *slots)
+            start = part.stop
+
+    def _complete_steps(self) -> int:
+        """To be called before new ids get rows. Returns how many interactions can be collected before it is called again."""
+        if self._turnover is None or not self._turnover.has_work():
+            return MAX_ROWS
+        until_step = self._learner.complete_steps()
+        # Ask again. A replica that has applied the earlier commands in another turn has done these steps already.
+        return until_step if self._turnover.has_work() else MAX_ROWS
+
+    def _portion(self, users: list[Id], items: list[Id]) -> int:
+        """Return for how many interactions at a time room must be made, if a command has these new ids."""
+        portion = self._expiry and self._expiry.portion(_need(users, items), self._most)
+        return portion or MAX_ROWS
+
+    def _collect_portion(
+        self, users: list[Id], items: list[Id], values: list[int] | None, user_slots: list[int], item_slots: list[int]
+    ) -> None:
+        if self._expiry and (-1 in user_slots or -1 in item_slots):
+            self._make_room(_need(_unknown(users, user_slots), _unknown(items, item_slots)), user_slots, item_slots)
         if -1 in item_slots:
-            item_slots = _with_new(items, item_slots, state.add_items)
+            item_slots = _with_new(items, item_slots, self._rows.add_items)
         if -1 in user_slots:
-            user_slots = _with_new(users, user_slots, state.add_users)
+            user_slots = _with_new(users, user_slots, self._rows.add_users)
         self._learner.users += user_slots
         self._learner.items += item_slots
         self._surge.add(item_slots)
         if values and min(values) < 0:
             self.fallback.has_dislikes = True
         self._learner.values += values if values is not None else [1] * len(users)
-        return None
 
-    def _item_slot(self, item: Id) -> int:
-        """Return the slot of an item, which is added if unknown."""
-        slot = self._state.item_slots.get(item)
-        return self._state.add_items([item])[0] if slot is None else slot
+    def _make_room(self, need: Need, user_slots: list[int], item_slots: list[int]) -> None:
+        """Let ids expire if that is necessary, but not those with these slots."""
+        if self._expiry and self._expiry.is_short(need, self._most):
+            self._learner.flush()
+            self._expiry.make_room(need, self._most, {USERS: user_slots, ITEMS: item_slots})
+
+    def _slots_to_write(self, kind: str, ids: list[Id], more: int = 0) -> tuple[list[int], int] | bytes:
+        """Return the slots of some users or items, and how many of them are new. Return the result FULL if there is no room for
+        these, and for `more` bytes."""
+        state = self._state
+        slots = (state.user_slots if kind == USERS else state.item_slots).find(ids)
+        new = _unknown(ids, slots)
+        users, items = (new, []) if kind == USERS else ([], new)
+        full = self._no_room_for_new(users, items, more, together=slots)
+        if full:
+            return full
+        self._make_room(_need(users, items, more), *((slots, []) if kind == USERS else ([], slots)))
+        slots = _with_new(ids, slots, self._rows.add_users if kind == USERS else self._rows.add_items)
+        # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
+        state.counters[layout.KNOWN] = state.drawable_items
+        if self._turnover:
+            self._turnover.idleness[kind].note_uses(np.array(slots, np.int64), interactions=False)
+        self._sweep_for(ids)
+        return slots, len(new)
+
+    def _sweep_for(self, ids: list[Id]) -> None:
+        if self._turnover:
+            self._turnover.step(ID_WORK * len(ids))
 
     def _delta(self, fields: list[Any]) -> bytes:
         _, table, rows, deltas = fields
@@ -235,15 +311,12 @@ class RankingMachine:
 
     def _set(self, fields: list[Any]) -> bytes:
         _, table, rows, values, add = fields
-        state, of_users = self._state, table == Table.USER
-        refusal = self._too_wide(rows, values) or (self._no_room(rows, []) if of_users else self._no_room([], rows))
-        if refusal:
-            return refusal
-        before = state.user_count + state.item_count
-        slots, create = (state.user_slots, state.add_users) if of_users else (state.item_slots, state.add_items)
-        self._write(table, _with_new(rows, slots.find(rows), create), values, add=add)
-        state.counters[layout.KNOWN] = state.item_count
-        return encode_result(Status.OK, len(rows), state.user_count + state.item_count - before)
+        found = self._too_wide(rows, values) or self._slots_to_write(USERS if table == Table.USER else ITEMS, rows)
+        if isinstance(found, bytes):
+            return found
+        slots, new = found
+        self._write(table, slots, values, add=add)
+        return encode_result(Status.OK, len(rows), new)
 
     def _too_wide(self, rows: list[Id], values: list[int]) -> bytes | None:
         """Return the result CONFLICT if there are more values for each row than the model has factors, else None."""
@@ -325,21 +398,18 @@ class RankingMachine:
         rows = fields[1]
         titles = {item: title for item, _, title in rows if title is not None}
         longer = sum(len(title.encode()) - len((self.title(item) or "").encode()) for item, title in titles.items())
-        full = self._no_room([], [row[0] for row in rows], longer)
-        if full:
-            return full
-        before = state.item_count
-        for item, bias, title in rows:
-            slot = self._item_slot(item)
+        found = self._slots_to_write(ITEMS, [row[0] for row in rows], longer)
+        if isinstance(found, bytes):
+            return found
+        slots, new = found
+        for slot, (_, bias, title) in zip(slots, rows, strict=True):
             if bias is not None:
                 state.touch(ITEMS, slot)
                 state.biases[slot] = bias
                 state.mark_trained([slot])
             if title is not None:
                 state.set_title(slot, title)
-        # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
-        state.counters[layout.KNOWN] = state.item_count
-        return encode_result(Status.OK, state.item_count - before)
+        return encode_result(Status.OK, new)
 
     def _configure(self, fields: list[Any]) -> bytes:
         _, settings, expected, named, named_rules = fields
@@ -357,26 +427,31 @@ class RankingMachine:
         new_model = max(model, named)
         if RULES_KEY in named_rules and new_model < 3:
             return encode_result(Status.CONFLICT, f"later rules need model 3, not model {new_model}; nothing was changed")
-        user_bytes, item_bytes = bytes_of_rows(settings, new_model)
+        earlier, earlier_rules = state.settings, state.rules
+        rules = max(
+            earlier_rules, named_rules.get(RULES_KEY, named_rules.get(FIRST_RULES_KEY, 1) if model < 3 <= new_model else 1)
+        )
+        if settings.expire and rules < 3:
+            return encode_result(Status.CONFLICT, f"expire needs the rules 3, not the rules {rules}; nothing was changed")
+        # The few bytes that the rules 3 add to each row are never refused, because these rules are a way out of a full model.
+        user_bytes, item_bytes = bytes_of_rows(settings, new_model, earlier_rules)
         full = self._too_large(
             state.user_count * (user_bytes - state.user_bytes) + state.item_count * (item_bytes - state.item_bytes)
         )
         if full:
             return full
-        earlier = state.settings
-        state.switch(settings, new_model)
-        rules = named_rules.get(RULES_KEY, named_rules.get(FIRST_RULES_KEY, 1) if model < 3 <= new_model else 1)
-        if rules > state.rules:
-            state.extra[RULES_KEY] = rules
+        state.switch(settings, new_model, rules)
         state.keep_settings(earlier)
         if model < 3 <= new_model:
             state.assign("taught", state.total[: state.user_count])
         if model == 1:
             state.extra[recent.CLOCK], first = recent.from_counts(state.popularity[: state.item_count], settings)
             state.assign("recent", first)
-            state.extra |= dict.fromkeys((_HIDDEN, _FORGOTTEN, _DELETED), 0)
+            state.extra |= dict.fromkeys((_HIDDEN, *VACANT.values()), 0)
+        if earlier_rules < 3 <= rules:
+            turnover.begin(state)
         state.extra[_REVISION] = revision + 1
-        self._use(state)
+        self._use(state, self._turnover)
         return encode_result(Status.OK, model, revision + 1)
 
     def _hide(self, fields: list[Any]) -> bytes:
@@ -394,10 +469,15 @@ class RankingMachine:
                 state.hidden_ids.put(state.hidden_ids.rows, item)
             else:
                 state.hidden_ids.remove(item)
+        self.fallback.items_are_withdrawn()
         changing = [slot for slot in slots if slot >= 0 and state.hidden[slot] != wanted]
         for slot in changing:
             state.touch(ITEMS, slot)
             state.hidden[slot] = wanted
+        if self._turnover:
+            idleness, rows = self._turnover.idleness[ITEMS], np.array(changing, np.int64)
+            idleness.note_uses(rows, interactions=False)  # or an item that was hidden for long would expire at once
+            idleness.let_expire(rows, not wanted)
         changed = len(changing) + len(unused)
         state.extra[_HIDDEN] += changed if wanted else -changed
         return encode_result(Status.OK, changed, slots.count(-1))
@@ -419,11 +499,11 @@ class RankingMachine:
         state, items = self._state, list(dict.fromkeys(fields[1]))
         known = _known(items, state.item_slots.find(items))
         hidden = [item for item, slot in known.items() if state.hidden[slot] == layout.HIDDEN]
-        state.remove_items(list(known))
-        state.extra[_DELETED] += len(known)
+        self._remove_items(list(known))
         if state.model > 2:
             # A job that sends the same deletions again and again must not push other ids out.
-            self._remember_deleted([item for item in items if item in known or item not in state.deleted_ids])
+            remembered = zip(items, state.were_deleted(items), strict=True)
+            state.remember_deleted([item for item, is_remembered in remembered if item in known or not is_remembered])
         if state.rules >= 2:  # only HIDE lets a hidden id in again
             for item in hidden:
                 state.hidden_ids.put(state.hidden_ids.rows, item)
@@ -433,60 +513,63 @@ class RankingMachine:
                 if item in state.hidden_ids:
                     state.hidden_ids.remove(item)
                     state.extra[_HIDDEN] -= 1
+        self._sweep_for(items)
         return encode_result(Status.OK, len(known), len(items) - len(known))
 
-    def _remember_deleted(self, items: list[Id]) -> None:
-        """Keep these ids out of rankings until they are used again. A deletion must never fail for lack of room, so each takes
-        the place of the oldest one if need be."""
-        state = self._state
-        for item in items:
-            row = state.extra.get(_NEXT_DELETED, 0)
-            state.deleted_ids.put(row, item)
-            state.extra[_NEXT_DELETED] = (row + 1) % MAX_DELETED_IDS
+    def _remove_items(self, items: list[Id]) -> None:
+        self.fallback.items_are_withdrawn()
+        self._surge.forget(self._rows.remove_items(items).tolist())
 
     def _forget(self, fields: list[Any]) -> bytes:
         state, users = self._state, list(dict.fromkeys(fields[1]))
         known = _known(users, state.user_slots.find(users))
-        state.remove_users(list(known))
-        state.extra[_FORGOTTEN] += len(known)
+        self._remove_users(list(known))
+        self._sweep_for(users)
         return encode_result(Status.OK, len(known), len(users) - len(known))
 
-    def _no_room(self, users: list[Id], items: list[Id], more: int = 0) -> bytes | None:
-        """Return the result FULL if there is too little room to create those users and items that do not exist yet, and to store
-        `more` bytes. Else return None."""
-        user_slots, item_slots = self._state.user_slots.find(users), self._state.item_slots.find(items)
-        return self._no_room_for_new(_unknown(users, user_slots), _unknown(items, item_slots), more)
+    def _remove_users(self, users: list[Id]) -> None:
+        self._rows.remove_users(users)
 
-    def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0) -> bytes | None:
-        """Like `_no_room`, for ids that are unknown and differ."""
+    def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0, together: Sequence[int] = ()) -> bytes | None:
+        """Return the result FULL if there is too little room to create these users and items, which must differ, and to store
+        `more` bytes. Else return None. `together`: the slots, or -1, of all ids of a command that needs them at the same time."""
         state, settings = self._state, self._state.settings
-        new_users, new_items = len(users), len(items)
-        more += sum(len(identity.encode()) for identity in users + items if type(identity) is str)
-        for what, new, held, rows, bound in (
-            ("users", new_users, self._user_count(), state.user_count, settings.max_users),
-            ("items", new_items, self._item_count(), state.item_count, settings.max_items),
+        for kind, words, new, bound in (
+            (USERS, USERS_DO_NOT_FIT, users, settings.max_users),
+            (ITEMS, ITEMS_DO_NOT_FIT, items, settings.max_items),
         ):
-            if new and held + new <= bound and rows + new > RESERVED_ROWS:
-                return encode_result(Status.FULL, f"{rows} {what} were created, counting removed ones; no more are possible")
-            if new and held + new > bound:
-                return encode_result(
-                    Status.FULL, f"{new} new {what} do not fit: {held} of at most {bound} exist; nothing was changed"
-                )
-        return self._too_large(new_users * state.user_bytes + new_items * state.item_bytes + more)
+            if not new:
+                continue
+            held, rows = state.alive(kind), state.tables[kind].rows
+            if held + len(new) > bound and self._least_needed(kind, new, together) > bound:
+                return encode_result(Status.FULL, f"{len(new)} {words}: {held} of at most {bound} exist; nothing was changed")
+            if self._turnover is None and rows + len(new) > RESERVED_ROWS:
+                return encode_result(Status.FULL, f"{rows} {kind} were created, counting removed ones; no more are possible")
+            # Items that expire leave rows that must wait. The last slot stays unused, because it is part of `layout.GONE`.
+            if self._turnover and kind == ITEMS and rows - self._turnover.free[kind].count + MAX_ROWS >= RESERVED_ROWS:
+                return encode_result(Status.FULL, f"{len(new)} {words}: all {rows} rows are taken; nothing was changed")
+        need = _need(users, items, more)
+        return self._too_large(len(users) * state.user_bytes + len(items) * state.item_bytes + need.text_bytes, can_expire=True)
 
-    def _user_count(self) -> int:
-        """Return the number of users, without forgotten ones."""
-        return self._state.user_count - int(self._state.extra.get(_FORGOTTEN, 0))
+    def _least_needed(self, kind: str, new: list[Id], together: Sequence[int]) -> int:
+        """Return how many users or items a command with these new ones needs room for, if all others expire that can."""
+        state = self._state
+        if self._expiry is None:
+            return state.alive(kind) + len(new)
+        hidden = sum(item in state.hidden_ids for item in new) if kind == ITEMS else 0
+        if not together:  # interactions can take turns in one row
+            return self._expiry.staying(kind) + hidden + 1
+        return self._expiry.staying(kind) + len(new) + sum(kind == USERS or not state.hidden[slot] for slot in {*together} - {-1})
 
-    def _item_count(self) -> int:
-        return self._state.item_count - int(self._state.extra.get(_DELETED, 0))
-
-    def _too_large(self, more: int) -> bytes | None:
-        """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None."""
+    def _too_large(self, more: int, *, can_expire: bool = False) -> bytes | None:
+        """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None. `can_expire`: whether
+        ids make room for these bytes if the setting `expire` is on."""
         size = self._state.size()
         if more <= 0 or size + more <= self._most:
             return None
-        return encode_result(Status.FULL, f"the state is limited to {self._most} bytes and takes {size}; nothing was changed")
+        if can_expire and self._expiry and self._expiry.can_free_bytes(more):
+            return None
+        return encode_result(Status.FULL, f"{STATE_IS_LIMITED} {self._most} bytes and takes {size}; nothing was changed")
 
     # ----------------------------------------------------------------------------------------------- queries
 
@@ -542,7 +625,8 @@ class RankingMachine:
     def queries_a_turn(self) -> int:
         """Return how many rankings of all items fit into a turn (`node.machine.HasCostlyQueries`)."""
         state = self._state
-        return PRODUCTS_A_TURN // (max(state.item_count, 1) * max(state.settings.factors, 16))
+        scored = state.alive(ITEMS) if state.is_sparse() else state.item_count
+        return PRODUCTS_A_TURN // (max(scored, 1) * max(state.settings.factors, 16))
 
     def surge_percent(self, now: int) -> int:
         """Return the level of `node.ranking.surge` (`node.machine.WatchesSurges`)."""
@@ -555,12 +639,15 @@ class RankingMachine:
 
     def usage(self) -> dict[str, Usage]:
         """Return the users, items and bytes with their limits (`node.machine.ReportsUsage`)."""
-        state = self._state
-        return {
-            "users": Usage(used=self._user_count(), limit=state.settings.max_users),
-            "items": Usage(used=self._item_count(), limit=state.settings.max_items),
-            "bytes": Usage(used=state.size(), limit=self._most),
+        state, makes_room = self._state, self._expiry is not None
+        usage = {
+            kind: Usage(used=state.alive(kind), limit=limit, makes_room=makes_room, expired=state.extra.get(EXPIRED[kind], 0))
+            for kind, limit in ((USERS, state.settings.max_users), (ITEMS, state.settings.max_items))
         }
+        if self._expiry and self._expiry.staying(ITEMS) >= _MOSTLY_HIDDEN * state.settings.max_items:
+            # Hidden items do not expire, so they can fill the model after all.
+            usage[ITEMS] = replace(usage[ITEMS], makes_room=False)
+        return usage | {"bytes": Usage(used=state.size(), limit=self._most, makes_room=makes_room)}
 
     def title(self, item: Id) -> str | None:
         """Return the title of an item, or None if the item is unknown."""
@@ -571,11 +658,13 @@ class RankingMachine:
         state = self._state
         later = {}
         if state.rules >= 2:  # until then, the answer is the same as that of a member which runs release 0.4.0
-            later = {RULES_KEY: state.rules} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
+            later = {RULES_KEY: 2} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
+        if state.rules >= 3:
+            later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}
         data: bytes = msgpack.packb(
             {
-                "users": self._user_count(),
-                "items": self._item_count(),
+                "users": state.alive(USERS),
+                "items": state.alive(ITEMS),
                 "recorded": int(state.counters[RECORDED]),
                 "learned": int(state.counters[LEARNED]),
                 "frozen": state.frozen,
@@ -583,7 +672,7 @@ class RankingMachine:
                 "versions": list(state.versions),
                 "model": state.model,
                 "revision": state.extra.get(_REVISION, 0),
-                "settings": {name: value for name, value in state.settings.to_table().items() if name != "static"},
+                "settings": {name: value for name, value in state.settings.stored_table().items() if name != "static"},
                 "hidden": state.extra.get(_HIDDEN, 0),
                 "bytes": state.size(),
                 **later,
@@ -608,7 +697,7 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
-        return switching.FORMAT_OF_MODEL[self._state.model] if self._state.rules < 2 else switching.RULES_2_FORMAT
+        return switching.FORMAT_OF_RULES.get(self._state.rules) or switching.FORMAT_OF_MODEL[self._state.model]
 
     def format_of(self, command: bytes) -> int:
         """Return the oldest format that has this well-formed command."""
@@ -650,11 +739,12 @@ class RankingMachine:
 
     def prepare_restore(self, chunks: Sequence[bytes]) -> Callable[[], None]:
         """Do the work of `restore`, and return a function that replaces the state (`node.machine.HasLazySnapshots`)."""
-        return partial(self._install, snapshots.read(chunks, self.settings))
+        state = snapshots.read(chunks, self.settings)
+        return partial(self._install, state, turnover.of(state))
 
-    def _install(self, state: State) -> None:
+    def _install(self, state: State, prepared: Turnover | None) -> None:
         state.limit(self._most)
-        self._use(state)
+        self._use(state, prepared)
 
 
 def _known(ids: list[Id], slots: list[int]) -> dict[Id, int]:
@@ -667,7 +757,13 @@ def _unknown(ids: list[Id], slots: list[int]) -> list[Id]:
     return list(dict.fromkeys([identity for identity, slot in zip(ids, slots, strict=True) if slot < 0]))
 
 
-def _with_new(ids: list[Id], slots: list[int], add: Callable[[list[Id]], range]) -> list[int]:
+def _need(users: list[Id], items: list[Id], more: int = 0) -> Need:
+    """Return the room that these new ids and `more` bytes of titles take."""
+    texts = sum(len(identity.encode()) for identity in users + items if type(identity) is str)
+    return Need({USERS: len(users), ITEMS: len(items)}, texts + more)
+
+
+def _with_new(ids: list[Id], slots: list[int], add: Callable[[list[Id]], list[int]]) -> list[int]:
     """Return `slots` after adding those of `ids` whose slot is -1."""
     unknown = _unknown(ids, slots)
     new = dict(zip(unknown, add(unknown), strict=True)) if unknown else {}

@@ -52,7 +52,7 @@ class ObjectFile(NamedTuple):
 
 def make() -> list[ObjectFile]:
     """Compile all loops, which takes over 20 s. Raises BrokenAssumption, or whatever a numba with other internals raises."""
-    from node.ranking.sketch_loops import LOOPS
+    from node.ranking.expiry_loops import LOOPS
 
     check_layout()
     _check_passing_of_arrays()

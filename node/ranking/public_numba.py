@@ -16,8 +16,8 @@ from typing import Any
 import numba
 
 from node import cache
+from node.ranking.expiry_loops import LOOPS
 from node.ranking.object_code import Loop
-from node.ranking.sketch_loops import LOOPS
 
 
 def stamp() -> str:

@@ -23,8 +23,9 @@ import msgpack
 
 from consensus.wire import unpack_arrays
 from node.machine import QueryError
-from node.ranking.commands import SERVING, show
+from node.ranking.commands import RULES_KEY, SERVING, show
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
+from node.ranking.settings import EXPIRE_KEY
 
 MAX_K: Final = 1000
 SPARE_ITEMS: Final = 100
@@ -32,6 +33,9 @@ SPARE_ITEMS: Final = 100
 MAX_CANDIDATES: Final = 10_000
 MAX_EXCLUDED: Final = 10_000
 MAX_SESSION: Final = 1000
+LATER_RULES_KEY: Final = "later_rules"
+"""The answer to STATS has rules above 2 under this key, and 2 under `rules`. With a higher number there, the clients of release
+0.5.0 would refuse to change any setting."""
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -158,7 +162,8 @@ def stats() -> bytes:
     learning is frozen. Also `model` (1 to 3), `settings` (name -> value, with the limits `max_users` and `max_items`), `revision`
     (how often CONFIGURE has set them), `hidden` (the number of hidden items), and `bytes` (the size that counts for
     `max_state_bytes`); nodes of earlier releases leave these out. With the rules 2, there are also `rules`, `votes` (of all
-    interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away)."""
+    interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away). With the
+    rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped."""
     data: bytes = msgpack.packb((int(QueryKind.STATS),))
     return data
 
@@ -193,6 +198,10 @@ def decode_ranking(answer: bytes) -> Ranking:
 def decode_stats(answer: bytes) -> dict[str, Any]:
     """Decode the answer to STATS."""
     table: dict[str, Any] = msgpack.unpackb(answer)
+    if LATER_RULES_KEY in table:
+        table[RULES_KEY] = table.pop(LATER_RULES_KEY)
+    if table.get("model", 1) > 1:
+        table["settings"].setdefault(EXPIRE_KEY, 0)
     return table
 
 

@@ -19,7 +19,7 @@ from node.ranking.layout import BLOCK, RECORDED, SHRINK, SKIP, SLOT, UNKNOWN_SCO
 from node.ranking.queries import MODEL, POPULARITY, STATIC, Rank, Ranking
 from node.ranking.settings import ModelSettings
 from node.ranking.sketch import Sketch
-from node.ranking.state import State
+from node.ranking.state import NEWEST, State
 from node.ranking.store import Table, grown, zeros
 from node.ranking.versions import PublishedVersion, Version
 
@@ -31,6 +31,8 @@ _FACTOR_COLUMNS: Final = ("items", "history", "biases")
 _BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
 SKETCHED_ITEMS: Final = 30_000
 """With fewer items, it is quicker to score them all than to use a sketch."""
+SKETCHED_SHARE: Final = 1 / 4
+"""That is also quicker if less than this share of the rows has items."""
 SPARE_BLOCKS: Final = 4
 """A ranking of k items begins with the k blocks that have the highest bounds, and this many more."""
 MOST_LISTED: Final = 1 / 8
@@ -63,7 +65,11 @@ class Ranker:
         """Yield the answer to a query for each of `users`, who count instead of `wanted.user`. `name`: that of the version. The
         state must not change meanwhile. Takes up to `users_together` of the users at a time. Raises QueryError."""
         state = self._state
-        identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
+        is_sketched = self.users_together(wanted, version) > 0
+        if wanted.candidates is None and not is_sketched and state.is_sparse():
+            identities, slots = state.living_items()
+        else:
+            identities, slots = state.candidates(wanted.candidates, wanted.has_text_candidates)
         if self._blend and len(self._places) < state.item_count:
             self._places = grown(self._places, state.item_count)
             self._none_untrained = zeros((len(self._places),), np.uint8)
@@ -78,7 +84,6 @@ class Ranker:
         top_scores, top_items = np.empty(size, np.int64), np.empty(size, np.int64)
         has_texts = bool(state.item_texts) or wanted.has_text_candidates
         shared = self._shared_arguments(wanted, session, slots, version)
-        is_sketched = self.users_together(wanted, version) > 0
         for identity, bounds in self._with_bounds(users, wanted, session, version) if is_sketched else zip(users, repeat(None)):
             user = None if identity is None else state.user_slots.get(identity)
             if user is None and wanted.strict:
@@ -110,7 +115,10 @@ class Ranker:
         """Return how many users of such a query share a pass over the sketch. Returns 0 if scoring every item is quicker, or the
         only way."""
         items = version.item_count
-        if items < SKETCHED_ITEMS or not 0 < wanted.k <= MOST_LISTED * items / BLOCK - SPARE_BLOCKS:
+        if (
+            version.members(ITEMS) < max(SKETCHED_ITEMS, SKETCHED_SHARE * items)
+            or not 0 < wanted.k <= MOST_LISTED * items / BLOCK - SPARE_BLOCKS
+        ):
             return 0
         if self._blend is None or wanted.candidates is not None or wanted.similar_to is not None:
             return 0
@@ -127,9 +135,9 @@ class Ranker:
         table = (version if isinstance(version, PublishedVersion) else state).tables[ITEMS]
         if table not in self._sketches:
             self._sketches[table] = Sketch(blend.factors)
-        sketch = self._sketches[table]
+        sketch, membership = self._sketches[table], state.membership(version)
         for first in waiting:
-            if not sketch.renew(table, version):
+            if not sketch.renew(table, version, membership):
                 self._sketch_has_served = False
                 yield first, None
             elif session:
@@ -137,12 +145,13 @@ class Ranker:
                 history = self._history(user, session)
                 assert history is not None
                 row, ring, total = history
-                yield first, sketch.bounds([row], ring, total, self._factors_of(user, history, version), version, blend)[0]
+                factors = self._factors_of(user, history, version)
+                yield first, sketch.bounds([row], ring, total, factors, version, blend, membership)[0]
             else:
                 group = [first, *islice(waiting, self.users_together(wanted, version) - 1)]
                 slots = [None if identity is None else state.user_slots.get(identity) for identity in group]
                 known = [slot for slot in slots if slot is not None]
-                bounds = iter(sketch.bounds(known, state.ring, state.total, version.users, version, blend))
+                bounds = iter(sketch.bounds(known, state.ring, state.total, version.users, version, blend, membership))
                 for identity, slot in zip(group, slots, strict=True):
                     yield identity, None if slot is None else next(bounds)
 
@@ -195,7 +204,8 @@ class Ranker:
         if wanted.exclude_seen:
             excluded.update(wanted.session or ())
         ids = wanted.candidates
-        return [place for place in unknown if ids[place] in excluded or state.is_withheld(ids[place])]
+        withheld = state.withheld([ids[place] for place in unknown])
+        return [place for place, is_withheld in zip(unknown, withheld, strict=True) if is_withheld or ids[place] in excluded]
 
     def _shared_arguments(self, wanted: Rank, session: list[int], slots: Int64s, version: Version) -> Blending | None:
         """Return what `_blending` does if that is the same for all known users, as it usually is. Gathering it takes as long as
@@ -221,6 +231,8 @@ class Ranker:
         if self._state.counters[RECORDED]:
             return POPULARITY, self._popularity_scores(slots, version)
         scores = self._static_scores(wanted.candidates)
+        if wanted.candidates is None and len(slots):
+            scores = scores[slots]
         return STATIC, self._leave_out_hidden(self._state.live(), self._none_untrained, slots, scores)
 
     def _window(self, version: Version) -> int:
@@ -286,7 +298,7 @@ class Ranker:
         return scores, (
             ring, total, blend.window, *tables, blend.neighbour_weight, *neighbours, version.recent, recent.clock(version),
             blend.recent_weight, self._state.hidden, slots, scores, self._places, self._context, self._narrow,
-            self._untrained(version), self._state.model,
+            self._untrained(version), self._state.model, *self._state.membership(version),
         )  # fmt: skip
 
     def _untrained(self, version: Version) -> Bytes:
@@ -296,8 +308,10 @@ class Ranker:
     def _leave_out_hidden(self, version: Version, untrained: Bytes, slots: Int64s, scores: Int64s) -> Int64s:
         """Leave out hidden items, and put `untrained` ones behind the others."""
         if self._blend:
-            hidden = self._state.hidden
-            compiled.add_recent(version.recent, 0, 0, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, slots, scores)
+            hidden, membership = self._state.hidden, self._state.membership(version)
+            compiled.add_recent(
+                version.recent, 0, 0, hidden, untrained, UNTRAINED_SCORE, UNKNOWN_SCORE, *membership, slots, scores
+            )
         return scores
 
     def _apply_history(self, user: int, exclude_seen: bool, slots: Int64s, scores: Int64s) -> None:
@@ -314,7 +328,7 @@ class Ranker:
     def _similarities(self, item: Id, slots: Int64s, name: str, version: Version) -> Int64s:
         """Return how much each item is like `item`: by the angle between their factors, and from model 2 on as neighbours."""
         slot = self._state.item_slots.get(item)
-        if slot is None or slot >= version.item_count:
+        if slot is None or slot >= version.item_count or not self._state.belong_to(version, ITEMS, slot, slot + 1)[0]:
             raise QueryError(f"item {show(item)} is unknown" + ("" if slot is None else f" to version {name!r}, which is older"))
         factors = version.items[slot].tolist()
         length = isqrt(sum(factor * factor for factor in factors)) + 1
@@ -339,8 +353,8 @@ class Ranker:
             epoch, scale = recent.in_votes(version, self._state.settings_of(version))
             # A trained item whose votes have all faded still comes before an untrained one without votes.
             least = 1 if self._state.model >= 3 else 0
-            untrained = self._untrained(version)
-            compiled.add_recent(version.recent, epoch, scale, self._state.hidden, untrained, 0, least, slots, scores)
+            untrained, membership = self._untrained(version), self._state.membership(version)
+            compiled.add_recent(version.recent, epoch, scale, self._state.hidden, untrained, 0, least, *membership, slots, scores)
             return scores
         counts: Int64s = self._state.popularity[: self._state.item_count]
         if not len(slots):
@@ -352,7 +366,8 @@ class Ranker:
         state, static = self._state, self._static
         if not static:  # the order of creation
             slots = np.arange(state.item_count) if candidates is None else np.array(state.item_slots.find(candidates), np.int64)
-            return np.where(slots < 0, UNKNOWN_SCORE, state.item_count - slots)
+            ranks = state.item_count - slots if state.rules < 3 else state.extra[NEWEST[ITEMS]] + 1 - state.item_births[slots]
+            return np.where(slots < 0, UNKNOWN_SCORE, ranks)
         if candidates is not None:
             places = {item: len(static) - place for place, item in enumerate(static)}
             return np.array([places.get(item, UNKNOWN_SCORE) for item in candidates], np.int64)

@@ -23,7 +23,7 @@ def clock(version: Version) -> int:
 
 def in_votes(version: Version, settings: ModelSettings) -> tuple[int, int]:
     """Return (epoch, scale) for recent popularity as a number of votes in Q16."""
-    now, scale = clock(version), _half_life(settings, version.item_count) << 2
+    now, scale = clock(version), _half_life(settings, version.catalogue_size) << 2
     return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from node.ranking.layout import ONE, SLOT, Int64s
+from node.ranking.layout import DELETED, ONE, SLOT, Bytes, Int64s
 
 LATEST: Final = "latest"
 """The key of `State.extra` with the latest interactions, oldest first. Each is the user's slot * 2**24 + the item's slot."""
@@ -51,6 +51,14 @@ def forget(extra: dict[str, Any], users: Int64s) -> None:
     if LATEST in extra and len(users):
         rows = np.frombuffer(extra[LATEST], _ROW)
         extra[LATEST] = rows[~np.isin(rows >> _SLOT_BITS, users)].tobytes()
+
+
+def drop_items(extra: dict[str, Any], hidden: Bytes) -> None:
+    """Replace the slots of removed items by one that no item has. `hidden`: that column of the state."""
+    if LATEST in extra:
+        rows = np.frombuffer(extra[LATEST], _ROW)
+        are_removed = hidden.take(rows & SLOT, mode="clip") == DELETED
+        extra[LATEST] = np.where(are_removed, rows | SLOT, rows).astype(_ROW, copy=False).tobytes()
 
 
 def clear(extra: dict[str, Any]) -> None:

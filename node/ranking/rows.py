@@ -15,7 +15,7 @@ from node.ranking.ids import Id
 from node.ranking.layout import Int32s, Int64s
 from node.ranking.settings import ModelSettings
 from node.ranking.slots import Texts
-from node.ranking.state import State
+from node.ranking.state import NEWEST, State
 from node.ranking.versions import Version
 
 ANSWER_BYTES: Final = 256 << 10
@@ -25,7 +25,8 @@ TABLES: Final = ("users", "items")
 
 @dataclass(slots=True)
 class TableRows:
-    """Some rows of a table, in the order in which users or items became known.
+    """Some rows of a table, in the order in which users or items became known. With the rules 3, a new one may take the place of
+    one that was removed.
 
     `vectors`, `history` and `biases` are those of the requested version of the model, in Q16: 65536 means 1.0. Titles and counts
     are not part of a version; they are the node's current ones."""
@@ -58,12 +59,17 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
     of_users = table == "users"
     codes = (state.user_ids if of_users else state.item_ids)[: version.rows(table)]
     # Without details, a client continues at `first` + the number of rows that it got. So removed rows must not count.
-    remaining = np.flatnonzero(codes >= 0) if not details and state.model > 1 and codes.size and codes.min() < 0 else None
+    remaining = np.flatnonzero(state.belong_to(version, table, 0, len(codes))) if not details and state.model > 1 else None
     total = len(codes if remaining is None else remaining)
+    if state.rules >= 3 and total < first <= state.extra[NEWEST[table]]:  # the table has shrunk since the last page
+        total = first
     if not 0 <= first <= total:
         raise QueryError(f"table {table} has {total} rows; there is no row {first}")
     stop = min(total, first + ANSWER_BYTES // (state.user_bytes if of_users else state.item_bytes))
-    slots = first + np.flatnonzero(codes[first:stop] >= 0) if remaining is None else remaining[first:stop]
+    if remaining is None:
+        slots = first + np.flatnonzero(state.belong_to(version, table, first, min(stop, len(codes))))
+    else:
+        slots = remaining[first:stop]
     texts = state.user_texts if of_users else state.item_texts
     found = zip(codes[slots].tolist(), _texts_at(texts, slots), strict=True)
     ids = [text or code for code, text in found]

@@ -96,6 +96,8 @@ class RankingSettings:
         table["static"] = list(self.static)
         return table
 
+    stored_table = to_table
+
 
 _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
     "max_seen": (1, 1 << 16),
@@ -105,13 +107,19 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
     "half_life": (100, 1 << 20),
     "max_weight": (1, 64),
     "allowance": (1, 1 << 16),
+    "expire": (0, 1),
 }
 MODEL: Final = 3
 """The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
-RULES: Final = 2
-"""The newest rules of model 3, which new clusters get. Release 0.4.0 has the rules 1. With the rules 2, the regulars of a small
-site are no flood, a published version keeps the settings `OF_A_VERSION`, and a hidden id stays hidden when it is deleted. Like
-the number of the model, this is no field of `ModelSettings`: it can only rise, and a command that omits it leaves it alone."""
+RULES: Final = 3
+"""The newest rules of model 3, which new clusters get. Release 0.4.0 has the rules 1, and release 0.5.0 the rules 2.
+
+With the rules 2, the regulars of a small site are no flood, a published version keeps the settings `OF_A_VERSION`, and a hidden
+id stays hidden when it is deleted. With the rules 3, removed users and items count for nothing, and their rows are used again.
+
+Like the number of the model, this is no field of `ModelSettings`: it can only rise, and a command that omits it leaves it
+alone."""
+EXPIRE_KEY: Final = "expire"
 OF_A_VERSION: Final = ("window", "neighbour_weight", "recent_weight", "half_life")
 """The settings on which scores depend. The others affect only learning and limits."""
 FIXED: Final = ("factors", "history", "neighbours")
@@ -151,6 +159,9 @@ class ModelSettings:
     """The most votes that one interaction has, however large its value is."""
     allowance: int = 256
     """How many interactions in a row one user can have before they count less. At its maximum, they never do."""
+    expire: int = 0
+    """1: a full model makes room by dropping the users and items that have been idle longest. 0: it refuses new ones. Needs the
+    rules 3."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -164,6 +175,11 @@ class ModelSettings:
     def to_table(self) -> dict[str, int]:
         """Return name -> value of all settings."""
         return asdict(self)
+
+    def stored_table(self) -> dict[str, int]:
+        """Return the settings as commands, snapshots and digests have them. Earlier releases do not know `expire`, so it is left
+        out while it is 0."""
+        return {name: value for name, value in asdict(self).items() if value or name != EXPIRE_KEY}
 
     def changed(self, changes: Mapping[str, Any]) -> ModelSettings:
         """Return these settings with some other values. Raises ValueError if a name is unknown or a value is out of range."""

@@ -33,8 +33,9 @@ class Sketch:
         self._context: Int64s = np.zeros(factors, np.int64)
         self._products: Array = np.zeros(TILE, np.int16)
 
-    def renew(self, table: Table, version: Version) -> bool:
-        """Catch up with the changes of the version's table of items. Returns False if they were too many for now."""
+    def renew(self, table: Table, version: Version, membership: tuple[Int64s, int]) -> bool:
+        """Catch up with the changes of the version's table of items. Returns False if they were too many for now. `membership`:
+        `State.membership`."""
         blocks = -(-version.item_count // BLOCK)
         if len(self._current) < blocks:
             self._current, self._notes = grown(self._current, blocks), grown(self._notes, blocks)
@@ -45,19 +46,26 @@ class Sketch:
         are_few = len(stale) <= MOST_STALE * blocks
         renewed = stale if are_few else stale[: 1 + int(PORTION * blocks)]
         if len(renewed):
-            compiled.sketch_blocks(renewed, version.items, version.biases, version.recent, self._tiles, self._notes)
+            compiled.sketch_blocks(renewed, version.items, version.biases, version.recent, *membership, self._tiles, self._notes)
             self._current[renewed] = 1
         return are_few
 
     def bounds(
-        self, rows: list[int], ring: Int32s, total: Int64s, users: Int32s, version: Version, settings: ModelSettings
+        self,
+        rows: list[int],
+        ring: Int32s,
+        total: Int64s,
+        users: Int32s,
+        version: Version,
+        settings: ModelSettings,
+        membership: tuple[Int64s, int],
     ) -> Int64s:
         """Return for some users, and each block, a score that none of its items exceeds, except for the user's neighbours. Needs
         `renew`. `rows`: of the users in the histories `ring` and `total`, and in their factors `users`."""
         bounds: Int64s = np.empty((len(rows), -(-version.item_count // BLOCK)), np.int64)
         rounded, scales = np.empty((len(rows), settings.factors + 1), np.int16), np.empty((len(rows), 2), np.int64)
         compiled.bound_blocks(
-            np.array(rows, np.int64), ring, total, settings.window, users, version.history, recent.clock(version),
+            np.array(rows, np.int64), ring, total, settings.window, users, version.history, *membership, recent.clock(version),
             settings.recent_weight, self._tiles, self._notes, self._context, rounded, scales, self._products, bounds,
         )  # fmt: skip
         return bounds

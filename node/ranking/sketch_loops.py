@@ -24,23 +24,28 @@ import numpy as np
 from node.ranking.blend_loops import LOOPS as LOOPS
 from node.ranking.blend_loops import faded, recent_scale
 from node.ranking.layout import BLOCK, DISLIKED, EPOCH_SHIFT, MIDDLE, ONE, PEAK, SLOT, STEP_SHIFT, TILE, TILE_BLOCKS, WIDEST
-from node.ranking.loops import context_of
+from node.ranking.loops import context_of, has_item
 from node.ranking.store_loops import inlined, loop
 
 LARGEST: Final = 127
 LARGEST_SUM: Final = 32767 // LARGEST
 UNBOUNDED: Final = 1 << 62
+WITHOUT_ITEMS: Final = -(1 << 45)
+"""The `middle` of a block that has no items. Its bound is then below the score of every untrained item."""
 
 
-@loop("void(int64[::1], int32[:, ::1], int32[::1], int64[::1], int8[:, :, ::1], int64[:, ::1])")
-def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, tiles: Any, notes: Any) -> None:
+@loop("void(int64[::1], int32[:, ::1], int32[::1], int64[::1], int64[::1], int64, int8[:, :, ::1], int64[:, ::1])")
+def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, births: Any, newest: Any, tiles: Any, notes: Any) -> None:
     """Write the rounded factors of some blocks of items to `tiles`, and the rest of what their bounds need to `notes`."""
     factors = V.shape[1]
     for block in blocks:
         first, stop = block * BLOCK, min(block * BLOCK + BLOCK, V.shape[0])
-        largest, lowest, highest, epoch = np.int32(0), b[first], b[first], 0
+        last = stop - 1  # this item stands in for the rows that have none, whose zeros would raise the bound
+        while last > first and not has_item(last, births, newest):
+            last -= 1
+        largest, lowest, highest, epoch = np.int32(0), b[last], b[last], 0
         for slot in range(first, stop):
-            row = np.uint64(slot)
+            row = np.uint64(slot if has_item(slot, births, newest) else last)
             lowest, highest, epoch = min(lowest, b[row]), max(highest, b[row]), max(epoch, recent[row] >> 32)
             for f in range(factors):
                 largest = max(largest, np.int32(abs(V[row, f])))
@@ -51,7 +56,7 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, tiles: Any, notes: A
         half, widest, peak = (1 << shift) >> 1, np.int64(0), 0
         tile = np.uint64(block // TILE_BLOCKS)
         for slot in range(first, first + BLOCK):
-            row, lane = np.uint64(min(slot, stop - 1)), np.uint64(slot % TILE)  # the last item fills up the last block
+            row, lane = np.uint64(slot if slot < last and has_item(slot, births, newest) else last), np.uint64(slot % TILE)
             rounded = (np.int64(b[row]) - middle + half) >> shift
             tiles[tile, factors, lane], width = rounded, abs(rounded)
             for f in range(factors):
@@ -59,6 +64,8 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, tiles: Any, notes: A
                 tiles[tile, f, lane] = rounded
                 width += abs(rounded)
             widest, peak = max(widest, width), max(peak, faded(recent[row], epoch))
+        if not has_item(last, births, newest):
+            middle = np.int64(WITHOUT_ITEMS)
         notes[block, STEP_SHIFT], notes[block, MIDDLE], notes[block, WIDEST] = shift, middle, widest
         notes[block, PEAK] = (epoch << 32) | peak
 
@@ -83,12 +90,12 @@ def _multiply(tile: Any, weights: Any, products: Any) -> None:
 
 
 @loop(
-    "void(int64[::1], int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int64, int64, int8[:, :, ::1],"
-    "int64[:, ::1], int64[::1], int16[:, ::1], int64[:, ::1], int16[::1], int64[:, ::1])"
+    "void(int64[::1], int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int64[::1], int64, int64, int64,"
+    "int8[:, :, ::1], int64[:, ::1], int64[::1], int16[:, ::1], int64[:, ::1], int16[::1], int64[:, ::1])"
 )
 def bound_blocks(
-    users: Any, ring: Any, total: Any, window: Any, U: Any, P: Any, clock: Any, recent_weight: Any, tiles: Any, notes: Any,
-    context: Any, rounded: Any, scales: Any, products: Any, bounds: Any,
+    users: Any, ring: Any, total: Any, window: Any, U: Any, P: Any, births: Any, newest: Any, clock: Any, recent_weight: Any,
+    tiles: Any, notes: Any, context: Any, rounded: Any, scales: Any, products: Any, bounds: Any,
 ) -> None:  # fmt: skip
     """Write to `bounds`, for each user and block, a score that `node.ranking.blend_loops.blend` exceeds only for the user's
     neighbours. The four arguments before `bounds` are buffers: for each user, `rounded` gets d, and `scales` t and sum(|c|).
@@ -96,7 +103,7 @@ def bound_blocks(
     Fetching a tile from memory takes longer than its products, so all users get their turn while it is in the cache."""
     factors, blocks = context.shape[0], bounds.shape[1]
     for place in range(users.shape[0]):
-        context_of(users[place], -1, DISLIKED, P.shape[0], window, U, P, ring, total, context)
+        context_of(users[place], -1, DISLIKED, P.shape[0], window, U, P, ring, total, births, newest, context)
         length = ONE
         for f in range(factors):
             length += abs(context[f])

@@ -10,7 +10,7 @@ import numpy as np
 
 from node.ranking import compiled
 from node.ranking.ids import FIRST_TEXT, Id, stored
-from node.ranking.layout import BLOCK, BLOCK_SHIFT, Bytes, Int64s
+from node.ranking.layout import BLOCK, BLOCK_SHIFT, SLOT, Bytes, Int64s
 from node.ranking.store import Array, grown
 
 IN_DICTIONARY: Final = 1 << 15
@@ -153,8 +153,24 @@ class Slots:
             while (slot := compiled.link_slots(slot, stop, *self._index)) < stop:
                 self._first[ids[slot - start]] = slot
                 slot += 1
+        return self._codes(ids, range(start, stop))
+
+    def reuse(self, ids: Sequence[Id], slots: Sequence[int]) -> list[int]:
+        """Like `extend`, with slots whose ids were removed."""
+        for identity, slot in zip(ids, slots, strict=True):
+            if slot >= IN_DICTIONARY:
+                self._index[0][slot] = _key(identity)
+            if slot < IN_DICTIONARY or compiled.link_slots(slot, slot + 1, *self._index) == slot:
+                self._first[identity] = slot
+        return self._codes(ids, slots)
+
+    def shrink(self, rows: int) -> None:
+        """Drop the slots from `rows` on, whose ids were removed."""
+        self._rows = rows
+
+    def _codes(self, ids: Sequence[Id], slots: Sequence[int]) -> list[int]:
         codes = []
-        for slot, identity in enumerate(ids, start):
+        for slot, identity in zip(slots, ids, strict=True):
             if type(identity) is int:
                 codes.append(identity)
             else:
@@ -191,7 +207,7 @@ class Slots:
         keys = slots._index[0]
         keys[: len(codes)] = codes
         for slot, text in slots._text_ids():
-            if stored(text) != text or codes[slot] != FIRST_TEXT + slot:
+            if stored(text) != text or codes[slot] & SLOT != slot:
                 raise ValueError("holds an invalid id, or the id's integer code is wrong")
             keys[slot] = _key(text)
         first = min(len(codes), IN_DICTIONARY)

@@ -6,7 +6,7 @@ little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such 
 array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
-version is the number of the model, or 4 for model 3 with the rules 2, so that release 0.4.0 does not go on by its own rules.
+version is the number of the model. With the rules 2 and 3 it is 4 and 5, so that no earlier release goes on by its own rules.
 
 In format 1, the manifest has the keys `format`, `settings`, `frozen`, `serving`, `versions`, `imports`, `digest` and `arrays`,
 and its settings must equal the machine's. Each later format adds to the one before:
@@ -17,7 +17,11 @@ and its settings must equal the machine's. Each later format adds to the one bef
   hexadecimal digits of the SHA-256 of its name. `0.import_count`, and one such list for each published version, says how many
   rows of each import are recorded. Where that is empty, the count in `imports` applies.
 - Format 4 adds keys to the live version's `extra`. They are `rules`, the `latest` interactions and the `pace` that follows from
-  them, the `kept_settings` of each version, and the counts `votes` and `faded_votes`."""
+  them, the `kept_settings` of each version, and the counts `votes` and `faded_votes`.
+- Format 5 adds the columns of the rules 3, of which `deleted_keys` replaces the list `deleted_id`, and their keys of `extra`. It
+  leaves out free rows. Its first arrays, `stored_users` and `stored_items`, have a bit for each row, the highest bit of a byte
+  first. Of the columns of users and items, and of `title_sizes`, only the rows whose bit is set follow. The shapes in the
+  manifest include the others, which are zero, except that their ids are -1 and `hidden` is 2."""
 
 from __future__ import annotations
 
@@ -35,21 +39,34 @@ import numpy as np
 from consensus.marks import sometimes
 from node.chunks import Lazy, rest
 from node.formats import check_version
-from node.ranking import layout
-from node.ranking.columns import BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, Column
+from node.ranking import deletions, layout
+from node.ranking.columns import (
+    BIRTHS,
+    BY_NAME,
+    COLUMNS,
+    DELETIONS,
+    ITEMS,
+    LIVING,
+    NEIGHBOURS,
+    PAGES,
+    TABLES_OF,
+    USERS,
+    Column,
+    kind_of,
+)
 from node.ranking.commands import LIVE
 from node.ranking.digests import Gradual
 from node.ranking.ids import FIRST_TEXT
 from node.ranking.import_counts import ImportCounts
-from node.ranking.layout import PAGE_ITEMS, Int64s
+from node.ranking.layout import PAGE_ITEMS, SLOT, Int64s
 from node.ranking.lists import IdList, TextList
 from node.ranking.settings import MODEL, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
-from node.ranking.state import MODEL_KEY, Image, State
-from node.ranking.store import Array, FrozenColumn, Values, with_room, zeros
+from node.ranking.state import FIRST_UNKNOWN, MODEL_KEY, NEXT_DELETED, Image, State
+from node.ranking.store import Array, FrozenColumn, Values, as_bytes, row_bytes, with_room, zeros
 from node.ranking.versions import PublishedVersion, Version
 
-FORMAT: Final = 4
+FORMAT: Final = 5
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
@@ -81,9 +98,12 @@ def write(image: Image) -> Sequence[bytes]:
     for name, frozen in image.lists.items():
         sizes, joined = frozen.texts.to_arrays(frozen.rows)
         arrays |= {f"{name}_sizes": _constant(sizes), f"{name}_bytes": _constant(joined)}
+    stored = {kind: _whole(live[BIRTHS[kind]]) != layout.FREE for kind in TABLES_OF} if image.rules >= 3 else {}
+    arrays = {f"stored_{kind}": _constant(np.packbits(bits)) for kind, bits in stored.items()} | arrays
+    slots = {kind: np.flatnonzero(bits) for kind, bits in stored.items() if not bits.all()}
     head: dict[str, Any] = {
         "format": _format(image.model, image.rules),
-        "settings": image.settings.to_table(),
+        "settings": image.settings.stored_table(),
         "frozen": image.frozen,
         "serving": image.serving,
         "versions": [(LIVE, int(image.counters[layout.LEARNED])), *((name, one.learned) for name, one in image.versions.items())],
@@ -95,7 +115,7 @@ def write(image: Image) -> Sequence[bytes]:
         extras = [image.extra, *(version.extra for version in image.versions.values())]
         head |= {"extra": [None if extra is None else dict(sorted(extra.items())) for extra in extras], "pool": image.pool}
     manifest: bytes = msgpack.packb(head)
-    body = list(arrays.values())
+    body = [_SomeRows(array, slots[_kind(name)]) if _kind(name) in slots else array for name, array in arrays.items()]
     starts = [0, *accumulate(array.rows * array.row_bytes for array in body)]
 
     def chunk(number: int) -> bytes:
@@ -114,7 +134,35 @@ def write(image: Image) -> Sequence[bytes]:
 
 
 def _format(model: int, rules: int) -> int:
-    return model if rules == 1 else FORMAT
+    return model + rules - 1
+
+
+def _kind(name: str) -> str:
+    """Return USERS or ITEMS if the array with this name has a row for each of these, else another text."""
+    column = BY_NAME.get(name.rpartition(".")[2])
+    return ITEMS if name == "title_sizes" else kind_of(column.table) if column else ""
+
+
+def _whole(column: FrozenColumn) -> Array:
+    whole = np.empty(column.shape, column.dtype)
+    for start in range(0, column.rows, column.portion):
+        whole[start : start + column.portion] = column.take(np.arange(start, min(start + column.portion, column.rows)))
+        rest()
+    return whole
+
+
+class _SomeRows:
+    """Like a frozen column that has only those of the ascending `slots` that `column` has."""
+
+    def __init__(self, column: FrozenColumn, slots: Int64s) -> None:
+        self._column = column
+        self._slots = slots
+        self.rows = int(np.searchsorted(slots, column.rows))
+        self.row_bytes = column.row_bytes
+
+    def read(self, start: int, stop: int) -> Array:
+        first, skipped = divmod(start, self.row_bytes)
+        return as_bytes(self._column.take(self._slots[first : -(-stop // self.row_bytes)]))[skipped : skipped + stop - start]
 
 
 def _finish(steps: Gradual) -> bytes:
@@ -153,12 +201,14 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
     model = min(manifest["format"], MODEL)
-    state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model)
+    state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model, manifest["format"] - model + 1)
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
         raise ValueError("the ranking snapshot does not begin with its live tables")
     rows = {USERS: len(arrays["user_ids"]), ITEMS: len(arrays["item_ids"]), PAGES: len(arrays.get("pages", ()))}
-    rows[NEIGHBOURS] = rows[ITEMS]
+    rows |= {NEIGHBOURS: rows[ITEMS], LIVING: len(arrays.get("living", ())), DELETIONS: len(arrays.get("deleted_keys", ()))}
+    if state.rules >= 3:
+        _mark_free_rows(arrays)
     for column in state.columns():
         name = f"0.{column.name}" if column.is_versioned(state.model) else column.name
         _check_column(arrays, name, column, rows[column.table], rows, state)
@@ -169,8 +219,8 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
         table.touch_all()
     _expect(arrays, "counters", np.int64, state.counters.shape)
     state.counters[:] = arrays["counters"]
-    state.user_slots = _slots(arrays, "user", state.model)
-    state.item_slots = _slots(arrays, "item", state.model)
+    state.user_slots = _slots(arrays, "user", state)
+    state.item_slots = _slots(arrays, "item", state)
     state.titles = _texts(arrays, "title", np.arange(rows[ITEMS]), rows[ITEMS])
     for source, count in manifest.get("imports", []):
         state.count_early_import(source, count)
@@ -186,6 +236,9 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if manifest["format"] != _format(model, state.rules):
         raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but the rules {reprlib.repr(state.rules)}")
     state.keep_settings()
+    if state.rules >= 3:
+        _check_turnover(state)
+        state.keep_counts()
     state.frozen = bool(manifest["frozen"])
     state.serving = manifest["serving"]
     _check(state, rows[PAGES])
@@ -203,51 +256,113 @@ def _check(state: State, pages: int) -> None:
     # Model 2 may have more, because its limits can be lowered.
     if state.model == 1 and (state.user_count > state.settings.max_users or state.item_count > state.settings.max_items):
         raise ValueError("the ranking snapshot holds more users or items than the settings allow")
-    if state.counters[layout.KNOWN] > state.item_count or (state.model == 1 and state.counters[layout.KNOWN] < state.item_count):
+    known = state.counters[layout.KNOWN]
+    if known > state.drawable_items or (state.model == 1 and known < state.item_count):
         raise ValueError("the counter of items in the ranking snapshot is wrong")
-    if not state.item_count and state.total.any():
+    if not state.item_count and state.total.any() and state.rules < 3:
         raise ValueError("the ranking snapshot has histories but no items")
     if state.model > 1:
         last, free = state.pool[: layout.MAX_PAGE].tolist()
         if not 0 <= free <= last or pages != (last + 1 if last else 0):
             raise ValueError("the counters of pages in the ranking snapshot are wrong")
         _expect_range("links of pages", state.pages[:pages, 0], 0, last)
-        _expect_range(
-            "seen items", state.pages[:pages, 1 : 1 + PAGE_ITEMS], 0, max(state.item_count - 1, 0), BY_NAME["ring"].flags
-        )
+        _expect_entries("seen items", state.pages[:pages, 1 : 1 + PAGE_ITEMS], max(state.item_count - 1, 0), state, -SLOT)
+
+
+def _mark_free_rows(arrays: dict[str, Array]) -> None:
+    """Give the rows that a snapshot leaves out those values that are not zero."""
+    arrays["user_ids"][arrays["user_births"] == layout.FREE] = -1
+    are_free = arrays["item_births"] == layout.FREE
+    arrays["item_ids"][are_free], arrays["hidden"][are_free] = -1, layout.DELETED
+
+
+def _check_turnover(state: State) -> None:
+    """Like `_check`, for what the rules 3 add."""
+    for kind, codes in ((USERS, state.user_ids), (ITEMS, state.item_ids)):
+        rows = state.tables[kind].rows
+        exists = state.births(kind)[:rows] > 0
+        if not np.array_equal(exists, codes[:rows] >= 0) or np.count_nonzero(exists) != state.alive(kind):
+            raise ValueError(f"the births of the {kind} in the ranking snapshot do not fit their ids")
+    living = state.living[: state.tables[LIVING].rows]
+    is_list = len(living) == state.alive(ITEMS) and np.array_equal(state.living_rows[living], np.arange(len(living)))
+    if not is_list or not (state.item_births[living] > 0).all():
+        raise ValueError("the list of items in the ranking snapshot is wrong")
+    if not 0 <= state.extra[NEXT_DELETED] <= state.tables[DELETIONS].rows <= deletions.CAPACITY:
+        raise ValueError("the deletions in the ranking snapshot are wrong")
 
 
 def _arrays(listing: list[Any], chunks: Sequence[bytes]) -> tuple[dict[str, Array], dict[str, Array]]:
     """Decode the arrays that follow the manifest. `listing`: (name, type, shape) of each. Returns them by name, and the same
     arrays with the room that live columns have for more rows."""
-    arrays, rooms = {}, {}
-    following, rest = 1, memoryview(b"")
+    arrays: dict[str, Array] = {}
+    rooms: dict[str, Array] = {}
+    body = _Body(chunks)
     for name, kind, shape in listing:
         if kind not in _KINDS or not shape or any(type(side) is not int or side < 0 for side in shape):
             raise ValueError(
                 f"an array of the ranking snapshot has a wrong name, type or shape: {reprlib.repr([name, kind, shape])}"
             )
-        dtype = np.dtype(kind)
-        if dtype.itemsize * prod(shape) > len(rest) + (len(chunks) - following) * CHUNK_BYTES or prod(shape[1:]) > CHUNK_BYTES:
+        dtype, slots = np.dtype(kind), _stored_slots(arrays, name, shape[0])
+        stored_rows = shape[0] if slots is None else len(slots)
+        if dtype.itemsize * stored_rows * prod(shape[1:]) > body.most_bytes or prod(shape[1:]) > CHUNK_BYTES:
             raise ValueError(f"the ranking snapshot ends inside array {name!r}")
         grows = name.removeprefix("0.") in BY_NAME
         rooms[name] = (with_room if grows else zeros)(tuple(shape), dtype.newbyteorder("="))
         array = arrays[name] = rooms[name][: shape[0]]
-        empty = array.reshape(-1).view(np.uint8)
-        while len(empty):
-            if not rest:
-                if following == len(chunks):
-                    raise ValueError(f"the ranking snapshot ends inside array {name!r}")
-                following, rest = following + 1, memoryview(chunks[following])
-            size = min(len(empty), len(rest))
-            empty[:size] = np.frombuffer(rest[:size], np.uint8)
-            empty, rest = empty[size:], rest[size:]
-        if not dtype.isnative:
-            array.byteswap(inplace=True)
-    excess = len(rest) + sum(map(len, chunks[following:]))
-    if excess:
+        if slots is None:
+            body.fill(name, array, dtype)
+            continue
+        at_once = CHUNK_BYTES // max(row_bytes(array), 1) + 1
+        for start in range(0, len(slots), at_once):
+            portion = np.empty((len(slots[start : start + at_once]), *shape[1:]), array.dtype)
+            body.fill(name, portion, dtype)
+            array[slots[start : start + at_once]] = portion
+    if excess := body.bytes_left():
         raise ValueError(f"the ranking snapshot has {excess} bytes after its last array")
     return arrays, rooms
+
+
+def _stored_slots(arrays: dict[str, Array], name: str, rows: int) -> Int64s | None:
+    """Return which of the `rows` rows of an array are stored, or None if all are. `arrays`: those before it."""
+    bits = arrays.get(f"stored_{_kind(name)}")
+    if bits is None:
+        return None
+    if rows > 8 * bits.size:
+        raise ValueError(f"array {name!r} of the ranking snapshot has more rows than its table")
+    slots = np.flatnonzero(np.unpackbits(bits, count=rows))
+    return None if len(slots) == rows else slots
+
+
+class _Body:
+    """Reads the bytes that follow the manifest."""
+
+    def __init__(self, chunks: Sequence[bytes]) -> None:
+        self._chunks = chunks
+        self._following = 1
+        self._rest = memoryview(b"")
+
+    @property
+    def most_bytes(self) -> int:
+        """At most this many are left. Unlike `bytes_left`, this reads no chunk."""
+        return len(self._rest) + (len(self._chunks) - self._following) * CHUNK_BYTES
+
+    def bytes_left(self) -> int:
+        return len(self._rest) + sum(map(len, self._chunks[self._following :]))
+
+    def fill(self, name: str, array: Array, stored: np.dtype[Any]) -> None:
+        """Read the elements of an array, which have the type `stored` in the snapshot."""
+        empty = array.reshape(-1).view(np.uint8)
+        while len(empty):
+            if not self._rest:
+                if self._following == len(self._chunks):
+                    raise ValueError(f"the ranking snapshot ends inside array {name!r}")
+                self._rest = memoryview(self._chunks[self._following])
+                self._following += 1
+            size = min(len(empty), len(self._rest))
+            empty[:size] = np.frombuffer(self._rest[:size], np.uint8)
+            empty, self._rest = empty[size:], self._rest[size:]
+        if not stored.isnative:
+            array.byteswap(inplace=True)
 
 
 def _check_column(arrays: dict[str, Array], name: str, column: Column, count: int, rows: dict[str, int], state: State) -> None:
@@ -256,7 +371,10 @@ def _check_column(arrays: dict[str, Array], name: str, column: Column, count: in
     if column.bounds is not None:
         low, high = column.bounds
         high = max(rows[high] - 1, 0) if isinstance(high, str) else high
-        _expect_range(f"the values of {name}", arrays[name], low, high, column.flags if state.model > 1 else 0)
+        if column.flags:
+            _expect_entries(f"the values of {name}", arrays[name], high, state, layout.GONE)
+        else:
+            _expect_range(f"the values of {name}", arrays[name], low, high)
 
 
 def _version(
@@ -275,10 +393,11 @@ def _version(
     return published
 
 
-def _slots(arrays: dict[str, Array], what: str, model: int) -> Slots:
+def _slots(arrays: dict[str, Array], what: str, state: State) -> Slots:
     """Return the map from ids to slots. `what`: "user" or "item"."""
     codes = arrays[f"{what}_ids"]
-    _expect_range(f"{what} ids", codes, 0 if model == 1 else -1, FIRST_TEXT + len(codes) - 1)
+    highest = FIRST_TEXT + len(codes) - 1 if state.rules < 3 else FIRST_UNKNOWN - 1
+    _expect_range(f"{what} ids", codes, 0 if state.model == 1 else -1, highest)
     with_text = np.flatnonzero(codes >= FIRST_TEXT)
     texts = _texts(arrays, f"{what}_text", with_text, len(codes)) if len(with_text) else Texts()
     if len(with_text):
@@ -315,8 +434,18 @@ def _expect(arrays: dict[str, Array], name: str, dtype: Any, shape: tuple[int, .
         raise ValueError(f"array {name!r} of the ranking snapshot is {array.dtype}{array.shape}, not {np.dtype(dtype)}{shape}")
 
 
-def _expect_range(what: str, array: Array, low: int, high: int, flags: int = 0) -> None:
-    """Raise ValueError unless all elements are in a range, apart from the bits `flags`."""
-    for part in (array[start : start + 4096] & ~flags for start in range(0, len(array), 4096)) if flags else (array,):
-        if part.size and (int(part.min()) < low or int(part.max()) > high):
-            raise ValueError(f"{what} in the ranking snapshot are not all in {low} .. {high}")
+def _expect_range(what: str, array: Array, low: int, high: int) -> None:
+    """Raise ValueError unless all elements are in a range."""
+    if array.size and (int(array.min()) < low or int(array.max()) > high):
+        raise ValueError(f"{what} in the ranking snapshot are not all in {low} .. {high}")
+
+
+def _expect_entries(what: str, entries: Array, last_slot: int, state: State, most_gone: int) -> None:
+    """Raise ValueError unless all are entries of a history. `most_gone`: the lowest entry that the rules 3 allow."""
+    flags = layout.ENTRY_FLAGS if state.model > 1 else 0
+    for start in range(0, len(entries), 4096):
+        part = entries[start : start + 4096]
+        if state.rules >= 3:
+            _expect_range(what, np.minimum(part, 0), most_gone, 0)
+            part = np.maximum(part, 0)
+        _expect_range(what, part & ~flags, 0, last_slot)

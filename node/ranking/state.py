@@ -1,8 +1,8 @@
 """The state of the ranking machine: the tables of the model, and published versions of them.
 
 A *slot* is the position of a user or an item in the tables. Slots are assigned in log order, so they are the same on every
-replica. A *code* is an integer that stands for an id (`node.ranking.ids`). The tables have room for more rows than are in use;
-this capacity is not part of the state.
+replica. With the rules 3, they are used again (`node.ranking.turnover`). A *code* is an integer that stands for an id
+(`node.ranking.ids`). The tables have room for more rows than are in use; this capacity is not part of the state.
 
 A row must be *touched* before it is changed (`node.ranking.store`)."""
 
@@ -15,13 +15,28 @@ from typing import Any, Final
 
 import numpy as np
 
-from node.ranking import compiled, digests, layout, regulars
-from node.ranking.columns import BLOCK_ROWS, BY_NAME, COLUMNS, ITEMS, NEIGHBOURS, PAGES, USERS, VERSIONED, Column, bytes_of_rows
+from node.ranking import compiled, deletions, digests, layout, regulars
+from node.ranking.columns import (
+    BIRTHS,
+    BLOCK_ROWS,
+    BY_NAME,
+    COLUMNS,
+    DELETIONS,
+    ITEMS,
+    LIVING,
+    NEIGHBOURS,
+    PAGES,
+    TABLES_OF,
+    USERS,
+    VERSIONED,
+    Column,
+    bytes_of_rows,
+)
 from node.ranking.commands import LIVE, RULES_KEY
 from node.ranking.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.ids import FIRST_TEXT, Id
 from node.ranking.import_counts import ImportCounts
-from node.ranking.layout import BLOCK, LAST_PAGE, PAGE_ITEMS, Int32s, Int64s
+from node.ranking.layout import BLOCK, LAST_PAGE, PAGE_ITEMS, SLOT, Int32s, Int64s
 from node.ranking.lists import FrozenList, IdList
 from node.ranking.settings import OF_A_VERSION, ModelSettings, RankingSettings
 from node.ranking.slots import Slots, Texts
@@ -33,7 +48,17 @@ MODEL_KEY: Final = "model"
 _KEPT_SETTINGS: Final = "kept_settings"
 """With the rules 2, the key of `State.extra` with version -> its values of the settings OF_A_VERSION. They are not in the
 version's own `extra`, because a version of model 1 has none."""
-_ONLY_LIVE: Final = (_KEPT_SETTINGS, regulars.LATEST)
+_KEPT_COUNTS: Final = "kept_counts"
+"""With the rules 3, the same for version -> the latest births of a user and of an item, and its `catalogue_size`."""
+VACANT: Final = {USERS: "forgotten", ITEMS: "deleted"}
+"""From model 2 on, the keys of `State.extra` with the number of rows whose user or item was removed."""
+NEWEST: Final = {USERS: "newest_user", ITEMS: "newest_item"}
+"""With the rules 3, the keys of `State.extra` with the latest births."""
+NEXT_DELETED: Final = "next_deleted"
+"""The key of `State.extra` with the row that the next deleted id takes."""
+MAX_DELETED_IDS: Final = 100_000
+"""Model 3 remembers the ids of so many of the latest deletions. This is part of the log's meaning."""
+_ONLY_LIVE: Final = (_KEPT_SETTINGS, _KEPT_COUNTS, regulars.LATEST)
 """The keys of `State.extra` whose values are large, and of no use to a published version."""
 
 PAGES_SHARE: Final = 4
@@ -41,8 +66,9 @@ PAGES_SHARE: Final = 4
 when an interaction is learned, which is too late to refuse the command."""
 ALL_ITEMS: Int64s = np.zeros(0, np.int64)
 """An empty array, which is used instead of a list of slots to mean all items."""
-_UNKNOWN: Final = 1 << 60
-"""Codes from here on stand for unknown items with text ids: _UNKNOWN + the item's place among the candidates of a query."""
+_NO_BIRTHS: Final = np.zeros(0, np.int64)
+FIRST_UNKNOWN: Final = 1 << 60
+"""Codes from here on stand for unknown items with text ids: FIRST_UNKNOWN + the item's place among the candidates of a query."""
 _RANKED_WHOLE: Final = ("recent", "untrained", "biases", "items")
 """The columns of which a ranking may read all rows. A new version copies them first."""
 _COPY_COST: Final = 4
@@ -90,7 +116,7 @@ class Image:
         versions = []
         for name, version in self.versions.items():
             versions.append((name, (yield from version.digest(self.model))))
-        settings = self.settings.to_table()
+        settings = self.settings.stored_table()
         small: list[object] = [
             list(settings.values()) if self.model == 1 else sorted(settings.items()),
             self.tables[USERS].rows,
@@ -112,15 +138,17 @@ class State:
     """Everything that commands change. Each of `COLUMNS` is an attribute. Only its first `user_count` or `item_count` rows are in
     use; the others are zero. The array is replaced when it grows, and by `assign` and `reset`."""
 
-    def __init__(self, settings: RankingSettings | ModelSettings, model: int = 1) -> None:
+    def __init__(self, settings: RankingSettings | ModelSettings, model: int = 1, rules: int = 1) -> None:
         self.settings = settings
         self.tables = {name: Table() for name in BLOCK_ROWS}
-        self.user_guard, self.item_guard, self.neighbour_guard, self.page_guard = (table.guard for table in self.tables.values())
+        self.user_guard, self.item_guard, self.neighbour_guard, self.page_guard = (
+            self.tables[name].guard for name in (USERS, ITEMS, NEIGHBOURS, PAGES)
+        )
         self.user_slots = Slots()
         self.item_slots = Slots()
         self.titles = Texts()
         self.deleted_ids = IdList()
-        """A ring buffer with the ids of the latest deletions. Some may have become items again."""
+        """A ring buffer with the ids of the latest deletions. Some may have become items again. Empty with the rules 3."""
         self.hidden_ids = IdList()
         """Ids that are hidden, and are no items yet."""
         self.imports: dict[str, int] = {}
@@ -146,11 +174,11 @@ class State:
         self._live: Version | None = None
         """Kept between queries, because making its views takes a tenth of the time of a ranking."""
         self.limit(1 << 62)
-        self.switch(settings, model)
+        self.switch(settings, model, rules)
 
     def __getattr__(self, name: str) -> Any:
         """Return a column. Just after `reset`, this has to copy it: if a few rows are enough, use `some`."""
-        if name not in BY_NAME or BY_NAME[name].model > self.model:
+        if name not in BY_NAME or BY_NAME[name].model > self.model or BY_NAME[name].rules > self.rules:
             raise AttributeError(name)
         column = self.__dict__[name] = self._values(name).whole()
         return column
@@ -166,10 +194,12 @@ class State:
     def _values(self, name: str) -> Values:
         return self.tables[BY_NAME[name].table].columns[name]
 
-    def switch(self, settings: RankingSettings | ModelSettings, model: int) -> None:
-        """Use other settings, and perhaps a later model, whose new columns are zero. The width of a column can change only while
-        there are no rows."""
+    def switch(self, settings: RankingSettings | ModelSettings, model: int, rules: int = 1) -> None:
+        """Use other settings, and perhaps a later model or later rules, whose new columns are zero. The width of a column can
+        change only while there are no rows."""
         self.settings = settings
+        if rules > self.rules:
+            self.extra[RULES_KEY] = rules
         if model > 2:
             self.extra[MODEL_KEY] = model
         if model != self.model:
@@ -189,7 +219,7 @@ class State:
                         version.put(column.name, Values(zeros(column.shape(0, settings), column.kind)))
         for version in self.versions.values():
             self.complete(version)
-        self.user_bytes, self.item_bytes = bytes_of_rows(settings, model)
+        self.user_bytes, self.item_bytes = bytes_of_rows(settings, model, self.rules)
 
     @property
     def rules(self) -> int:
@@ -217,9 +247,39 @@ class State:
             own["window"] = min(own["window"], present.history)  # a model without rows can get shorter histories
             version.settings = replace(present, **own)
 
+    def keep_counts(self) -> None:
+        """With the rules 3, tell each published version which rows are its own. One that does not know that yet has those of the
+        ids that exist now. To be called after the switch and after a restore, because it reads all births."""
+        kept = self.extra.setdefault(_KEPT_COUNTS, {})
+        for name, version in self.versions.items():
+            counts = kept.setdefault(name, [version.user_count, version.item_count, version.item_count])
+            version.newest[USERS], version.newest[ITEMS], version.items_at_publish = counts
+            for kind, rows in ((USERS, version.user_count), (ITEMS, version.item_count)):
+                version.vacant[kind] = rows - int(np.count_nonzero(self.belong_to(version, kind, 0, rows)))
+
+    def belong_to(self, version: Version, kind: str, start: int, stop: int) -> Array:
+        """Return for some rows of a version whether they are those of a user, or of an item, that it has."""
+        found: Array
+        if self.rules < 3:
+            found = (self.user_ids if kind == USERS else self.item_ids)[start:stop] >= 0
+        else:
+            births = self.births(kind)[start:stop]
+            found = (births > 0) & (births <= version.newest[kind])
+        return found
+
+    def births(self, kind: str) -> Int64s:
+        """Return the column of births of the users or of the items. Needs the rules 3."""
+        births: Int64s = getattr(self, BIRTHS[kind])
+        return births
+
+    def membership(self, version: Version) -> tuple[Int64s, int]:
+        """Return what a compiled loop needs to tell which rows of a version are those of its items: the births of the items, or
+        an empty array if all are, and the latest birth that it has."""
+        return self.item_births if version.vacant[ITEMS] else _NO_BIRTHS, version.newest[ITEMS]
+
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
-        return [column for column in COLUMNS if column.model <= self.model]
+        return [column for column in COLUMNS if column.model <= self.model and column.rules <= self.rules]
 
     def complete(self, version: Version) -> None:
         """Let the columns that a version lacks read as zeros."""
@@ -238,6 +298,16 @@ class State:
         """Number of rows in use in the item tables, including those of removed items."""
         return self.tables[ITEMS].rows
 
+    def alive(self, kind: str) -> int:
+        """Return the number of users or of items, without removed ones."""
+        vacant: int = self.extra.get(VACANT[kind], 0)
+        return self.tables[kind].rows - vacant
+
+    @property
+    def drawable_items(self) -> int:
+        """Number of items from which negative samples are drawn. Before the rules 3, that includes removed ones."""
+        return self.tables[ITEMS if self.rules < 3 else LIVING].rows
+
     @property
     def user_texts(self) -> Texts:
         """Slot -> id, for users with text ids. `item_texts`: the same for items."""
@@ -249,11 +319,16 @@ class State:
 
     def size(self) -> int:
         """Return the approximate size of the state in bytes, without the lists of seen items. Unused capacity of the tables does
-        not count, so the result is the same on every replica."""
-        rows = self.user_count * self.user_bytes + self.item_count * self.item_bytes
+        not count, so the result is the same on every replica. With the rules 3, vacant rows are such capacity."""
+        users, items = (self.user_count, self.item_count) if self.rules < 3 else (self.alive(USERS), self.alive(ITEMS))
+        rows = users * self.user_bytes + items * self.item_bytes
+        return rows + self.size_of_texts() + sum(version.size() for version in self.versions.values())
+
+    def size_of_texts(self) -> int:
+        """Return the part of `size` that is not in rows or versions: titles, ids and the counts of imports."""
         texts = self.titles.size + self.user_texts.size + self.item_texts.size + self.import_bytes
         lists = self.deleted_ids.size() + self.hidden_ids.size() + self.import_counts.size() if self.model > 2 else 0
-        return rows + texts + lists + sum(version.size() for version in self.versions.values())
+        return texts + lists + self.tables[DELETIONS].rows * deletions.KEY_BYTES
 
     def limit(self, most: int) -> None:
         """Tell the lists of seen items that the size of the state is limited to `most` bytes."""
@@ -279,18 +354,16 @@ class State:
         """Announce that a row is about to change."""
         self.tables[table].touch(slot)
 
-    def add_users(self, users: Sequence[Id]) -> range:
-        """Create rows for new users, who must differ, and return their slots."""
-        slots = self._append(USERS, len(users))
-        self.user_ids[slots.start : slots.stop] = self._codes(users, self.user_slots, USERS)
-        return slots
+    def add_users(self, users: Sequence[Id], free: Sequence[int] = ()) -> list[int]:
+        """Create rows for new users, who must differ, and return their slots. `free`: slots for the first of them."""
+        return self._add(USERS, users, free, self.user_slots)
 
-    def add_items(self, items: Sequence[Id]) -> range:
+    def add_items(self, items: Sequence[Id], free: Sequence[int] = ()) -> list[int]:
         """Like `add_users`, for items. The random initial values depend on the slot and the seed only."""
-        slots = self._append(ITEMS, len(items))
-        self._append(NEIGHBOURS, len(items))
-        self.item_ids[slots.start : slots.stop] = self._codes(items, self.item_slots, ITEMS)
-        self.initialise(slots.start, slots.stop)
+        if free:
+            self.tables[ITEMS].erase(np.array(free, np.int64))
+        slots = self._add(ITEMS, items, free, self.item_slots)
+        self.initialise(np.array(slots, np.int64))
         if self.hidden_ids:
             for slot, item in zip(slots, items, strict=True):
                 if item in self.hidden_ids:
@@ -298,19 +371,34 @@ class State:
                     self.hidden[slot] = layout.HIDDEN
         return slots
 
-    def initialise(self, start: int, stop: int) -> None:
-        """Give new rows of items their first factors."""
-        # The rows are beyond those of the column's source, if it has one.
-        compiled.initialise(self._values("items").raw, start, stop, self.settings.spread, self.settings.seed + _ITEM_STREAM)
+    def _add(self, kind: str, ids: Sequence[Id], free: Sequence[int], slots: Slots) -> list[int]:
+        column, later = "user_ids" if kind == USERS else "item_ids", ids[len(free) :]
+        if free:
+            reused = np.array(free, np.int64)
+            for table in TABLES_OF[kind]:
+                self.tables[table].touch_each(reused)
+            getattr(self, column)[reused] = slots.reuse(ids[: len(free)], free)
+            self.extra[VACANT[kind]] -= len(free)
+        if not later:
+            return list(free)
+        for table in TABLES_OF[kind]:
+            appended = self.append(table, len(later))
+        getattr(self, column)[appended.start : appended.stop] = self._codes(later, slots, kind)
+        return [*free, *appended]
+
+    def initialise(self, slots: Int64s) -> None:
+        """Give items their first factors. Their rows must be new, or copied and touched."""
+        compiled.initialise(self._values("items").raw, slots, self.settings.spread, self.settings.seed + _ITEM_STREAM)
         if self.model > 2:
-            self._values("untrained").raw[start:stop] = 1
+            self._values("untrained").raw[slots] = 1
 
     def mark_trained(self, slots: Sequence[int]) -> None:
         """Note that these items were given factors or a bias. Their rows must have been touched."""
         if self.model > 2:
             self.some("untrained", slots)[list(slots)] = 0
 
-    def _append(self, name: str, count: int) -> range:
+    def append(self, name: str, count: int) -> range:
+        """Add rows of zeros to a table, and return their numbers."""
         table = self.tables[name]
         if table.rows + count > table.capacity:
             self._reserve(name, table.rows + count)
@@ -331,21 +419,28 @@ class State:
 
     def remove_users(self, users: Sequence[Id]) -> Int64s:
         """Erase the ids, lists of seen items and rows of known users, who must differ, also in published versions. Returns their
-        slots, which stay empty."""
+        slots."""
         slots = np.array([self.user_slots.remove(user) for user in users], np.int64)
         self._free_pages(slots)
         regulars.forget(self.extra, slots)
         self._erase(USERS, slots)
         self.user_ids[slots] = -1
+        self.extra[VACANT[USERS]] = self.extra.get(VACANT[USERS], 0) + len(slots)
         return slots
 
-    def remove_items(self, items: Sequence[Id]) -> None:
+    def remove_items(self, items: Sequence[Id]) -> Int64s:
         """Like `remove_users`, for the ids, titles and rows of items."""
         slots = np.array([self.item_slots.remove(item) for item in items], np.int64)
-        self._erase(ITEMS, slots)
-        self._erase(NEIGHBOURS, slots)
+        self.erase_items(slots)
         for slot in slots.tolist():
             self.titles[slot] = ""
+        self.extra[VACANT[ITEMS]] += len(slots)
+        return slots
+
+    def erase_items(self, slots: Int64s) -> None:
+        """Leave nothing in these rows but the signs that they have no item, also in published versions."""
+        self._erase(ITEMS, slots)
+        self._erase(NEIGHBOURS, slots)
         self.item_ids[slots] = -1
         self.hidden[slots] = layout.DELETED
 
@@ -353,6 +448,25 @@ class State:
         self.tables[table].erase(slots)
         for version in self.versions.values():
             version.erase(table, slots)
+
+    def shrink(self, kind: str, rows: int) -> None:
+        """Drop the rows of users or of items from `rows` on, also in published versions. They must be free."""
+        self.extra[VACANT[kind]] -= self.tables[kind].rows - rows
+        for table in TABLES_OF[kind]:
+            self.tables[table].shrink(rows)
+        for version in self.versions.values():
+            version.shrink(kind, rows)
+        (self.user_slots if kind == USERS else self.item_slots).shrink(rows)
+
+    def is_sparse(self) -> bool:
+        """Return whether so many rows of items are vacant that a ranking is quicker with `living_items` than with all rows."""
+        return self.rules >= 3 and 2 * self.tables[LIVING].rows < self.item_count
+
+    def living_items(self) -> tuple[Int64s, Int64s]:
+        """Like `candidates`, for the items that exist. Needs the rules 3."""
+        # An empty array would be ALL_ITEMS. If there are no items, this is the vacant slot 0.
+        slots = self.living[: max(self.tables[LIVING].rows, 1)]
+        return self.item_ids[slots], slots
 
     def candidates(self, ids: list[Id] | None, has_texts: bool) -> tuple[Int64s, Int64s]:
         """Return (codes, slots) of some items. `ids`: their ids, or None for all items; `slots` is then ALL_ITEMS. An unknown
@@ -367,21 +481,44 @@ class State:
                 if type(item) is int:
                     codes.append(item)
                 elif slot >= 0:
-                    codes.append(FIRST_TEXT + slot)
+                    codes.append(self.item_ids.item(slot))
                 else:
-                    codes.append(_UNKNOWN + place)
+                    codes.append(FIRST_UNKNOWN + place)
         return np.array(codes, np.int64), np.array(slots, np.int64)
 
-    def is_withheld(self, item: Id) -> bool:
-        """Return whether an id that is no item must be left out of rankings, because it was deleted or is hidden."""
-        return item in self.deleted_ids or item in self.hidden_ids
+    def withheld(self, items: list[Id]) -> list[bool]:
+        """Return for some ids that are no items whether they must be left out of rankings: they were deleted, or are hidden."""
+        return [is_deleted or item in self.hidden_ids for item, is_deleted in zip(items, self.were_deleted(items), strict=True)]
+
+    def were_deleted(self, items: list[Id]) -> list[bool]:
+        """Return for each id whether it is among the latest deletions."""
+        if self.rules < 3:
+            return [item in self.deleted_ids for item in items]
+        return deletions.find(self.tables[DELETIONS], self.extra[NEXT_DELETED], items)
+
+    def remember_deleted(self, items: Sequence[Id]) -> None:
+        """Keep these ids out of rankings until they are used again. A deletion must never fail for lack of room, so each takes
+        the place of the oldest one if need be."""
+        if self.rules >= 3:
+            self.extra[NEXT_DELETED] = deletions.remember(self.tables[DELETIONS], self.extra[NEXT_DELETED], items)
+            return
+        for item in items:
+            row = self.extra.get(NEXT_DELETED, 0)
+            self.deleted_ids.put(row, item)
+            self.extra[NEXT_DELETED] = (row + 1) % MAX_DELETED_IDS
+
+    def convert_deleted(self) -> None:
+        """Store the latest deletions as the rules 3 do. To be called once, at the switch."""
+        texts, following = self.deleted_ids.texts(), self.extra.get(NEXT_DELETED, 0)
+        self.deleted_ids, self.extra[NEXT_DELETED] = IdList(), 0
+        self.remember_deleted([text for text in texts[following:] + texts[:following] if text])
 
     def item_id(self, code: int, candidates: list[Id] | None) -> Id:
         """Return the id of an item. `code`: the item's code in the result of the method `candidates`. `candidates`: the ids that
         were passed to that method."""
-        if code >= _UNKNOWN and candidates is not None:
-            return candidates[code - _UNKNOWN]
-        return code if code < FIRST_TEXT else self.item_texts[code - FIRST_TEXT]
+        if code >= FIRST_UNKNOWN and candidates is not None:
+            return candidates[code - FIRST_UNKNOWN]
+        return code if code < FIRST_TEXT else self.item_texts[code & SLOT]
 
     def set_title(self, slot: int, title: str) -> None:
         self.touch(ITEMS, slot)
@@ -468,6 +605,8 @@ class State:
         if live.user_count != self.user_count:
             live.user_count = self.user_count
             live.__dict__.pop("users", None)
+        if self.rules >= 3:
+            live.vacant[USERS], live.vacant[ITEMS] = self.extra[VACANT[USERS]], self.extra[VACANT[ITEMS]]
         live.learned = int(self.counters[layout.LEARNED])
         return live
 
@@ -487,10 +626,21 @@ class State:
         extra = live.extra and {key: deepcopy(value) for key, value in live.extra.items() if key not in _ONLY_LIVE}
         self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, extra)
         self.keep_settings()
+        if self.rules >= 3:
+            self._keep_counts_of(name, live, dropped)
         if self.model > 2:
             self.import_counts.publish(name, dropped)
         self.serving = name
         return dropped[0] if dropped else None
+
+    def _keep_counts_of(self, name: str, live: Version, dropped: list[str]) -> None:
+        """Like `keep_counts`, for a version that has just been copied from `live`."""
+        kept, version = self.extra[_KEPT_COUNTS], self.versions[name]
+        for old in dropped:
+            del kept[old]
+        kept[name] = [self.extra[NEWEST[USERS]], self.extra[NEWEST[ITEMS]], live.catalogue_size]
+        version.newest[USERS], version.newest[ITEMS], version.items_at_publish = kept[name]
+        version.vacant = live.vacant.copy()
 
     def _dropped_by_publishing(self) -> list[str]:
         excess = max(0, len(self.versions) + 1 - self.settings.max_versions)
@@ -504,7 +654,13 @@ class State:
             frozen |= table.freeze_as_sources(list(table.columns))
         for column in VERSIONED[self.model]:
             self.assign(column.name, frozen.get(column.name))
-        self.initialise(version.item_count, self.item_count)
+        if self.rules < 3:
+            later = np.arange(version.item_count, self.item_count)
+        else:
+            later = np.flatnonzero(self.item_births[: self.item_count] > version.newest[ITEMS])
+            for name in ("items", "untrained"):
+                self._values(name).erase(later)  # or the copy would overwrite them
+        self.initialise(later)
 
     # ------------------------------------------------------------------------------------------------ digest
 

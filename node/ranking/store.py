@@ -73,6 +73,17 @@ def grown(array: Array, rows: int) -> Array:
     return larger
 
 
+def _release(array: Array, start: int, stop: int) -> None:
+    """Give the memory of these rows back to the system. They must be zero, and so must all later rows."""
+    memory: Any = array
+    while isinstance(memory, np.ndarray):
+        memory = memory.base
+    first, last = (-(-row * row_bytes(array) // mmap.PAGESIZE) * mmap.PAGESIZE for row in (start, stop))
+    if isinstance(memory, memoryview) and isinstance(memory.obj, mmap.mmap) and first < last:
+        with contextlib.suppress(AttributeError, OSError):
+            memory.obj.madvise(mmap.MADV_DONTNEED, first, last - first)
+
+
 def row_bytes(array: Array) -> int:
     return array.itemsize * prod(array.shape[1:])
 
@@ -252,6 +263,15 @@ class Table:
         self.touch_each(rows)
         for values in self.columns.values():
             values.erase(rows)
+
+    def shrink(self, rows: int) -> None:
+        """Drop the rows from `rows` on."""
+        self.erase(np.arange(rows, self.rows))
+        for values in self.columns.values():
+            _release(values.raw, rows, self.rows)
+        self.rows = rows
+        if rows:  # the hash of the last group covers fewer blocks now
+            self._marks[(rows - 1) >> MARK_SHIFT] = CHANGED
 
     def touch_all(self) -> None:
         """Let the next digest hash all rows. This does not permit changing them."""

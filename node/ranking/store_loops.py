@@ -252,6 +252,20 @@ def _prepend(slot: Any, keys: Any, heads: Any, links: Any, shape: Any) -> None:
     heads[bucket] = slot
 
 
+@inlined
+def _add_bucket(keys: Any, heads: Any, links: Any, shape: Any) -> None:
+    if shape[0] > shape[1]:
+        shape[1] = 2 * shape[1] + 1
+    divided = shape[0] & (shape[1] >> 1)
+    shape[0] += 1
+    moved = heads[divided]
+    heads[divided] = 0
+    while moved:
+        following = links[moved]
+        _prepend(moved, keys, heads, links, shape)
+        moved = following
+
+
 @loop("void(int64[::1], int64[::1], int32[::1], int32[::1], int64[::1])")
 def find_slots(wanted: Any, keys: Any, heads: Any, links: Any, shape: Any) -> None:
     """Replace each key in `wanted` by its slot, or by -1."""
@@ -269,16 +283,8 @@ def link_slots(start: Any, stop: Any, keys: Any, heads: Any, links: Any, shape: 
             continue
         if _slot_of(keys[slot], keys, heads, links, shape):
             return slot
-        if shape[0] > shape[1]:
-            shape[1] = 2 * shape[1] + 1
-        divided = shape[0] & (shape[1] >> 1)
-        shape[0] += 1
-        moved = heads[divided]
-        heads[divided] = 0
-        while moved:
-            following = links[moved]
-            _prepend(moved, keys, heads, links, shape)
-            moved = following
+        if shape[0] < slot:  # slots that are used again and again must not add buckets without end
+            _add_bucket(keys, heads, links, shape)
         _prepend(slot, keys, heads, links, shape)
     return stop
 

@@ -35,6 +35,12 @@ class Surge:
             self._close(Counter(self._open[:WINDOW]))
             del self._open[:WINDOW]
 
+    def forget(self, items: Sequence[int]) -> None:
+        """Drop the usual counts of removed items, so that new ones in their slots can surge."""
+        for window in self._windows:
+            for item in window.keys() & items:
+                del window[item]
+
     def _close(self, counts: Counter[int]) -> None:
         windows, usual = self._windows, self._usual
         if windows:

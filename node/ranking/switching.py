@@ -11,12 +11,13 @@ import msgpack
 from node.protocol import NOT_ALL_UPGRADED
 from node.ranking import commands
 from node.ranking.commands import FIRST_RULES_KEY, RULES_KEY
-from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, MODEL, RULES, ModelSettings, RankingSettings
 
 MODEL_1_FORMAT: Final = 2
 FORMAT_OF_MODEL: Final = {1: MODEL_1_FORMAT, 2: 3, 3: 4}
 """Model -> the format of commands that a node must know to run it."""
-RULES_2_FORMAT: Final = 5
+FORMAT_OF_RULES: Final = {2: 5, 3: 6}
+"""The same for the later rules of model 3."""
 MODEL_KEY: Final = "model"
 """In a table of settings, this key has the number of the model."""
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
@@ -24,8 +25,8 @@ NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1
 _UNKNOWN_KIND: Final[str] = msgpack.unpackb(commands.UNKNOWN_KIND)[1]
 _UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of model"
 """What a release without model 3 says to the switch."""
-_UNKNOWN_RULES: Final = "CONFIGURE needs these names"
-"""What release 0.4.0 says to a command that names rules."""
+_UNKNOWN_RULES: Final = ("CONFIGURE needs these names", "can switch to the rules 2,", "CONFIGURE needs a value for each")
+"""What release 0.4.0 says to a command that names rules, and what release 0.5.0 says to the rules 3 and to `expire`."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
@@ -46,9 +47,11 @@ def format_of(command: bytes, settings: RankingSettings) -> int:
     if kind <= _LAST_KIND_OF_MODEL_1:
         return MODEL_1_FORMAT
     if kind == _CONFIGURE:
-        _, model, names, _, _ = msgpack.unpackb(command)
+        _, model, names, values, _ = msgpack.unpackb(command)
+        if EXPIRE_KEY in names:
+            return FORMAT_OF_RULES[3]
         if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
-            return RULES_2_FORMAT
+            return FORMAT_OF_RULES[values[-1]]
         if model != 2:
             return FORMAT_OF_MODEL[3]
     return FORMAT_OF_MODEL[2]
@@ -69,9 +72,11 @@ def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int
     settings = dict(table)
     rules = settings.pop(RULES_KEY, default if model >= 3 else 1)
     if type(rules) is not int or not 1 <= rules <= RULES:
-        raise ValueError(f"{RULES_KEY} must be 1 or 2, not {reprlib.repr(rules)}")
+        raise ValueError(f"{RULES_KEY} must be 1, 2 or 3, not {reprlib.repr(rules)}")
     if rules > 1 and model < 3:
         raise OtherModel(f"{RULES_KEY}={rules} is for model 3, not for model {model}; give {MODEL_KEY}=3 as well")
+    if rules < 3 and settings.get(EXPIRE_KEY) == 1:
+        raise OtherModel(f"{EXPIRE_KEY}=1 needs the rules 3 of model 3; give {MODEL_KEY}=3 {RULES_KEY}=3 as well")
     return rules, settings
 
 
@@ -111,7 +116,7 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
         raise OtherModel(f"the cluster has model {stats[MODEL_KEY]}, and there is no way back to model {model}")
     present_rules = stats.get(RULES_KEY, 1)
     rules, settings = split_rules(settings, max(model, stats[MODEL_KEY]), present_rules if stats[MODEL_KEY] >= 3 else RULES)
-    if rules < present_rules:
+    if rules == 1 < present_rules:
         raise OtherModel(f"the cluster has {RULES_KEY}={present_rules}, and there is no way back to {RULES_KEY}={rules}")
     if model == 1:
         if settings:
@@ -121,8 +126,8 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
         return commands.configure(ModelSettings().changed(settings), stats["revision"], model=model, rules=rules)
     before = ModelSettings(**stats["settings"])
     after = before.changed(settings)
-    # Model 3 has all that model 2 has, so a script that asks for model 2 also works with a new cluster.
-    if after == before and model <= stats[MODEL_KEY] and rules == present_rules:
+    # A script that asks for model 2, or for the rules 2, also works with a new cluster, which has all that these have.
+    if after == before and model <= stats[MODEL_KEY] and rules <= present_rules:
         return b""
     return commands.configure(after, stats["revision"], model=model, rules=rules)
 
@@ -140,4 +145,4 @@ def explained(reason: str) -> str:
 
 
 def _is_from_older_node(reason: str) -> bool:
-    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, _UNKNOWN_RULES))
+    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES))

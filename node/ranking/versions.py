@@ -6,16 +6,17 @@ from collections.abc import Sequence
 from typing import Any
 
 from node.ranking import digests
-from node.ranking.columns import BLOCK_ROWS, BY_NAME, USERS
+from node.ranking.columns import BLOCK_ROWS, BY_NAME, ITEMS, TABLES_OF, USERS, kind_of
 from node.ranking.digests import BlockHashes, FrozenTable, Steps
-from node.ranking.layout import Int64s
+from node.ranking.layout import EVERY_BIRTH, Int64s
 from node.ranking.settings import ModelSettings
 from node.ranking.store import Array, Table, Values, row_bytes
 
 
 class Version:
     """The parameters of one version of the model. Each versioned column is an attribute, with exactly the rows that existed at
-    the time of the PUBLISH command. Those of a published version change only by `erase`. Those of the live version are views."""
+    the time of the PUBLISH command. Those of a published version change only when it loses users or items. Those of the live
+    version are views."""
 
     def __init__(
         self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None = None
@@ -31,6 +32,21 @@ class Version:
         """Zeros for the columns that a version of model 1 lacks."""
         self.settings: ModelSettings | None = None
         """The settings with which it ranks, if it keeps its own (`State.settings_of`)."""
+        self.newest = dict.fromkeys(TABLES_OF, EVERY_BIRTH)
+        """With the rules 3, the latest birth of a user and of an item that it can have. Its row is zero for a later one."""
+        self.vacant = dict.fromkeys(TABLES_OF, 0)
+        """With the rules 3, how many of its rows belong to none of its users, and to none of its items."""
+        self.items_at_publish: int | None = None
+        """With the rules 3, the `catalogue_size` of a published version. Its scores must not change when it loses items."""
+
+    def members(self, kind: str) -> int:
+        """Return the number of its users or of its items. Before the rules 3, that includes removed ones."""
+        return (self.user_count if kind == USERS else self.item_count) - self.vacant[kind]
+
+    @property
+    def catalogue_size(self) -> int:
+        """The number of items that counts for the half-life of its recent popularity."""
+        return self.members(ITEMS) if self.items_at_publish is None else self.items_at_publish
 
     def __getattr__(self, name: str) -> Any:
         """Return a column. Just after publishing, this has to copy it: if a few rows are enough, use `some`."""
@@ -56,8 +72,15 @@ class Version:
         return self.user_count if BY_NAME[name].table == USERS else self.item_count
 
     def size(self) -> int:
-        """Return the size of the columns in bytes."""
-        return sum(self.rows(name) * row_bytes(values.raw) for name, values in self.columns.items())
+        """Return the size of the columns in bytes, without vacant rows."""
+        return sum(self.members(kind) * size for kind, size in self.bytes_of_rows().items())
+
+    def bytes_of_rows(self) -> dict[str, int]:
+        """Return its bytes for each user, and for each item."""
+        sizes = dict.fromkeys(TABLES_OF, 0)
+        for name, values in self.columns.items():
+            sizes[kind_of(BY_NAME[name].table)] += row_bytes(values.raw)
+        return sizes
 
 
 class PublishedVersion(Version):
@@ -75,10 +98,10 @@ class PublishedVersion(Version):
             self.put(name, values)
         self.forget_hashes()
         # Every command that adds a row asks for this. It stays true, because only columns without rows are ever replaced.
-        self._size = super().size()
+        self._bytes_of_rows = super().bytes_of_rows()
 
-    def size(self) -> int:
-        return self._size
+    def bytes_of_rows(self) -> dict[str, int]:
+        return self._bytes_of_rows
 
     def put(self, name: str, values: Values) -> None:
         table = self.tables.setdefault(BY_NAME[name].table, Table())
@@ -96,6 +119,23 @@ class PublishedVersion(Version):
         if len(present):
             table.erase(present)
             self.root = []
+
+    def shrink(self, kind: str, rows: int) -> None:
+        """Drop the rows of users or of items from `rows` on, which must be vacant."""
+        dropped = (self.user_count if kind == USERS else self.item_count) - rows
+        if dropped <= 0:
+            return
+        for name in TABLES_OF[kind]:
+            if name in self.tables:
+                self.tables[name].shrink(rows)
+        if kind == USERS:
+            self.user_count = rows
+        else:
+            self.item_count = rows
+        self.vacant[kind] -= dropped
+        self.root = []
+        for column in BY_NAME:
+            self.__dict__.pop(column, None)
 
     def forget_hashes(self) -> None:
         """Let the next digest hash everything."""

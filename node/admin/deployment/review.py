@@ -219,7 +219,7 @@ def _in_effect(settings: Tables, machine: str) -> dict[str, Any]:
         if name != "first_state"  # `recover` refuses any other than the one that it has computed
     }
     if machine == "ranking":
-        tables["ranking"] = {MODEL_KEY: MODEL, **ModelSettings().to_table(), **settings.get("ranking", {MODEL_KEY: 1})}
+        tables["ranking"] = {MODEL_KEY: MODEL, **ModelSettings().stored_table(), **settings.get("ranking", {MODEL_KEY: 1})}
     return {f"{name}.{key}": value for name, table in tables.items() for key, value in table.items()}
 
 

@@ -292,7 +292,7 @@ def _factors(tables: list[str], most: int) -> Schema:
 FACTORS: Final = {
     "anyOf": [_factors([name for name in TABLE_NAMES if name != "bias"], manage.MAX_FACTORS), _factors(["bias"], 1)]
 }
-_SETTINGS: Final = {"model": {"enum": [1, 2, 3]}, "rules": {"enum": [1, 2]}} | {
+_SETTINGS: Final = {"model": {"enum": [1, 2, 3]}, "rules": {"enum": [1, 2, 3]}} | {
     name: integer_schema(*model_bounds(name)) for name in ModelSettings().to_table()
 }
 CONFIGURE: Final = table({}, {"settings": nullable(table({}, _SETTINGS)), **_DEADLINE})
