@@ -24,7 +24,7 @@ from typing import Any, Final, Self, TypeVar
 
 import trio
 
-from node.io.client import arguments, feed_arguments
+from node.io.client import arguments, feed_arguments, feed_frames
 from node.io.client import file as client_file
 from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
 from node.io.client.client import Client, open_client
@@ -153,7 +153,11 @@ class Feed:
 
     async def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
         """Replace rows of the model that learns by factors that were trained elsewhere. `table`: `user`, `item`, `history` or
-        `bias` (one number in each row). Unknown users and items are created."""
+        `bias` (one number in each row). Unknown users and items are created. `rows` may also be a pandas Series of lists, or a
+        DataFrame with one column for each id, such as `embeddings.T`. For a DataFrame, the model is first asked for its number of
+        factors, which may raise QueryFailed."""
+        if feed_frames.is_frame(rows):
+            rows = feed_frames.factors_by_id(rows, await self._factor_count(table))
         return await self._write(feed_arguments.factor_commands(table, rows))
 
     async def configure(self, **changes: int) -> int:
@@ -248,6 +252,11 @@ class Feed:
         return Ranking(
             found.items, found.scores, found.source, found.version, answer.tier, age, answer.index, answer.node,
         )  # fmt: skip
+
+    async def _factor_count(self, table: str) -> int:
+        """Return how many numbers a table of the model has for each id."""
+        feed_arguments.check_table(table)
+        return 1 if table == "bias" else int((await self.stats())["settings"]["factors"])
 
     async def _write(self, batch: Sequence[bytes]) -> int:
         """Submit commands and return the highest index of their entries, or 0 without commands."""
@@ -386,6 +395,8 @@ class SyncFeed:
 
     def set_factors(self, table: str, rows: Mapping[Id, Sequence[float]]) -> int:
         """See `Feed.set_factors`."""
+        if feed_frames.is_frame(rows):
+            rows = feed_frames.factors_by_id(rows, self._run(lambda feed: feed._factor_count(table)))
         return self._write(feed_arguments.factor_commands(table, rows))
 
     def configure(self, **changes: int) -> int:

@@ -244,10 +244,15 @@ def title_commands(titles: Any) -> list[bytes]:
     return [command for _, command in batches(len(rows), lambda start, stop: commands.upsert_items(rows[start:stop]))]
 
 
-def factor_commands(table: Any, rows: Any) -> list[bytes]:
-    """Return the commands for `Feed.set_factors`."""
+def check_table(table: Any) -> None:
+    """Refuse anything but the name of a table of the model."""
     if not isinstance(table, str) or table not in TABLE_NAMES:
         raise WrongWriteArgument(f"table must be one of {', '.join(TABLE_NAMES)}, not {shown(table)}; write {_FACTORS_CALL}")
+
+
+def factor_commands(table: Any, rows: Any) -> list[bytes]:
+    """Return the commands for `Feed.set_factors`. A DataFrame must have gone through `feed_frames.factors_by_id`."""
+    check_table(table)
     pairs = _pairs(rows, _FACTORS_CALL)
     check_ids([identity for identity, _ in pairs], "the id of row {}", WrongWriteArgument)
     for identity, row in pairs:

@@ -146,8 +146,6 @@ async def test_a_data_frame_is_refused_and_the_suggested_calls_work(feed: Any) -
     for method, given in [("observe_many", table), ("observe_many", table.itertuples()), ("hide", table), ("set_titles", table)]:
         with pytest.raises(BadCommand):
             await getattr(feed, method)(given)
-    with pytest.raises(BadCommand, match="DataFrame"):
-        await feed.set_factors("item", table)
     await feed.observe_many(zip(table["user"], table["item"], strict=True))
     await feed.observe_many(table[["user", "item"]].itertuples(index=False))
     await feed.observe_many(table.set_index("user").itertuples())
