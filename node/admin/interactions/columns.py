@@ -60,6 +60,12 @@ STATES: Final = (
     "activity", "feedback", "verb",
 )  # fmt: skip
 """Names of columns that hold event types only if their words show it."""
+_STATUS: Final = re.compile(r".*(status|statut(?!e|ory)).*(?<!date)(?<!time)(?<!timestamp)(?<!edat)")
+"""Names of columns of statuses, without those that say when a status changed."""
+_PERHAPS_STATUS: Final = re.compile(
+    r"(?!(real)?estate).*(states?|stage|estado|stato|result|outcome)(code|id|name|label|text|desc|description|value)?|stateof.*"
+)
+"""Names that may also mean something else, such as a part of an address."""
 SCOPES: Final = {
     "user": ("tenant", "tenantid", "shop", "shopid", "store", "storeid", "site", "siteid"),
     "item": (
@@ -146,6 +152,17 @@ def named(table: Table, names: Sequence[str]) -> list[int]:
 def matching(table: Table, pattern: str) -> list[int]:
     """Return the positions of the columns whose names, or the last parts of whose paths, match a regular expression."""
     return [place for place, name in enumerate(table.columns) if re.fullmatch(pattern, _plain(name.rpartition(".")[2]))]
+
+
+def of_statuses(table: Table) -> dict[int, bool]:
+    """Return position -> whether the name leaves no doubt, for the columns that may hold statuses. The whole of a path counts,
+    as in `status.code`."""
+    names = [_plain(name) for name in table.columns]
+    return {
+        place: bool(_STATUS.fullmatch(name))
+        for place, name in enumerate(names)
+        if _STATUS.fullmatch(name) or _PERHAPS_STATUS.fullmatch(name)
+    }
 
 
 def order_of(table: Table, event: int) -> int | None:

@@ -438,6 +438,7 @@ class Survey:
         judge.find_label()
         judge.find_event()
         judge.warn_of_nameless_labels()
+        judge.warn_of_statuses()
         judge.warn_of_objections()
         self.warnings += judge.warnings
         self.has_passed_over = judge.has_passed_over

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from node.admin.interactions import columns, events
 from node.admin.interactions.columns import Chosen
+from node.admin.interactions.statuses import StatusColumn
 from node.admin.tables.cells import BadCell
 from node.admin.tables.readers import SAMPLE, Table
 from node.admin.tables.source import UnreadableTable, listed
@@ -332,7 +333,7 @@ class Judge:
         if is_alone and named[0] in columns.named(table, columns.CLEAR_EVENTS) and self._first_values(named[0]):
             self._places["event"] = named[0]  # this spares a pass over the file
             return
-        values = self._values(list(dict.fromkeys(named + by_words + vague + states)))
+        values = self._values(list(dict.fromkeys(named + by_words + vague)))
         weights = {place: set(map(events.event_weight, one.names)) for place, one in values.items()}
         possible = [place for place in named + by_words if len(values[place].names) <= events.MAX_TYPES]
         possible += [at for at in vague if len(values[at].names) <= MAX_STATES and any(map(events.is_action, values[at].names))]
@@ -345,6 +346,8 @@ class Judge:
             raise self._question("event", disagreeing, why)
         if found:
             self._places["event"] = found[0]
+        for place in columns.of_statuses(table):  # see `warn_of_statuses`
+            values.pop(place, None)
         for place, one in values.items():
             is_coded = place in vague and 1 < len(one.names) <= MAX_CODES and all(map(_is_number, one.names))
             is_unknown = is_coded or (place in possible and None in weights[place])
@@ -435,6 +438,27 @@ class Judge:
                 if set(names) in ({"0", "1"}, {"-1", "1"}, {"0"}):
                     flag = self._flag("label", place)
                     self.warnings.append(f"every row is learned as a like; if column {place + 1} has labels, give {flag}")
+
+    def warn_of_statuses(self) -> None:
+        """Show the values of every column of statuses that has no role."""
+        named = columns.of_statuses(self._table)
+        unused = {
+            place: StatusColumn(self._name(place), self._typable_flag("event", place), is_certain=named[place])
+            for place in self._sample_of(self._free(list(named)))
+        }
+        for item, *cells in self._rows([self._places["item"], *unused]) if unused else ():
+            if not events.is_empty(item):
+                for column, cell in zip(unused.values(), cells, strict=True):
+                    column.add(cell)
+        used = self._name(self._places["event"]) if "event" in self._places else None
+        self.warnings += [warning for column in unused.values() if (warning := column.warning(used))]
+
+    def _typable_flag(self, role: str, place: int) -> str:
+        """Like `_flag`, but with the column's number if its name cannot be copied from a terminal, or is not its alone."""
+        name = self._name(place)
+        if name.isprintable() and self._table.columns.count(name) == 1:
+            return self._flag(role, place)
+        return f"--{role} {place + 1}"
 
     def warn_of_objections(self) -> None:
         """Warn of columns such as `returned`."""
