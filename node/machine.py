@@ -171,7 +171,7 @@ class Usage:
 class ReportsUsage(Protocol):
     """Optional addition to `Machine`, for a machine that can become full."""
 
-    def usage(self) -> dict[str, Usage]:
+    def usage_of_limits(self) -> dict[str, Usage]:
         """Return what is limited (`users`, `items` or `bytes`) -> its usage, for the node's status."""
 
 
@@ -192,7 +192,7 @@ class MachineAbilities:
         self.formats: HasFormats | None = offering(machine, "format_of")
         self.surges: WatchesSurges | None = offering(machine, "surge_percent")
         self.fading: FadesVotes | None = offering(machine, "faded_votes")
-        self.usage: ReportsUsage | None = offering(machine, "usage")
+        self.usage: ReportsUsage | None = offering(machine, "usage_of_limits")
 
 
 class ApplyFailed(Exception):

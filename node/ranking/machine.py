@@ -551,7 +551,7 @@ class RankingMachine:
         (`node.machine.FadesVotes`)."""
         return self._vote_count.faded // ONE, self._vote_count.votes // ONE
 
-    def usage(self) -> dict[str, Usage]:
+    def usage_of_limits(self) -> dict[str, Usage]:
         """Return the users, items and bytes with their limits (`node.machine.ReportsUsage`)."""
         state = self._state
         return {
