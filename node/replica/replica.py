@@ -576,6 +576,11 @@ class Replica:
             fields["machine_mistake"] = "; ".join(state.checked.mistakes.values())
         if state.abilities.fading is not None and not state.witness:
             fields["faded_votes"], fields["votes"] = state.abilities.fading.faded_votes()
+        if state.abilities.usage is not None and not state.witness:
+            fields["usage"] = {
+                what: {"used": one.used, "limit": one.limit, "makes_room": one.makes_room, "expired": one.expired}
+                for what, one in state.abilities.usage.usage_of_limits().items()
+            }
         if core.facts:
             fields["facts"] = core.facts
         return fields

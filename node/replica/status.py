@@ -12,6 +12,17 @@ SLOW_SILENT_US: Final = 3_000_000
 """The same if either of the two members is slow. Gaps are to be expected then, and the slow one has an alarm already."""
 MISSED_US: Final = 3_000_000
 """A client's report that it cannot reach a member is valid for this many microseconds. Clients repeat it once a second."""
+LIMIT_NAMES: Final = {"users": "max_users", "items": "max_items", "bytes": "max_state_bytes"}
+"""What is limited -> the name of the setting that limits it."""
+
+
+class UsageFields(TypedDict):
+    """A `node.machine.Usage` as plain data."""
+
+    used: int
+    limit: int
+    makes_room: bool
+    expired: int
 
 
 class OptionalFields(TypedDict, total=False):
@@ -34,6 +45,9 @@ class OptionalFields(TypedDict, total=False):
     votes: int
     faded_votes: int
     """These two are from such a machine as well (`node.machine.FadesVotes`). Nodes before 0.5.0 do not say."""
+    usage: dict[str, UsageFields]
+    """What is limited (a key of `LIMIT_NAMES`) -> its usage, from a machine that can become full (`node.machine.ReportsUsage`).
+    Witnesses and nodes of earlier releases do not say."""
 
 
 class StatusFields(OptionalFields):
@@ -119,3 +133,19 @@ class StatusFields(OptionalFields):
 def is_rejoining(status: Mapping[str, Any]) -> bool:
     """Return whether this is the status of a BFT member that has lost its disk, and does not sign yet."""
     return bool(status.get("facts", {}).get("rejoining"))
+
+
+def known_usage(status: Mapping[str, Any]) -> dict[str, UsageFields]:
+    """Return the field `usage` of a status, without limits that only a later release knows. Empty if the field is missing."""
+    usage = status.get("usage") or {}
+    return {what: one for what in LIMIT_NAMES if (one := usage.get(what)) is not None}
+
+
+def full_ratios(status: Mapping[str, Any]) -> dict[str, float]:
+    """Return the name of a limit -> the share of it that is used. Leaves out the limits at which the machine makes room, because
+    it is normal to reach those."""
+    return {
+        LIMIT_NAMES[what]: usage["used"] / usage["limit"] if usage["limit"] else 1.0
+        for what, usage in known_usage(status).items()
+        if not usage["makes_room"]
+    }

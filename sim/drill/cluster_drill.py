@@ -12,7 +12,7 @@ from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
 from node.io.config.abilities import abilities_of
-from node.io.monitoring.alarms import Alarm, Watch
+from node.io.monitoring.alarms import OF_FAULTS, Alarm, Watch
 from node.replica.distance import advice_text
 from node.replica.status import is_rejoining
 from sim.check.records import StateRecord
@@ -42,7 +42,7 @@ class ClusterDrill(Drill[Cluster]):
     def __init__(self, cluster: Cluster, order: DrillOrder) -> None:
         super().__init__(cluster, order)
         self._ranking_load: RankingLoad | None = None
-        self._alarms = Watch()
+        self._alarms = Watch(OF_FAULTS)
         self._shown_alarms = ShownAlarms()
         self._has_advised = False
         self._statuses: dict[str, dict[str, Any]] = {}

@@ -13,11 +13,22 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from node.io.monitoring.metrics import PREFIX, samples
+from node.replica.status import full_ratios
 
 UP: Final = "up"
 """The metric in which Prometheus records whether a node answers: 1 or 0."""
 SURGE: Final = "ItemsSurge"
-_COMPARE: Final[Mapping[str, Callable[[float, float], bool]]] = {"<": operator.lt, ">": operator.gt}
+NEARLY_FULL: Final = "ModelNearlyFull"
+FULL: Final = "ModelFull"
+_FULL_RATIO: Final = "model_full_ratio"
+_WAYS_OUT: Final = (
+    "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise "
+    "limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), "
+    "remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; this does not help with bytes), "
+    "or let idle ids expire (`ridethrough model configure rules=3 expire=1`). "
+    "See docs/how-to/manage-the-model.md#when-the-model-is-full."
+)
+_COMPARE: Final[Mapping[str, Callable[[float, float], bool]]] = {"<": operator.lt, ">": operator.gt, ">=": operator.ge}
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -28,7 +39,7 @@ class Alarm:
     name: str
     metric: str
     comparison: str
-    """Which values are beyond `bound`: with `<` those below it, with `>` those above it."""
+    """Which values are beyond `bound`: with `<` those below it, with `>` those above it, with `>=` also the bound itself."""
     bound: float
     lasts_ms: int
     urgent: bool
@@ -55,10 +66,20 @@ class Alarm:
         """For an alarm about links, return the members at their other ends. One node cannot tell which end is at fault."""
         return list(status.get(self.members) or ()) if status and self.is_observation else []
 
+    def limits(self, status: Mapping[str, Any]) -> list[str]:
+        """For an alarm about the model's limits, return the names of the limits that raise it."""
+        ratios = full_ratios(status) if self.is_about_limits else {}
+        return [name for name, ratio in ratios.items() if self.holds([ratio])]
+
     def holds(self, values: Sequence[float]) -> bool:
         """Whether any of the metric's values is beyond the bound."""
         compare = _COMPARE[self.comparison]
         return any(compare(value, self.bound) for value in values)
+
+    @property
+    def is_about_limits(self) -> bool:
+        """Whether the alarm says how full the model is. That depends on the data, and not on any fault."""
+        return self.metric == _FULL_RATIO
 
     @property
     def full_metric(self) -> str:
@@ -242,6 +263,28 @@ ALARMS: Final = (
         todo="Free disk space, or give the node a larger disk.",
     ),
     Alarm(
+        name=NEARLY_FULL,
+        metric=_FULL_RATIO,
+        comparison=">=",
+        bound=0.8,
+        lasts_ms=0,
+        urgent=False,
+        means="The model has used 80 % of a limit. At the limit, a batch with one new user or item is refused as a whole.",
+        todo=_WAYS_OUT,
+        is_observation=True,
+    ),
+    Alarm(
+        name=FULL,
+        metric=_FULL_RATIO,
+        comparison=">=",
+        bound=0.99,  # a batch is refused as a whole, so the model may stop growing just below its limit
+        lasts_ms=0,
+        urgent=True,
+        means="The model has used 99 % of a limit or more. A batch whose new users or items do not fit is refused as a whole.",
+        todo=_WAYS_OUT,
+        is_observation=True,
+    ),
+    Alarm(
         name=SURGE,
         metric="model_surge_percent",
         comparison=">",
@@ -263,6 +306,8 @@ ALARMS: Final = (
     ),
 )
 BY_NAME: Final = {alarm.name: alarm for alarm in ALARMS}
+OF_FAULTS: Final = tuple(alarm for alarm in ALARMS if not alarm.is_about_limits)
+"""The alarms that drills watch. A model that fills up would count as a false alarm there, or as the warning of a power cut."""
 
 
 class Watch:

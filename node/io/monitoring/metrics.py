@@ -17,6 +17,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.process_collector import ProcessCollector
 from prometheus_client.registry import Collector
 
+from node.replica.status import full_ratios, known_usage
+
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 
 PREFIX: Final = "ridethrough"
@@ -88,6 +90,8 @@ _COUNTERS: Final = (
     ("votes", "model_votes", "Votes of the interactions applied since the replica started, before the rule against floods"),
     ("faded_votes", "model_faded_votes", "Those of these votes that the rule against floods has taken away"),
 )
+_EXPIRED: Final = {"users": "model_expired_users", "items": "model_expired_items"}
+"""What can expire -> its counter."""
 
 
 class Metrics:
@@ -275,7 +279,7 @@ class _StatusCollector(Collector):
         self.status: dict[str, Any] = {}
 
     def collect(self) -> Iterator[Metric]:
-        counters = {_FAILED, *(name for _, name, _ in _COUNTERS)}
+        counters = {_FAILED, *_EXPIRED.values(), *(name for _, name, _ in _COUNTERS)}
         for name, text, label, values in _computed(self.status) if self.status else ():
             kind = CounterMetricFamily if name in counters else GaugeMetricFamily
             family = kind(f"{PREFIX}_{name}", text, labels=[label] if label else [])
@@ -319,6 +323,18 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
     if role == "leader":
         text = "Newest entry that the leader knows to be durable on each member"
         yield "server_match_index", text, "peer", _by_name(status.get("match_index"))
+    yield from _of_usage(status)
+
+
+def _of_usage(status: Mapping[str, Any]) -> Iterator[_Computed]:
+    """Yields the metrics that compare the model with its limits."""
+    for what, usage in known_usage(status).items():
+        yield f"model_{what}", f"How many {what} the model has", "", {"": float(usage["used"])}
+        yield f"model_max_{what}", f"How many {what} the model may have", "", {"": float(usage["limit"])}
+        if what in _EXPIRED:
+            yield _EXPIRED[what], f"Idle {what} that the model has dropped to make room", "", {"": float(usage["expired"])}
+    if ratios := full_ratios(status):
+        yield "model_full_ratio", "Share that is used of each limit at which the model refuses new data", "limit", ratios
 
 
 def _number(key: str, status: Mapping[str, Any]) -> float | None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from virtual_drills import KV, explained, made, run
 
+from node.io.monitoring import metrics
 from sim.check.verdict import PASSED, exit_code
 from sim.workload.synthetic import synthetic
 
@@ -42,6 +43,14 @@ def test_in_five_quiet_minutes_there_is_no_alarm(tmp_path: Path) -> None:
     assert exit_code(verdict) == PASSED, explained(verdict)
     assert verdict["alarms"]["raised"] == 0
     assert verdict["duration_s"] > 300
+
+
+def test_a_full_model_is_no_alarm_of_a_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(metrics, "full_ratios", lambda status: {"max_users": 1.0})  # a scenario cannot lower the limit
+
+    verdict = run(made(tmp_path, QUIET.format(seconds=5)), tmp_path / "run", stream=synthetic(seed=1, events=5_000))
+
+    assert verdict["alarms"]["raised"] == 0
 
 
 def test_every_cut_raises_an_alarm_and_a_domain_on_battery_raises_one_before_the_cut(tmp_path: Path) -> None:

@@ -16,12 +16,20 @@ from node.io.monitoring.alarms import ALARMS, UP, Alarm, Watch, raised_by
 from node.io.monitoring.metrics import Metrics, samples
 
 SHIPPED = Path(__file__).parents[4] / "docs/monitoring"
+
+
+def usage(**used: int) -> dict[str, Any]:
+    """Return the field `usage` of a model whose three limits are 1,000."""
+    counts = {"users": 0, "items": 0, "bytes": 0, **used}
+    return {what: {"used": count, "limit": 1000, "makes_room": False, "expired": 0} for what, count in counts.items()}
+
+
 CALM: dict[str, Any] = {
     "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1, "slow": [],
     "storage_stalled": False, "tier": "fresh",
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
-    "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6,
+    "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6, "usage": usage(users=799),
     "critical_domains": ["A"], "newly_critical_domains": [],
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
@@ -40,10 +48,14 @@ WRONG: dict[str, dict[str, Any]] = {
     "DiskRolledBack": {"rolled_back_from_index": 9},
     "CommittedEntriesLost": {"conflict_index": 9},
     "DiskNearlyFull": {"disk_scarce": True},
+    "ModelNearlyFull": {"usage": usage(users=800)},
+    "ModelFull": {"usage": usage(users=990)},
     "ItemsSurge": {"surge_percent": 31},
     "CertificateEnds": {"certificates": {"own": 13, "authority": 900}},
 }
 """Name of an alarm -> what must change in `CALM` to raise it."""
+MILDER = {"ModelFull": "ModelNearlyFull"}
+"""Name of an alarm -> the alarm that is always raised with it."""
 
 
 def names(changes: list[tuple[Alarm, bool]]) -> list[tuple[str, bool]]:
@@ -57,7 +69,7 @@ def test_a_calm_node_raises_nothing() -> None:
 
 @pytest.mark.parametrize("alarm", ALARMS, ids=lambda alarm: alarm.name)
 def test_each_alarm_is_raised_when_its_cause_has_lasted_long_enough_and_cleared_when_the_cause_ends(alarm: Alarm) -> None:
-    watch = Watch()
+    watch = Watch([other for other in ALARMS if other.name != MILDER.get(alarm.name)])
     status = None if alarm.metric == UP else {**CALM, **WRONG[alarm.name]}
     lasts = alarm.lasts_ms * 1000
     if lasts:
@@ -94,6 +106,11 @@ def test_a_member_is_not_named_at_once_because_another_has_long_been_slow() -> N
 
 def test_the_state_grows_old_later_if_it_stays_fresh_for_longer() -> None:
     assert not raised_by({"n1": {**CALM, "age_us": 2_000_000, "fresh_us": 3_500_000}})
+
+
+@pytest.mark.parametrize("what", ["users", "items", "bytes"])
+def test_each_limit_of_the_model_raises_the_alarm(what: str) -> None:
+    assert raised_by({"n1": {**CALM, "usage": usage(**{what: 800})}}) == {"ModelNearlyFull": ["n1"]}
 
 
 def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> None:
@@ -153,7 +170,8 @@ def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path)
             for name, found in values.items()
             for place, value in enumerate(found)
         ]
-        expected = [{"eval_time": "2m", "alertname": other.name, "exp_alerts": []} for other in ALARMS if other != alarm]
+        quiet = [other.name for other in ALARMS if other.name not in (alarm.name, MILDER.get(alarm.name))]
+        expected = [{"eval_time": "2m", "alertname": name, "exp_alerts": []} for name in quiet]
         query = {"expr": f'count(ALERTS{{alertstate="firing",alertname="{alarm.name}"}})', "eval_time": "2m"}
         tests.append(
             {

@@ -54,6 +54,11 @@ STATUS: dict[str, Any] = {
     "surge_percent": 0,
     "votes": 900,
     "faded_votes": 40,
+    "usage": {
+        "users": {"used": 900, "limit": 1000, "makes_room": False, "expired": 0},
+        "items": {"used": 50, "limit": 50, "makes_room": True, "expired": 7},
+        "bytes": {"used": 1 << 20, "limit": 4 << 20, "makes_room": False, "expired": 0},
+    },
     "uptime_us": 60_000_000,
     "longest_turn_us": 20_000,
     "connection_bytes": 70_000,
@@ -81,6 +86,33 @@ def test_metrics_of_a_status_have_times_in_seconds_and_flags_as_0_or_1() -> None
     assert value(metrics, "server_match_index", peer="n2") == 118
     assert [value(metrics, "server_role", role=role) for role in ("leader", "follower")] == [1, 0]
     assert value(metrics, "server_digest_agreed_index") is None
+
+
+def test_users_items_and_bytes_are_shown_with_their_limits() -> None:
+    metrics = Metrics(process=False)
+
+    metrics.update(STATUS)
+
+    assert (value(metrics, "model_users"), value(metrics, "model_max_users")) == (900, 1000)
+    assert (value(metrics, "model_items"), value(metrics, "model_max_items")) == (50, 50)
+    assert (value(metrics, "model_bytes"), value(metrics, "model_max_bytes")) == (1 << 20, 4 << 20)
+
+
+def test_expired_ids_are_counted() -> None:
+    metrics = Metrics(process=False)
+
+    metrics.update(STATUS)
+
+    assert (value(metrics, "model_expired_users_total"), value(metrics, "model_expired_items_total")) == (0, 7)
+
+
+def test_only_limits_that_refuse_data_have_a_full_ratio() -> None:
+    metrics = Metrics(process=False)
+
+    metrics.update(STATUS)
+
+    limits = ("max_users", "max_items", "max_state_bytes")
+    assert [value(metrics, "model_full_ratio", limit=limit) for limit in limits] == [0.9, None, 0.25]
 
 
 def test_unknown_values_have_no_metric() -> None:
