@@ -15,10 +15,10 @@ from node.admin.errors import NOT_RUNNING, ClusterError
 from node.io.client.client import Client
 from node.io.config.config import EPOCH
 from node.io.monitoring.alarms import raised_by
-from node.replica.status import StatusFields, is_rejoining
+from node.replica.status import StatusFields, is_rejoining, known_usage
 from sim.local import blocking, operate
 from sim.local.folder.access import Access
-from sim.local.results import JsonResult
+from sim.local.results import JsonResult, ModelUsage
 
 ANSWER_SECONDS: Final = 3.0
 """How long a node on another machine may take to accept a connection and report its status."""
@@ -57,6 +57,7 @@ class DeployedStatus(JsonResult):
     """Whether the nodes that answer are enough for writes: with Raft a leader and a quorum that follows it, with BFT a quorum
     that signs."""
     alarms: dict[str, list[str]]
+    model: ModelUsage | None
 
 
 def status(access: Access) -> DeployedStatus:
@@ -121,6 +122,7 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
         leader=leader,
         has_quorum=has_quorum,
         alarms=raised_by({name: node.status for name, node in nodes.items()}),
+        model=ModelUsage.newest(statuses),
     )
 
 
@@ -139,6 +141,8 @@ def is_readable(status: StatusFields) -> bool:
         texts += [*(status.get("silent") or ()), *(status.get("slow") or ()), *(status.get("missed") or ())]
         if advice := status.get("timing_advice"):
             numbers += [cast(int, status["round_trip_us"]), *advice.values()]
+        for usage in known_usage(status).values():
+            numbers += [usage["used"], usage["limit"], usage["expired"]]
         for piece in facts.get("evidence", ()):
             numbers.append(piece["round"])
             texts += [piece["node"], piece["kind"]]

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from consensus.raft.membership import read_texts
-from node.io.monitoring.alarms import raised_by
-from node.replica.status import StatusFields, is_rejoining
+from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL, raised_by
+from node.replica.status import StatusFields, UsageFields, is_rejoining, known_usage
 from sim.local.process import Exit, ended
 from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
 from sim.local.supervisor.node_processes import Phase
@@ -449,6 +449,27 @@ class LinkFault(JsonResult):
     pairs: list[tuple[str, str]]
 
 
+@dataclass(frozen=True, kw_only=True)
+class ModelUsage(JsonResult):
+    """How much of its limits the ranking model uses."""
+
+    node: str
+    """The node that has reported this."""
+    usage: dict[str, UsageFields]
+    """`users`, `items` and `bytes` -> how many there are, and their limit."""
+    near_limits: list[str]
+    """The names of the limits that raise an alarm, such as `max_users`."""
+
+    @classmethod
+    def newest(cls, statuses: Mapping[str, StatusFields | None]) -> Self | None:
+        """Return the report of the node that has applied the most entries. None if no node with a sound state reports one."""
+        reporting = {name: one for name, one in statuses.items() if one and known_usage(one) and not one["quarantined"]}
+        if not reporting:
+            return None
+        node = max(reporting, key=lambda name: reporting[name]["applied_index"])
+        return cls(node=node, usage=known_usage(reporting[node]), near_limits=BY_NAME[NEARLY_FULL].limits(reporting[node]))
+
+
 @dataclass(frozen=True)
 class ClusterStatus(JsonResult):
     """The result of `status`. Its text has a line for each node."""
@@ -467,11 +488,14 @@ class ClusterStatus(JsonResult):
     """On request: the counts of each link (`sim.local.network.relay.LinkCounts`)."""
     alarms: dict[str, list[str]] = field(default_factory=dict)
     """Name of each alarm whose condition holds now -> the nodes that it is about."""
+    model: ModelUsage | None = None
+    """None with another machine than the ranking model, or if only nodes of earlier releases answer."""
 
     @classmethod
     def read(cls, values: StatusReport) -> Self:
         """Convert the result of `sim.local.operate.status`."""
 
+        statuses = {name: one["status"] for name, one in values["nodes"].items()}
         return cls(
             cluster=values["cluster"],
             machine=values["machine"],
@@ -483,7 +507,8 @@ class ClusterStatus(JsonResult):
             folder=Path(values["folder"]),
             leader=values["leader"],
             links=values.get("links"),
-            alarms=raised_by({name: one["status"] for name, one in values["nodes"].items()}),
+            alarms=raised_by(statuses),
+            model=ModelUsage.newest(statuses),
         )
 
     def as_json(self) -> dict[str, Any]:

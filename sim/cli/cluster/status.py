@@ -10,10 +10,10 @@ from typing import Any
 import click
 
 from node.admin.errors import FAILED, ClusterError
-from node.io.monitoring.alarms import BY_NAME
+from node.io.monitoring.alarms import BY_NAME, FULL, NEARLY_FULL
 from node.io.terminal import echo
 from node.replica.distance import advice_text
-from node.replica.status import is_rejoining
+from node.replica.status import LIMIT_NAMES, UsageFields, is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
@@ -27,7 +27,8 @@ from sim.script.local_cluster import LocalCluster
 @click.option("--links", is_flag=True, help="Also show the traffic and the losses of each link.")
 @common
 def status(links: bool, folder: Path) -> None:
-    """Show the power, role and progress of each node, any partitions and alarms, and whether the nodes' states agree.
+    """Show the power, role and progress of each node, any partitions and alarms, how full the model is, and whether the nodes'
+    states agree.
 
     For a deployed cluster, give --folder the folder that `deploy` has written, or a client's folder. The exit code is then 1
     if too few nodes answer for writes to work, and 3 if none answers."""
@@ -42,7 +43,7 @@ def status(links: bool, folder: Path) -> None:
         echo(json.dumps(result))
     else:
         show(status_table(result))
-        notes = (partitions, unanswered, other_members, tolerance, evidence, alarms, distance, versions)
+        notes = (partitions, unanswered, other_members, tolerance, model, evidence, alarms, distance, versions)
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
         if links:
@@ -73,12 +74,36 @@ def alarms(result: dict[str, Any]) -> list[str]:
     lines = []
     for name, nodes in result["alarms"].items():
         alarm = BY_NAME[name]
+        if name == NEARLY_FULL and nodes == result["alarms"].get(FULL):
+            continue  # it would repeat the same advice
         groups: dict[tuple[str, ...], list[str]] = {}
         for node in nodes:
             groups.setdefault(tuple(alarm.other_ends(statuses.get(node))), []).append(node)
         headline = "; ".join(alarm.headline(group, silent) for silent, group in groups.items())
+        if limits := dict.fromkeys(limit for node in nodes for limit in alarm.limits(statuses.get(node, {}))):
+            headline += f" ({', '.join(limits)})"
         lines.append(f"alarm {headline}: {alarm.means} {alarm.todo}")
     return lines
+
+
+def model(result: dict[str, Any]) -> list[str]:
+    """Return a line with the model's users, items and bytes against their limits, if a node reports them."""
+    found = result["model"]
+    if found is None:
+        return []
+    parts = [_usage(what, usage, LIMIT_NAMES[what] in found["near_limits"]) for what, usage in found["usage"].items()]
+    line = f"model on {found['node']}: {', '.join(parts)}"
+    if any(usage["makes_room"] for usage in found["usage"].values()):
+        line += "; idle ids expire to make room"
+    return [line]
+
+
+def _usage(what: str, usage: UsageFields, is_near: bool) -> str:
+    used, limit = usage["used"], usage["limit"]
+    text = f"{used / (1 << 20):,.1f} of {limit / (1 << 20):,.1f} MiB" if what == "bytes" else f"{used:,} of {limit:,} {what}"
+    if is_near:
+        return f"{text} ({100 * used // max(limit, 1)} % of {LIMIT_NAMES[what]})"
+    return f"{text} ({usage['expired']:,} expired)" if usage["expired"] else text
 
 
 def distance(result: dict[str, Any]) -> list[str]:

@@ -189,11 +189,24 @@ def test_nodes_with_the_same_release_and_build_share_a_line() -> None:
     ]
 
 
+READABLE: Any = {
+    "role": "replica", "term": 1, "commit_index": 1, "applied_index": 1, "age_us": None, "tier": "fresh", "quarantined": None,
+    "digest": None, "digest_index": None, "commands_applied": 0, "queries_answered": 0, "uptime_us": 1, "disk_free_bytes": 1,
+}  # fmt: skip
+USERS = {"used": 1, "limit": 2, "makes_room": False, "expired": 0}
+
+
+@pytest.mark.parametrize("users", [1, {}, USERS | {"used": "1"}, USERS | {"limit": None}, USERS | {"expired": "1"}])
+def test_a_status_with_a_malformed_usage_is_not_readable(users: object) -> None:
+    assert not deployed_status.is_readable(READABLE | {"usage": {"users": users}})
+
+
+def test_a_limit_of_a_later_release_leaves_the_status_readable() -> None:
+    assert deployed_status.is_readable(READABLE | {"usage": {"users": USERS, "shops": "many"}})
+
+
 def test_a_status_with_missing_or_wrong_fields_is_not_readable() -> None:
-    good: Any = {
-        "role": "replica", "term": 1, "commit_index": 1, "applied_index": 1, "age_us": None, "tier": "fresh", "quarantined": None,
-        "digest": None, "digest_index": None, "commands_applied": 0, "queries_answered": 0, "uptime_us": 1, "disk_free_bytes": 1,
-    }  # fmt: skip
+    good = READABLE
     assert deployed_status.is_readable(good)
     for key in good:
         assert not deployed_status.is_readable({name: value for name, value in good.items() if name != key})  # type: ignore[arg-type]
@@ -268,6 +281,7 @@ def test_the_model_is_managed_from_any_folder_of_a_bft_cluster_with_several_oper
     assert (first["imported"], first["warnings"]) == (2, [])
     assert ask(ann, "import", "rows.csv", "--item", "shop")["imported"] == 0
     assert "imported before" in run(tmp_path / "cid", "import", "rows.csv", code=2)
+    assert ask(client, "status")["model"]["usage"]["users"]["used"] == 2
     assert ask(client, "export", "out")["users"] == 2
     assert ask(ann, "load", "out")["items"] == 2
     assert ask(client, "observe", "1:2")["observed"] == 1

@@ -1,4 +1,4 @@
-"""Tests that the tables of a cluster have complete rows in a terminal of any width."""
+"""Tests of what `status` prints: tables with complete rows in a terminal of any width, and the notes below them."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from typing import Any
 import pytest
 
 from node.admin.console import Console
+from node.io.monitoring.alarms import raised_by
 from sim.cli import tables
-from sim.cli.cluster.status import status_table, tolerance, unanswered
+from sim.cli.cluster.status import alarms, model, status_table, tolerance, unanswered
+from sim.local.results import ModelUsage
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:
@@ -91,3 +93,70 @@ def test_the_reason_why_a_node_has_not_answered_names_it_once() -> None:
 def test_columns_without_a_frame_are_two_spaces_apart_if_there_is_room(width: int, row: str) -> None:
     grid = tables.Grid("", ["median", "p99"], [["3.3 ± 0.5", "549 ± 155"]], spare=["p99"], framed=False)
     assert shown(grid, width)[-1] == row
+
+
+# The model's limits
+
+HEALTHY = {"leader": "n1", "tier": "fresh", "quarantined": None, "applied_index": 5}
+
+
+def with_users(users: int, *, makes_room: bool = False, expired: int = 0, **fields: Any) -> dict[str, Any]:
+    """Return the status of a node whose model may have 1,000 users."""
+    usage = {
+        "users": {"used": users, "limit": 1000, "makes_room": makes_room, "expired": expired},
+        "items": {"used": 50, "limit": 200, "makes_room": makes_room, "expired": 0},
+        "bytes": {"used": 3 << 19, "limit": 2 << 30, "makes_room": makes_room, "expired": 0},
+    }
+    return {**HEALTHY, "usage": usage, **fields}
+
+
+def result_of(**statuses: Any) -> dict[str, Any]:
+    found = ModelUsage.newest(statuses)
+    nodes = {name: {"status": one} for name, one in statuses.items()}
+    return {"nodes": nodes, "alarms": raised_by(statuses), "model": found and found.as_json()}
+
+
+def test_one_line_shows_users_items_and_bytes_against_their_limits() -> None:
+    result = result_of(n1=with_users(10), n2=with_users(10))
+
+    assert model(result) == ["model on n1: 10 of 1,000 users, 50 of 200 items, 1.5 of 2,048.0 MiB"]
+
+
+def test_the_line_names_only_the_limit_that_is_near() -> None:
+    [line] = model(result_of(n1=with_users(850)))
+
+    assert "85 % of max_users" in line
+    assert "max_items" not in line
+
+
+def test_a_full_model_that_makes_room_shows_its_expired_ids_and_no_warning() -> None:
+    result = result_of(n1=with_users(1000, makes_room=True, expired=1234))
+
+    [line] = model(result)
+
+    assert "1,234 expired" in line
+    assert (result["model"]["near_limits"], alarms(result)) == ([], [])
+
+
+def test_the_usage_comes_from_the_newest_sound_state() -> None:
+    result = result_of(
+        behind=with_users(1, applied_index=4),
+        newest=with_users(2),
+        diverged=with_users(3, applied_index=6, quarantined="digest differs"),
+        earlier_release={**HEALTHY, "applied_index": 7},
+        down=None,
+    )
+
+    assert result["model"]["node"] == "newest"
+
+
+def test_there_is_no_line_if_no_node_reports_its_usage() -> None:
+    assert model(result_of(n1=HEALTHY, n2=None)) == []
+
+
+@pytest.mark.parametrize(("users", "alarm"), [(800, "ModelNearlyFull"), (1000, "ModelFull")])
+def test_one_alarm_names_the_limit_and_the_ways_out(users: int, alarm: str) -> None:
+    [line] = alarms(result_of(n1=with_users(users), n2=with_users(users)))
+
+    assert line.startswith(f"alarm {alarm} seen by n1, n2 (max_users):")
+    assert all(way in line for way in ("configure max_users=", "limits.revision", "model forget", "model delete", "expire=1"))
