@@ -232,7 +232,7 @@ def learn(
 ) -> None:  # fmt: skip
     """Like `node.ranking.loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC,
     KNOWN_USERS, VOTES and FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither
-    `taught` nor `untrained`. The last three arrays are empty before the rules 3."""
+    `taught` nor `untrained`. The last three arrays may be empty unless the rules 3 have removed items."""
     width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
     # In model 3, a dislike is no repeat of a like, so it can take that back.
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from node.ranking.commands import Kind, decode
 from node.ranking.layout import PAGE_ITEMS
+from node.ranking.settings import ModelSettings
 from node.ranking.state import State
 
 _ORDINARY: Final = frozenset(
@@ -30,6 +31,8 @@ _LISTED_ID: Final = 8
 """Work for entering an id in a list of `node.ranking.lists`, or removing it."""
 _SWEPT_ID: Final = 2
 """With the rules 3, the work of the sweep for each id that a command names (`node.ranking.turnover.ID_WORK`)."""
+_SMALL_MODEL: Final = 640
+"""A model with lower limits than this makes room in so many portions that these take longer than the learning."""
 _VERSION: Final = 256
 """Work for beginning a version, a reset or new settings."""
 _COPIED_A_UNIT: Final = 1024
@@ -39,9 +42,10 @@ _COPIED_A_UNIT: Final = 1024
 def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> int:
     """Return the work of `commands` beyond their length. No command counts for more than `block_bytes`, which gives it an entry
     of its own."""
-    extra = 0
+    extra, expiring = 0, _expiring(state)
     for command in commands:
         if command[:2] in _ORDINARY:
+            extra += expiring and min(expiring * len(command), block_bytes)
             continue
         # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
         with suppress(Exception):
@@ -68,6 +72,14 @@ def _work(fields: list[Any], state: State) -> int:
     if kind == Kind.FORGET:
         return _erasing(len(fields[1]), state) + _pages_of(fields[1], state) // _ERASED_A_UNIT
     return 0
+
+
+def _expiring(state: State) -> int:
+    """Return how many times its length an interaction may cost in addition, because ids expire for it."""
+    settings = state.settings
+    if not isinstance(settings, ModelSettings) or not settings.expire:
+        return 0
+    return 1 + _SMALL_MODEL // min(settings.max_users, settings.max_items)
 
 
 def _sweeping(fields: list[Any], state: State) -> int:

@@ -19,8 +19,8 @@ EXPIRED: Final = {USERS: "expired_users", ITEMS: "expired_items"}
 _OTHER: Final = {USERS: ITEMS, ITEMS: USERS}
 _CATCHING_UP: Final = 256
 """A model that is above a limit, because that was lowered, drops up to this many ids more than it gets."""
-_AHEAD_SHARE: Final = 1024
-_MOST_AHEAD: Final = 64
+_AHEAD_SHARE: Final = 128
+_MOST_AHEAD: Final = 256
 """Dropping some ids takes hardly longer than dropping one. So one id in _AHEAD_SHARE goes early, but no more than these."""
 _PORTION_SHARE: Final = 8
 """New ids come in portions of at most this part of the model. Then the visitors of one command push out each other, and not the
@@ -78,7 +78,7 @@ class Expiry:
         for kind, count in self._excess(need, most_bytes).items():
             if count:
                 ahead = min(state.alive(kind) // _AHEAD_SHARE, _MOST_AHEAD)
-                slots = self._idleness[kind].take_idlest(count + ahead, spared[kind])
+                slots = self._idleness[kind].take_idlest(count + ahead, spared[kind], max(need.new[kind] - count, 0))
                 codes, texts = (state.user_ids, state.user_texts) if kind == USERS else (state.item_ids, state.item_texts)
                 pairs = np.stack([slots, codes[slots]], axis=1).tolist()
                 self._remove[kind]([code if code < FIRST_TEXT else texts[slot] for slot, code in pairs])

@@ -104,7 +104,7 @@ def note_uses(rows: Any, interactions: Any, now: Any, guard: Any, uses: Any, gro
 
 @inlined
 def _next_group(now: Any, ids: Any, sizes: Any, tree: Any) -> Any:
-    """Return the group whose idlest row is the next to go, or 0 if all are empty. `ids`: how many there were at first."""
+    """Return the group whose idlest row is the next to go, or 0 if all are empty."""
     chosen = least_active = at_least_as_active = 0
     for group in range(GROUPS - 1, 0, -1):
         if sizes[group]:
@@ -132,15 +132,16 @@ def _idlest_row(group: Any, uses: Any, groups: Any, tree: Any) -> Any:
     return row
 
 
-@loop("int64(int64[::1], int64[::1], int64, int64[::1], uint8[::1], int64[::1], int64[:, ::1])")
-def take_idlest(taken: Any, spared: Any, now: Any, uses: Any, groups: Any, sizes: Any, tree: Any) -> Any:
+@loop("int64(int64[::1], int64[::1], int64, int64, int64[::1], uint8[::1], int64[::1], int64[:, ::1])")
+def take_idlest(taken: Any, spared: Any, ids: Any, now: Any, uses: Any, groups: Any, sizes: Any, tree: Any) -> Any:
     """Fill `taken` with the rows that are the next to expire, and take them out of the index. Returns how many there were.
-    `spared`: rows of the index that must stay. They must differ."""
-    ids = count = 0
-    for group in range(1, GROUPS):
-        ids += sizes[group]
-    for row in spared:
-        _leave(row, uses, groups, sizes, tree)
+    `spared`: rows that must stay, or -1. This array is overwritten. `ids`: how many ids the full model has."""
+    count = 0
+    for place in range(spared.shape[0]):
+        if spared[place] >= 0 and groups[spared[place]]:
+            _leave(spared[place], uses, groups, sizes, tree)
+        else:
+            spared[place] = -1
     while count < taken.shape[0]:
         group = _next_group(now, ids, sizes, tree)
         if not group:
@@ -149,5 +150,6 @@ def take_idlest(taken: Any, spared: Any, now: Any, uses: Any, groups: Any, sizes
         _leave(np.int64(taken[count]), uses, groups, sizes, tree)
         count += 1
     for row in spared:
-        _enter(row, uses, groups, sizes, tree)
+        if row >= 0:
+            _enter(row, uses, groups, sizes, tree)
     return count

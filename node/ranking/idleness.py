@@ -39,6 +39,7 @@ class Idleness:
     def __init__(self, state: State, kind: str, *, indexed: bool) -> None:
         self._state = state
         self._kind = kind
+        self._now, self._column = _NOW[kind], USES[kind]
         self._guard = state.tables[USERS if kind == USERS else NEIGHBOURS].guard
         self._indexed = indexed
         self._groups: Bytes = np.zeros(0, np.uint8)
@@ -56,7 +57,7 @@ class Idleness:
         return int(self._sizes[1:].sum())
 
     def _arrays(self) -> tuple[Any, ...]:
-        return getattr(self._state, USES[self._kind]), self._groups, self._sizes, self._tree
+        return getattr(self._state, self._column), self._groups, self._sizes, self._tree
 
     def let_expire(self, slots: Int64s, can_expire: bool) -> None:
         """Say whether these rows can expire from now on. A row must be excluded before it is erased."""
@@ -66,13 +67,14 @@ class Idleness:
 
     def note_uses(self, slots: Int64s, *, interactions: bool) -> None:
         """Note that these ids are used, in this order."""
-        extra, key = self._state.extra, _NOW[self._kind]
-        extra[key] = int(compiled.note_uses(slots, int(interactions), extra[key], self._guard, *self._arrays()))
+        extra, key, uses = self._state.extra, self._now, getattr(self._state, self._column)
+        extra[key] = int(
+            compiled.note_uses(slots, interactions, extra[key], self._guard, uses, self._groups, self._sizes, self._tree)
+        )
 
-    def take_idlest(self, count: int, spared: list[int]) -> Int64s:
-        """Return the slots of up to `count` ids that the caller must remove. `spared`: slots that must stay, or -1."""
-        kept = np.unique(np.array(spared, np.int64))
-        kept = kept[kept >= 0]
+    def take_idlest(self, count: int, spared: list[int], growth: int = 0) -> Int64s:
+        """Return the slots of up to `count` ids that the caller must remove. `spared`: slots that must stay, or -1. `growth`: how
+        many more ids there will be when the new ones have come."""
         taken = np.zeros(count, np.int64)
-        now = self._state.extra[_NOW[self._kind]]
-        return taken[: compiled.take_idlest(taken, kept[self._groups[kept] > 0], now, *self._arrays())]
+        now = self._state.extra[self._now]
+        return taken[: compiled.take_idlest(taken, np.array(spared, np.int64), self.expirable + growth, now, *self._arrays())]

@@ -8,11 +8,11 @@ from typing import Final
 import numpy as np
 
 from node.ranking import compiled, layout, regulars, sweep
-from node.ranking.columns import ITEMS, NEIGHBOUR_COLUMNS, USERS
+from node.ranking.columns import ITEMS, LIVING, NEIGHBOUR_COLUMNS, USERS
 from node.ranking.layout import REACH, SLOT, Int64s
 from node.ranking.recent import CLOCK
 from node.ranking.settings import ModelSettings
-from node.ranking.state import State
+from node.ranking.state import NEWEST, State
 from node.ranking.store import Array
 from node.ranking.turnover import Turnover
 
@@ -35,7 +35,7 @@ VOTES, FADED_VOTES = "votes", "faded_votes"
 _MAX_VOTES: Final = 1 << 62
 _ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
 """Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
-_BEFORE_RULES_3: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), np.zeros(0, np.int64))
+_WITHOUT_REMOVALS: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), np.zeros(0, np.int64))
 """Stand-ins for `living`, `living_rows` and `item_births`."""
 
 
@@ -102,18 +102,24 @@ class Learner:
         while start < len(users):
             stop = min(start + regulars.STEP - (recorded + start) % regulars.STEP, len(users))
             rule[layout.PACE] = extra.get(regulars.PACE, 0)
-            self._learn(users[start:stop], items[start:stop], values[start:stop])
-            regulars.note(extra, users[start:stop], items[start:stop], recorded + stop)
-            for key, place in ((VOTES, layout.VOTES), (FADED_VOTES, layout.FADED_VOTES)):
-                extra[key] = min(extra.get(key, 0) + int(rule[place]), _MAX_VOTES)
+            step = (
+                (users, items, values)
+                if stop - start == len(users)
+                else (users[start:stop], items[start:stop], values[start:stop])
+            )
+            votes, faded_votes = self._learn(*step)
+            regulars.note(extra, step[0], step[1], recorded + stop)
+            extra[VOTES] = min(extra.get(VOTES, 0) + votes, _MAX_VOTES)
+            extra[FADED_VOTES] = min(extra.get(FADED_VOTES, 0) + faded_votes, _MAX_VOTES)
             if turnover is not None:
-                turnover.idleness[USERS].note_uses(users[start:stop], interactions=True)
-                turnover.idleness[ITEMS].note_uses(items[start:stop], interactions=True)
+                turnover.idleness[USERS].note_uses(step[0], interactions=True)
+                turnover.idleness[ITEMS].note_uses(step[1], interactions=True)
                 if (recorded + stop) % regulars.STEP == 0:
                     turnover.step()
             start = stop
 
-    def _learn(self, users: Int64s, items: Int64s, values: Int64s) -> None:
+    def _learn(self, users: Int64s, items: Int64s, values: Int64s) -> tuple[int, int]:
+        """Returns the votes of these interactions, and how many of them have faded."""
         state, rule = self._state, self._rule
         common = (
             users, items, values, int(not state.frozen), state.some("users", users), state.items,
@@ -141,16 +147,19 @@ class Learner:
                 state.counters, self._context, self._gradient, self._earlier, state.dislikes, *of_model_3,
                 *self._of_rules_3(),
             )  # fmt: skip
-            state.extra[CLOCK] = int(rule[layout.CLOCK])
-            self._count.votes += int(rule[layout.VOTES])
-            self._count.faded += int(rule[layout.FADED_VOTES])
-            if state.model >= 3:
-                state.extra[_TRAFFIC] = int(rule[layout.TRAFFIC])
-                state.extra[_KNOWN_USERS] = int(rule[layout.KNOWN_USERS])
+        after = rule.tolist()
+        if state.model >= 2:
+            state.extra[CLOCK] = after[layout.CLOCK]
+        if state.model >= 3:
+            state.extra[_TRAFFIC], state.extra[_KNOWN_USERS] = after[layout.TRAFFIC], after[layout.KNOWN_USERS]
+        self._count.votes += after[layout.VOTES]
+        self._count.faded += after[layout.FADED_VOTES]
+        return after[layout.VOTES], after[layout.FADED_VOTES]
 
     def _of_rules_3(self) -> tuple[Array, ...]:
         state = self._state
-        if self._turnover is None:
-            return _BEFORE_RULES_3
+        # Until an item is removed, the list of items has the slots 0, 1, 2, ..., and looking them up would only cost time.
+        if self._turnover is None or state.extra[NEWEST[ITEMS]] == state.tables[LIVING].rows:
+            return _WITHOUT_REMOVALS
         # Histories name removed items only while rows wait. Otherwise the loop need not look.
-        return state.living, state.living_rows, state.item_births if sweep.waiting(state) else _BEFORE_RULES_3[2]
+        return state.living, state.living_rows, state.item_births if sweep.waiting(state) else _WITHOUT_REMOVALS[2]

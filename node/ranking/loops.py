@@ -51,7 +51,7 @@ from node.ranking.store_loops import LOOPS as LOOPS
 from node.ranking.store_loops import inlined as _inlined
 from node.ranking.store_loops import loop as _loop
 from node.ranking.store_loops import part as _part
-from node.ranking.store_loops import touch
+from node.ranking.store_loops import prefetch, touch
 
 
 def _sigmoid_table() -> Int64s:
@@ -81,6 +81,8 @@ INVERSE_ROOT: Final = np.array(
     [0] + [(isqrt((1 << 64) // n) + (1 << 15)) >> 16 for n in range(1, MAX_WINDOW + 1)], dtype=np.int64
 )
 """1 / sqrt(n) in Q16."""
+CACHED_ITEMS: Final = 1 << 14
+"""The factors of about so many items stay in the processor's cache."""
 
 
 @_part
@@ -185,6 +187,9 @@ def descend(
     bias_rate = (rule[BIAS_RATE] * vote) >> 16
     for f in range(factors):
         gradient[f] = 0
+    # In a long list, a sample would wait for memory twice: for its slot, and then for its factors.
+    for sample in range(rule[NEGATIVES] if liked and living.shape[0] and known > CACHED_ITEMS else 0):
+        prefetch(V.ctypes.data, living[(mix(counters[DRAWS] + sample, rule[SEED]) * known) >> 32] * factors, 0)
     for sample in range(rule[NEGATIVES] + 1 if liked else 1):
         target, label = item, ONE if liked else 0
         if sample:

@@ -532,7 +532,8 @@ class RankingMachine:
 
     def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0, together: Sequence[int] = ()) -> bytes | None:
         """Return the result FULL if there is too little room to create these users and items, which must differ, and to store
-        `more` bytes. Else return None. `together`: the slots, or -1, of all ids of a command that needs them at the same time."""
+        `more` bytes. Else return None. `together`: the slots, or -1, of all ids of a command that needs them at the same time.
+        Interactions do not: if ids expire, these can take turns in one row."""
         state, settings = self._state, self._state.settings
         for kind, words, new, bound in (
             (USERS, USERS_DO_NOT_FIT, users, settings.max_users),
@@ -548,6 +549,8 @@ class RankingMachine:
             # Items that expire leave rows that must wait. The last slot stays unused, because it is part of `layout.GONE`.
             if self._turnover and kind == ITEMS and rows - self._turnover.free[kind].count + MAX_ROWS >= RESERVED_ROWS:
                 return encode_result(Status.FULL, f"{len(new)} {words}: all {rows} rows are taken; nothing was changed")
+        if self._expiry and not together:
+            users, items = users[:1], items[:1]
         need = _need(users, items, more)
         return self._too_large(len(users) * state.user_bytes + len(items) * state.item_bytes + need.text_bytes, can_expire=True)
 
@@ -557,7 +560,7 @@ class RankingMachine:
         if self._expiry is None:
             return state.alive(kind) + len(new)
         hidden = sum(item in state.hidden_ids for item in new) if kind == ITEMS else 0
-        if not together:  # interactions can take turns in one row
+        if not together:
             return self._expiry.staying(kind) + hidden + 1
         return self._expiry.staying(kind) + len(new) + sum(kind == USERS or not state.hidden[slot] for slot in {*together} - {-1})
 

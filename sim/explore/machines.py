@@ -15,7 +15,13 @@ from sim.virtual.streams import Streams
 MIXED: Final = "mixed"
 """As the machine of a campaign: `RANKING_SHARE` of the seeds run the ranking machine, and the others the key-value store."""
 RANKING_SHARE: Final = 1 / 3
-RANKING_WEIGHTS: Final = {"ranking/narrow": 3, "ranking/wide": 1, "ranking/from-model-1": 1, "ranking/from-model-2": 1}
+RANKING_WEIGHTS: Final = {
+    "ranking/narrow": 3,
+    "ranking/churn": 3,
+    "ranking/wide": 2,
+    "ranking/from-model-1": 2,
+    "ranking/from-model-2": 2,
+}
 """The variants of the ranking machine (`sim.virtual.stock.shop`), and how often each is drawn."""
 OVERLOAD_SHARE: Final = 0.25
 """Share of Raft's ranking seeds in which a query takes so long that nodes give cheaper answers."""

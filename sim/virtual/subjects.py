@@ -32,6 +32,7 @@ STOCK: Final = {
     "bft": "sim.virtual.stock.bft:BFT",
     "ranking": "sim.virtual.stock.ranking:RANKING",
     "ranking/narrow": "sim.virtual.stock.shop:NARROW",
+    "ranking/churn": "sim.virtual.stock.shop:CHURN",
     "ranking/wide": "sim.virtual.stock.shop:WIDE",
     "ranking/from-model-1": "sim.virtual.stock.shop:FROM_MODEL_1",
     "ranking/from-model-2": "sim.virtual.stock.shop:FROM_MODEL_2",

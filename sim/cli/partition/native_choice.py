@@ -32,7 +32,16 @@ COMMANDS: Final = ("explore", "replay", "shrink")
 SWITCH: Final = "--interpreted"
 STOCK: Final = {
     "--protocol": ("raft", "bft"),
-    "--machine": ("mixed", "kv", "ranking", "ranking/narrow", "ranking/wide", "ranking/from-model-1", "ranking/from-model-2"),
+    "--machine": (
+        "mixed",
+        "kv",
+        "ranking",
+        "ranking/narrow",
+        "ranking/churn",
+        "ranking/wide",
+        "ranking/from-model-1",
+        "ranking/from-model-2",
+    ),
 }
 """Options that may name plugin code, and their built-in values."""
 NOT_COMPILED: Final = ("--oracle", "--theme", "--own", "--plugin", "--plugin-fault", "--mutant", "--engine")

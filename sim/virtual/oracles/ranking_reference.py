@@ -5,9 +5,12 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 import msgpack
+
+from sim.virtual.oracles.ranking_expiry import ExpiryOrder
 
 Id = int | str
 Rows = dict[Id, tuple[bytes, ...]]
@@ -16,7 +19,12 @@ Rows = dict[Id, tuple[bytes, ...]]
 OBSERVE, DELTA, PUBLISH, ROLLBACK, FREEZE, UNFREEZE, UPSERT, IMPORT = range(1, 9)
 CONFIGURE, OBSERVE_SIGNED, IMPORT_SIGNED, HIDE, DELETE, FORGET, SET, RESET = range(9, 17)
 RANK, STATS, IMPORTED, ROWS, SIMILAR = range(1, 6)
-OK, FAILED = 0, 6
+OK, FULL, FAILED = 0, 5, 6
+UNKNOWN_SCORE: Final = -(1 << 62)
+REACH: Final = 8
+"""Two items can become neighbours if a user takes them within so many interactions."""
+LIKE_ITSELF: Final = 1.01 * (1 << 32)
+"""In an answer to SIMILAR, only a neighbour has a higher score than this. Rounding may add a little to a cosine of 1."""
 SEEN: Final = 4
 """In every simulated model, `exclude_seen` covers at least this many of a user's latest interactions."""
 
@@ -26,6 +34,8 @@ VERSIONS: Final = "published versions"
 IMPORTS: Final = "imports"
 CONTENTS: Final = "contents"
 SNAPSHOTS: Final = "snapshots"
+INHERITANCE: Final = "new ids"
+EXPIRY: Final = "expiry"
 """The promises, by the names under which they are counted and reported."""
 
 
@@ -92,6 +102,13 @@ class Reference:
         self.model = 1
         self.rules = 1
         self.max_versions = 4
+        self.expires = False
+        """A run with this setting must begin with the rules 3, with limits below 16. Interactions then make room singly."""
+        self.limits = {"users": 0, "items": 0}
+        self.orders = {"users": ExpiryOrder(), "items": ExpiryOrder()}
+        self.expired = {"users": 0, "items": 0}
+        self.linked: dict[Id, set[Id]] = {}
+        """Item -> those that may be its neighbours."""
         self.users: dict[Id, list[Id | None]] = {}
         """User -> the items of all interactions, the latest last. None stands for a deleted item."""
         self.titles: dict[Id, str] = {}
@@ -127,9 +144,12 @@ class Reference:
         """Follow a decoded command with its result. `live`: for PUBLISH, the live tables just before it."""
         if result[0] == FAILED:
             raise BrokenPromise(CONTENTS, f"a command of kind {command[0]} has failed: {result[1]}")
+        kind = command[0]
+        if result[0] == FULL and self.expires and kind in (OBSERVE, OBSERVE_SIGNED):
+            staying = self.hidden.intersection([*self.titles, *command[2]])
+            self.expect(EXPIRY, "interactions are refused although ids can expire", len(staying) < self.limits["items"], False)
         if result[0] != OK:
             return
-        kind = command[0]
         if kind in (OBSERVE, OBSERVE_SIGNED):
             self._record(*command[1:4])
         elif kind in (IMPORT, IMPORT_SIGNED):
@@ -143,8 +163,8 @@ class Reference:
         elif kind in (FREEZE, UNFREEZE):
             self.frozen = kind == FREEZE
         elif kind == UPSERT:
-            for item, _, title in command[1]:
-                self.titles[item] = self.titles.get(item, "") if title is None else title
+            self._create("items", [item for item, _, _ in command[1]])
+            self.titles |= {item: title for item, _, title in command[1] if title is not None}
         elif kind == CONFIGURE:
             self._configure(command[1], dict(zip(command[2], command[3], strict=True)))
         elif kind == HIDE:
@@ -152,9 +172,9 @@ class Reference:
         elif kind == DELETE:
             self._delete(command[1])
         elif kind == FORGET:
-            self._forget(command[1])
+            self._remove_users(command[1])
         elif kind == SET:
-            self._create(command[1], command[2])
+            self._create("users" if command[1] == "user" else "items", command[2])
 
     def _reset(self, version: str) -> None:
         self.learned = self.learned_at_publish[version]
@@ -173,18 +193,34 @@ class Reference:
             self.rules = settings.get("first_rules", 1)
         self.rules = max(self.rules, settings.get("rules", 1))
         self.max_versions = settings["max_versions"]
+        self.expires = bool(settings.get("expire"))
+        self.limits = {"users": settings["max_users"], "items": settings["max_items"]}
 
-    def _create(self, table: str, ids: list[Id]) -> None:
+    def _create(self, table: str, ids: list[Id], *, is_interaction: bool = False) -> None:
+        """Note a use of some ids, and create those that are new."""
+        existing = self.users if table == "users" else self.titles
+        new = {identity for identity in ids if identity not in existing}
+        if self.expires and new:
+            excess = len(existing) + len(new) - self.limits[table]
+            going = self.orders[table].next_to_go(excess, self.hidden if table == "items" else (), ids, len(new))
+            self.expired[table] += len(going)
+            (self._remove_users if table == "users" else self._remove_items)(going)
         for identity in ids:
-            if table == "user":
+            self.orders[table].use(identity, is_interaction=is_interaction)
+            if table == "users":
                 self.users.setdefault(identity, [])
             else:
                 self.titles.setdefault(identity, "")
 
     def _record(self, users: list[Id], items: list[Id], values: list[int] | None) -> None:
-        self._create("item", items)
         for user, item, value in zip(users, items, values or [1] * len(users), strict=True):
-            history = self.users.setdefault(user, [])
+            self._create("users", [user], is_interaction=True)
+            self._create("items", [item], is_interaction=True)
+            history = self.users[user]
+            for earlier in history[-REACH:]:
+                if earlier is not None:
+                    self.linked.setdefault(item, set()).add(earlier)
+                    self.linked.setdefault(earlier, set()).add(item)
             if value < 0:
                 self.dislikes.setdefault(user, {})[item] = len(history)
             else:
@@ -217,28 +253,38 @@ class Reference:
         self.serving = name
 
     def _hide(self, items: list[Id], hidden: bool) -> None:
+        for item in dict.fromkeys(items):
+            if item in self.titles and (item in self.hidden) != hidden:
+                self.orders["items"].use(item, is_interaction=False)
         if hidden:
             self.hidden.update(item for item in items if item in self.titles or self.model >= 3)
         else:
             self.hidden.difference_update(items)
 
     def _delete(self, items: list[Id]) -> None:
-        gone = {item for item in items if item in self.titles}
         if self.rules < 2:
             self.hidden.difference_update(items)
         if self.model >= 3:
             self.deleted.update(items)
+        self._remove_items([item for item in dict.fromkeys(items) if item in self.titles])
+
+    def _remove_items(self, gone: list[Id]) -> None:
         for item in gone:
             del self.titles[item]
+            self.orders["items"].remove(item)
+            for other in self.linked.pop(item, set()) - {item}:
+                self.linked[other].discard(item)
             for tables in self.versions.values():
                 tables["items"].pop(item, None)
-        for history in self.users.values():
-            history[-SEEN:] = [None if item in gone else item for item in history[-SEEN:]]
+            for history in self.users.values():
+                if item in history:
+                    history[:] = [None if other == item else other for other in history]
 
-    def _forget(self, users: list[Id]) -> None:
+    def _remove_users(self, users: list[Id]) -> None:
         for user in users:
             self.users.pop(user, None)
             self.dislikes.pop(user, None)
+            self.orders["users"].remove(user)
             self.forgotten.add(user)
             for tables in self.versions.values():
                 tables["users"].pop(user, None)
@@ -279,7 +325,9 @@ class Reference:
         self.expect(USERS, "number of users", stats["users"], len(self.users))
         self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
         self.expect(IMPORTS, "number of learned interactions", stats["learned"], self.learned)
-        self.expect(CONTENTS, "rules", stats.get("rules", 1), self.rules)
+        self.expect(CONTENTS, "rules", stats.get("later_rules", stats.get("rules", 1)), self.rules)
+        if self.expires:
+            self.expect(EXPIRY, "expired ids", {table: stats[f"expired_{table}"] for table in self.expired}, self.expired)
         self.expect(VERSIONS, "versions", (stats["serving"], stats["versions"]), (self.serving, list(self.versions)))
         self.expect(LEFT_OUT, "number of hidden ids", stats["hidden"], len(self.hidden))
         found = stats["model"], stats["items"], stats["frozen"]
@@ -294,11 +342,14 @@ class Reference:
             existing = list(published)
             changed = [identity for identity, row in rows_of(answer).items() if published.get(identity) != row]
             self.expect(VERSIONS, f"{table} that are new or have changed in {version}", changed, [])
+        elif self.expires:
+            self.expect(EXPIRY, f"{table} that should have gone", [identity for identity in ids if identity not in existing], [])
         promise = USERS if table == "users" else LEFT_OUT
         self.expect(promise, f"removed {table} in {version}", [identity for identity in ids if identity not in existing], [])
         reached = answer[7] if len(answer) > 7 else len(ids)
         if first == 0 and reached == answer[0]:
-            self.expect(CONTENTS, f"{table} of {version}", ids, existing)
+            in_order = list if self.rules < 3 else partial(sorted, key=repr)  # a new id may take the place of a removed one
+            self.expect(CONTENTS, f"{table} of {version}", in_order(ids), in_order(existing))
         if table == "items":
             self.expect(CONTENTS, "titles", answer[4], [self.titles[item] for item in ids])
         else:
@@ -321,6 +372,23 @@ class Reference:
         may_lack_dislikes = source != "model" and query.user in self.dislikes
         if not (query.exclude_seen or may_lack_dislikes):  # these may leave out more than the reference knows
             self.expect(CONTENTS, "number of different items in a ranking", len(set(items)), min(query.k, len(allowed)))
+        if source == "model" and self.rules >= 3:
+            self._judge_inheritance(query, version, dict(zip(items, scores, strict=True)), allowed)
+
+    def _judge_inheritance(self, query: RankQuery, version: str, scores: dict[Id, int], allowed: set[Id]) -> None:
+        """Judge whether an item has something of its row's former owner."""
+        if version != "live":
+            known = [item for item, score in scores.items() if score > UNKNOWN_SCORE]
+            strangers = [item for item in known if item not in self.versions[version]["items"]]
+            self.expect(INHERITANCE, f"items that are newer than {version}, but have a score in it", strangers, [])
+        if query.similar_to is not None:
+            linked = self.linked.get(query.similar_to, set())
+            strangers = [item for item, score in scores.items() if score > LIKE_ITSELF and item not in linked]
+            self.expect(INHERITANCE, f"neighbours of {query.similar_to} that nobody has taken near it", strangers, [])
+        elif query.exclude_seen and len(scores) < query.k:
+            history = [] if query.user is None else self.users.get(query.user, [])
+            lacking = sorted(allowed.difference(scores, history), key=repr)
+            self.expect(INHERITANCE, f"items that count as seen by {query.user}, who has never taken them", lacking, [])
 
     def _banned(self, query: RankQuery) -> dict[Id | None, str]:
         """Returns item -> why the answer must not have it."""

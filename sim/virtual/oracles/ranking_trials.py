@@ -15,7 +15,7 @@ import msgpack
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.rows import decode_rows
-from sim.virtual.oracles.ranking_reference import OK, BrokenPromise, Id, Reference
+from sim.virtual.oracles.ranking_reference import OK, UNKNOWN_SCORE, BrokenPromise, Id, Reference
 
 FLOODS: Final = "floods"
 RELEARNING: Final = "learning after a reset"
@@ -27,18 +27,22 @@ KEPT_SETTINGS: Final = "settings of versions"
 KEPT_HIDDEN: Final = "hiding and deleting"
 IMPORTS_AGAIN: Final = "imports that are repeated"
 REGULARS: Final = "regulars"
+TURNOVER: Final = "rows that are used again"
+BURST: Final = "a burst of visitors"
 MANY_IMPORTS: Final = "many imports"
 MANY_RESETS: Final = "many resets"
 """The promises, by the names under which they are counted and reported."""
 
 LONG_SHARE: Final = 0.25
-"""Share of the runs after which each of the three long trials is made."""
+"""Share of the runs after which each of the long trials is made."""
 ALLOWANCE: Final = 4
 FLOOD_ITEMS: Final = 80
 REGULAR_ROWS: Final = 160
 """For each of ten regulars. The model needs some hundred interactions to notice them."""
 IMPORTS: Final = 1100
 """More files than models 1 and 2 can count."""
+GENERATIONS: Final = 12
+"""So many times, new items replace the last ones."""
 RESETS: Final = 200
 FRAMES: Final = 120
 """The resets get only so much of Python's stack. So they exhaust it if each copy refers to the one before."""
@@ -73,7 +77,8 @@ class Trials:
         self._names = 0
         present = ModelSettings(**self._stats()["settings"]) if reference.model > 1 else ModelSettings()
         # With this half-life, no vote fades measurably during a trial.
-        self._settings = replace(present, max_items=10_000, max_versions=4, max_seen=100, half_life=1 << 20, allowance=256)
+        self._settings = replace(present, max_versions=4, max_seen=100, half_life=1 << 20, allowance=256)
+        self._settings = replace(self._settings, max_users=10_000, max_items=10_000, expire=0)
 
     def run(self) -> None:
         """Make the short trials, and perhaps long ones."""
@@ -95,6 +100,11 @@ class Trials:
             trials[MANY_IMPORTS] = self._import_many_files
         if self._rng.random() < LONG_SHARE:
             trials[MANY_RESETS] = self._reset_many_times
+        # These two come last, because they switch to the rules 3.
+        if self._rng.random() < LONG_SHARE:
+            trials[TURNOVER] = self._replace_items
+        if self._rng.random() < LONG_SHARE:
+            trials[BURST] = self._survive_visitors
         for self._promise, trial in trials.items():
             try:
                 self._apply(commands.configure(self._settings, model=3), commands.unfreeze())
@@ -270,3 +280,42 @@ class Trials:
         _call_nested(depth, lambda: self._apply(*batch))
         _call_nested(depth, self._machine.digest)
         self._expect(f"an item's factors after {RESETS} resets to the present", self._live("vectors", [item]), before)
+
+    def _replace_items(self) -> None:
+        user, version, kept = self._new(3)
+        items = self._new(64)
+        self._apply(commands.configure(self._settings, rules=3), commands.observe([(user, item) for item in [*items, kept]]))
+        self._apply(commands.publish(version), commands.delete_items(items))
+        asked = [queries.rank(one, 1, [kept], version=version) for one in (user, None)]
+        before, rows = [self._machine.query(query) for query in asked], self._item_rows()
+        for _ in range(GENERATIONS):
+            items = self._new(len(items))
+            self._apply(commands.upsert_items([(item, 1, None) for item in items]))
+            unseen = queries.rank(user, len(items), items, exclude_seen=True, version=commands.LIVE)
+            self._expect(
+                "new items that the user has not seen", len(queries.decode_ranking(self._machine.query(unseen)).items), len(items)
+            )
+            similar = queries.decode_ranking(self._machine.query(queries.similar(kept, 1, items, version=version)))
+            self._expect("the score of a new item in an older version", similar.scores, [UNKNOWN_SCORE])
+            self._apply(commands.delete_items(items))
+        self._expect(
+            "a version's answers change when rows are used again", [self._machine.query(one) for one in asked] != before, False
+        )
+        what = f"rows of items after {GENERATIONS} times {len(items)} have come and gone"
+        self._expect_between(what, self._item_rows(), 0, rows + GENERATIONS // 2 * len(items))
+
+    def _item_rows(self) -> int:
+        return decode_rows(self._machine.query(queries.rows("items", commands.LIVE, details=True))).total
+
+    def _survive_visitors(self) -> None:
+        regulars, items, visitors = self._new(10), self._new(16), commands.MAX_ROWS // 2
+        self._apply(commands.observe([(user, item) for user in regulars for item in items]))
+        room = 2 * self._stats()["users"]
+        self._apply(commands.configure(replace(self._settings, max_users=room, expire=1), rules=3))
+        for _ in range(2 + room // visitors):
+            self._apply(commands.observe([(user, item) for user in self._new(visitors) for item in items[:2]]))
+        self._expect_between("users of a full model", self._stats()["users"], 0.9 * room, room)
+        sources = {
+            queries.decode_ranking(self._machine.query(queries.rank(user, 1, version=commands.LIVE))).source for user in regulars
+        }
+        self._expect("the sources of the regulars' rankings", sources, {queries.MODEL})

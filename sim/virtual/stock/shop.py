@@ -29,7 +29,7 @@ SOURCE_ROWS: Final = 16
 BURST_SHARE: Final = 0.06
 """Share of the choices of a kind of command after which that kind is repeated."""
 _VALUES: Final = (1, 1, 1, 5, 1000, -1)
-_SWITCHES: Final = ((None, None), (None, 2), (2, None), (2, None), (2, None), (3, None), (3, 1), (3, 1))
+_SWITCHES: Final = ((None, None), (None, 2), (2, None), (2, None), (2, None), (3, None), (3, 1), (3, 1), (3, 2), (None, 3))
 """The model and the rules that a CONFIGURE command names."""
 _TABLES: Final = ("user", "item", "history", "bias")
 
@@ -212,17 +212,47 @@ class ShopWorkload:
         )
 
 
-def _subject(settings: ModelSettings, first_command: bytes) -> MachineSubject:
-    workload = partial(ShopWorkload, settings)
+class ChurnWorkload(ShopWorkload):
+    """The shop has far more users and items than the model has room for. So ids expire, and come back to rows that others had."""
+
+    def _user(self) -> Id:
+        """Returns a user. The first ones are regulars."""
+        return USERS[min(below(self._rng, len(USERS)), below(self._rng, len(USERS)))]
+
+    def _item(self) -> Id:
+        return pick(self._rng, ITEMS[:8]) if self._rng.random() < 0.5 else super()._item()
+
+    def _hide(self) -> bytes:
+        """Hidden items stay, so only a few may be hidden at a time."""
+        return commands.hide([self._item()]) if self._rng.random() < 0.6 else commands.unhide(self._items(24))
+
+    def _configure(self) -> bytes:
+        rng = self._rng
+        settings = replace(
+            self._settings,
+            max_users=pick(rng, (5, 8, 11)),
+            max_items=pick(rng, (9, 12, 15)),
+            max_versions=pick(rng, (2, 4)),
+            max_seen=pick(rng, (8, 100)),
+            expire=int(rng.random() < 0.8),
+        )
+        return commands.configure(settings)
+
+
+def _subject(settings: ModelSettings, first_command: bytes, kind: type[ShopWorkload] = ShopWorkload) -> MachineSubject:
+    workload = partial(kind, settings)
     return MachineSubject("ranking", RankingMachine, workload, first_command, oracles=(RankingPromises,), source=source_of)
 
 
 _NARROW: Final = ModelSettings(factors=4, history=4, window=3, neighbours=4, negatives=2)
 _WIDE: Final = ModelSettings(factors=64, neighbours=256, negatives=2)
+_SMALL: Final = replace(_NARROW, max_users=8, max_items=12, expire=1)
 _LIKE_MODEL_1: Final = ModelSettings(neighbours=8, negatives=4)
 
 NARROW: Final = _subject(_NARROW, commands.configure(_NARROW))
 """Histories and lists of neighbours overflow within a run."""
+CHURN: Final = _subject(_SMALL, commands.configure(_SMALL), ChurnWorkload)
+"""The model is full, and idle ids expire."""
 WIDE: Final = _subject(_WIDE, commands.configure(_WIDE))
 """Rows are so long that a column is copied in several portions."""
 FROM_MODEL_2: Final = _subject(_NARROW, commands.configure(_NARROW, model=2))

@@ -36,6 +36,14 @@ ORACLES = {
     "configure-changes-versions": "ranking: settings of versions",
     "delete-unhides": "ranking: items left out",
     "undone-rows-count-as-learned": "ranking: imports",
+    "new-item-counts-as-seen": "ranking: new ids",
+    "new-item-inherits-neighbours": "ranking: new ids",
+    "new-item-is-in-old-versions": "ranking: new ids",
+    "new-id-is-exported-from-old-versions": "ranking: published versions",
+    "rows-are-never-freed": "ranking: rows that are used again",
+    "hidden-item-expires": "ranking: expiry",
+    "use-does-not-renew": "ranking: expiry",
+    "visitors-push-out-regulars": "ranking: a burst of visitors",
 }
 
 
