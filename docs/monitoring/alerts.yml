@@ -155,7 +155,7 @@ groups:
           severity: ticket
         annotations:
           summary: "The model has used 80 % of a limit. At the limit, a batch with one new user or item is refused as a whole. The limit is {{ $labels.limit }}."
-          description: "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; this does not help with bytes), or let idle ids expire (`ridethrough model configure rules=3 expire=1`). See docs/how-to/manage-the-model.md#when-the-model-is-full."
+          description: "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; for bytes, this needs rules=3), or let idle ids expire (`ridethrough model configure rules=3 expire=1`). See docs/how-to/manage-the-model.md#when-the-model-is-full."
       - alert: ModelFull
         expr: "ridethrough_model_full_ratio >= 0.99"
         for: 0ms
@@ -164,7 +164,7 @@ groups:
           severity: page
         annotations:
           summary: "The model has used 99 % of a limit or more. A batch whose new users or items do not fit is refused as a whole. The limit is {{ $labels.limit }}."
-          description: "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; this does not help with bytes), or let idle ids expire (`ridethrough model configure rules=3 expire=1`). See docs/how-to/manage-the-model.md#when-the-model-is-full."
+          description: "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; for bytes, this needs rules=3), or let idle ids expire (`ridethrough model configure rules=3 expire=1`). See docs/how-to/manage-the-model.md#when-the-model-is-full."
       - alert: ItemsSurge
         expr: "ridethrough_model_surge_percent > 30"
         for: 0ms

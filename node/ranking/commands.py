@@ -215,7 +215,7 @@ _OR_EXPIRE: Final = "or let idle ids expire with `ridethrough model configure ru
 _WAYS_OUT: Final = {
     USERS_DO_NOT_FIT: f"Raise the setting max_users, forget users, {_OR_EXPIRE}",
     ITEMS_DO_NOT_FIT: f"Raise the setting max_items, delete items, {_OR_EXPIRE}. Hidden items never expire",
-    STATE_IS_LIMITED: f"Raise limits.max_state_bytes, switch to rules=3 and forget users or delete items, {_OR_EXPIRE}",
+    STATE_IS_LIMITED: f"Raise limits.max_state_bytes, forget users or delete items (with rules=3), {_OR_EXPIRE}",
 }
 
 

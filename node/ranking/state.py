@@ -658,7 +658,7 @@ class State:
             later = np.arange(version.item_count, self.item_count)
         else:
             later = np.flatnonzero(self.item_births[: self.item_count] > version.newest[ITEMS])
-            for name in ("items", "untrained"):
+            for name in ("items", "untrained") if len(later) else ():
                 self._values(name).erase(later)  # or the copy would overwrite them
         self.initialise(later)
 

@@ -38,9 +38,19 @@ def use_every_loop() -> list[bytes]:
         queries.rank(None, 5, [3, 4, 99], session=[20], version="live"), queries.similar(20, 5, version="live"),
     ):  # fmt: skip
         found.append(machine.query(query))
+    found += _use_rows_again()
     with pytest.MonkeyPatch.context() as patch:
         for name, value in (("SKETCHED_ITEMS", 0), ("SPARE_BLOCKS", 0), ("MOST_LISTED", 64)):
             patch.setattr(f"node.ranking.ranker.{name}", value)
         for user, session in ((1, None), (1, None), (1, [20]), (None, [20])):
             found.append(machine.query(queries.rank(user, 1, session=session, version="live")))
     return found
+
+
+def _use_rows_again() -> list[bytes]:
+    machine = RankingMachine()
+    settings = ModelSettings(factors=2, history=2, window=2, neighbours=2, negatives=1, max_users=3, max_items=50, expire=1)
+    machine.apply([commands.configure(settings), commands.observe([(1, item) for item in range(40)]), commands.publish("v")])
+    machine.apply([commands.delete_items(list(range(start, 40, 3))) for start in (0, 1, 0, 1)])
+    machine.apply([commands.rollback("v", reset=True), commands.observe([(user % 5, 50 + user) for user in range(1, 60)])])
+    return [machine.query(queries.rank(4, 9, [0, 2, 60, 100, 999], exclude_seen=True)), machine.digest()]

@@ -24,7 +24,7 @@ _FULL_RATIO: Final = "model_full_ratio"
 _WAYS_OUT: Final = (
     "Raise the limit (`ridethrough model configure max_users=N`, or max_items; for bytes, with Raft only, raise "
     "limits.max_state_bytes and limits.revision in each node's config.toml, and restart the nodes in turn), "
-    "remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; this does not help with bytes), "
+    "remove ids (`ridethrough model forget USER`, `ridethrough model delete ITEM`; for bytes, this needs rules=3), "
     "or let idle ids expire (`ridethrough model configure rules=3 expire=1`). "
     "See docs/how-to/manage-the-model.md#when-the-model-is-full."
 )

@@ -162,7 +162,8 @@ def test_erasing_in_published_versions_takes_no_steps_for_each_row() -> None:
         burst = [commands.delete_items(range(rows)), commands.forget_users(range(rows))]
         return lines_executed(published.apply, burst) - lines_executed(plain.apply, burst)
 
-    assert lines_for_the_versions(256) == lines_for_the_versions(1)
+    # Few rows begin no sweep, whose step takes some lines for each version.
+    assert lines_for_the_versions(256) == lines_for_the_versions(128)
 
 
 def test_the_estimate_grows_with_the_versions_the_lists_of_seen_items_and_the_model() -> None:

@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 from node import cache
 from node.io.server import recovery
 from node.io.server.command import main as node_command
-from node.ranking import blend_loops, compiled, compiler, loops, object_code, sketch_loops, warm
+from node.ranking import compiled, compiler, loops, object_code, warm
 
 
 @pytest.mark.medium
@@ -50,9 +50,9 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
 
 
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
-    lines = [line for module in (blend_loops, sketch_loops) for line in Path(module.__file__).read_text().splitlines()]
+    lines = [line for source in compiler._SOURCES for line in compiler._as_imported(source).decode().splitlines()]
     imported = {line.split()[1] for line in lines if line.startswith("from node")}
-    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {"sketch_loops.py"}
+    assert {f"{name.removeprefix('node.ranking.')}.py" for name in imported} == set(compiler._SOURCES) - {"expiry_loops.py"}
 
 
 @pytest.fixture

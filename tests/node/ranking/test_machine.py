@@ -205,7 +205,7 @@ def test_a_command_that_exceeds_the_limit_of_users_or_items_changes_nothing() ->
     digest = machine.digest()
     result = do(machine, commands.observe([(0, 0), (90, 0), (91, 0)]))[0]
     assert result.status == Status.FULL
-    assert result.text == "2 new users do not fit: 5 of at most 6 exist; nothing was changed"
+    assert result.fields == ("2 new users do not fit: 5 of at most 6 exist; nothing was changed",)
     assert do(machine, commands.upsert_items([(i, None, None) for i in range(100, 108)]))[0].status == Status.FULL
     assert do(machine, commands.observe([(0, i) for i in range(100, 108)]))[0].status == Status.FULL
     assert machine.digest() == digest

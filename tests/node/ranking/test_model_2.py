@@ -143,7 +143,7 @@ def test_limits_can_be_changed_and_removed_rows_do_not_count() -> None:
         (commands.set_factors("item", [1], [[257 * ONE]]), "from -16777216 to 16777216"),
         (commands.set_factors("bias", [1], [[1, 2]]), "a bias is one integer"),
         (commands.rollback("live", reset=True), "reserved"),
-        (msgpack.packb([9, 2, ["factors"], [16], None]), "for each of these names"),
+        (msgpack.packb([9, 2, ["factors"], [16], None]), "a value for each of"),
         (msgpack.packb([9, 4, [], [], None]), "not of model 4"),
     ],
 )
@@ -348,7 +348,7 @@ def test_a_reset_undoes_the_poison_of_many_users_and_the_next_publish_does_not_b
 def test_the_manual_lists_every_setting_with_its_default() -> None:
     page = (Path(__file__).parents[3] / "docs/explanation/ranking.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| `(\w+)` \| ([\d,]+) \| [\d,]+ - ", page, re.MULTILINE)
-    assert {name: int(value.replace(",", "")) for name, value in listed} == {"rules": 2, **ModelSettings().to_table()}
+    assert {name: int(value.replace(",", "")) for name, value in listed} == {"rules": 3, **ModelSettings().to_table()}
 
 
 @pytest.mark.medium

@@ -91,14 +91,15 @@ def test_hiding_more_unused_ids_than_the_limit_is_refused_until_some_are_gone(mo
 
 
 def test_the_latest_deleted_ids_are_remembered_and_no_id_of_a_user(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine_module, "MAX_DELETED_IDS", 3)
-    machine = new()
+    monkeypatch.setattr("node.ranking.state.MAX_DELETED_IDS", 3)
+    machine = RankingMachine()
+    do(machine, commands.configure(rules=2))
     do(machine, commands.observe([("Annabel", item) for item in range(5)]), commands.publish("v"))
     do(machine, commands.forget_users(["Annabel"]), commands.delete_items([0, 1]))
     machine = restored(machine)
     do(machine, commands.delete_items([2, "never used"]), *[commands.delete_items([2])] * 5)
     state = restored(machine)._state
-    assert [state.is_withheld(item) for item in (0, 1, 2, "never used")] == [False, True, True, True]
+    assert state.withheld([0, 1, 2, "never used"]) == [False, True, True, True]
     assert b"Annabel" not in b"".join(machine.snapshot())
 
 

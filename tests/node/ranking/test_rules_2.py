@@ -41,9 +41,11 @@ def restored(machine: RankingMachine) -> RankingMachine:
 @pytest.mark.parametrize(
     ("log", "rules"),
     [
-        ([{}], 2),
+        ([{}], 3),
         ([{"model": 2}, {}], 1),
-        ([{"model": 2}, {"model": 3}], 2),
+        ([{"model": 2}, {"model": 3}], 3),
+        ([{"rules": 2}, {}], 2),
+        ([{"rules": 2}, {"rules": 3}, {"rules": 2}], 3),
         ([{"rules": 1}, {}, {"model": 3}], 1),
         ([{"rules": 1}, {"rules": 2}, {"rules": 1}], 2),
     ],
@@ -55,10 +57,10 @@ def test_the_rules_rise_only_by_name_or_with_the_switch_to_model_3(log: list[dic
 
 
 def test_rules_that_do_not_exist_or_do_not_fit_are_refused() -> None:
-    assert "not to the rules 3" in str(RankingMachine().check(commands.configure(rules=3)))
+    assert "not the rules 4" in str(RankingMachine().check(commands.configure(rules=4)))
     assert decode_result(RankingMachine().apply([commands.configure(model=2, rules=2)])[0]).status == Status.CONFLICT
     of_model_2 = stats(do(RankingMachine(), commands.configure(model=2)))
-    for present, rules, words in ((of_model_2, 2, "give model=3"), (stats(new()), 1, "no way back"), (stats(new()), 3, "1 or 2")):
+    for present, rules, words in ((of_model_2, 2, "give model=3"), (stats(new()), 1, "no way back"), (stats(new()), 4, "2 or 3")):
         with pytest.raises(ValueError, match=words):
             switching.change_command(present, {"rules": rules})
     assert switching.change_command(stats(new()), {"model": 3, "rules": 2}) == b""

@@ -84,7 +84,9 @@ class Model:
         state, (sketch,) = self.machine._state, self.machine._ranker._sketches.values()
         slots = {item: slot for slot, item in enumerate(state.item_ids[: state.item_count].tolist())}
         rows, live = state.user_slots.find(list(range(USERS))), state.live()
-        for user, bounds in enumerate(sketch.bounds(rows, state.ring, state.total, live.users, live, state.settings)):
+        for user, bounds in enumerate(
+            sketch.bounds(rows, state.ring, state.total, live.users, live, state.settings, state.membership(live))
+        ):
             for first in range(0, ITEMS, 700):
                 asked = queries.rank(user, 700, candidates=list(range(first, first + 700)))
                 exact = queries.decode_ranking(self.machine.query(asked))

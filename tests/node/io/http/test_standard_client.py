@@ -196,7 +196,7 @@ async def test_the_program_in_the_documentation_prints_what_the_documentation_sa
     assert len(program.splitlines()) <= 15
     pairs = re.findall(r"(\d+):(\d+)", re.findall(r"model observe (.*)", page)[0])
     interactions = [{"user": int(user), "item": int(item)} for user, item in pairs]
-    settings = {"model": 3, "rules": 2}  # those of `cluster up`
+    settings = {"model": 3, "rules": 3}  # those of `cluster up`
     node = Node(RealCluster(tmp_path, 1, machine="ranking", ranking=settings).load("n1"))
 
     def run() -> str:
