@@ -385,6 +385,8 @@ _FIELDS: Final[dict[int, int]] = {
     Kind.SET: 4,
     Kind.RESET: 2,
 }
+_NAMES: Final[dict[int, str]] = {kind: kind.name for kind in Kind}
+"""Looking up an enum's member would take a tenth of the time of decoding a small command."""
 _OF_MODEL_1: Final = frozenset(range(Kind.OBSERVE, Kind.IMPORT + 1))
 
 
@@ -488,7 +490,7 @@ def _check_set(fields: list[Any]) -> None:
 
 def _check_interactions(fields: list[Any], first: int) -> None:
     """Check the columns `users`, `items` and `values`, which begin at `fields[first]`. Convert ids to their stored form."""
-    name = Kind(fields[0]).name
+    name = _NAMES[fields[0]]
     users, items, values = fields[first:]
     if type(users) is not list or type(items) is not list:
         raise CommandError(f"{name} needs a list of users and a list of items")

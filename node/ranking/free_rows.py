@@ -29,8 +29,6 @@ class FreeRows:
 
     def take(self, births: Int64s, most: int) -> list[int]:
         """Return the first free rows, to which the caller must give owners. With these, the end of the table can become free."""
-        if not self.count:
-            return []
         taken: list[int] = []
         for stretch in np.flatnonzero(self._in_stretch[: (len(births) >> _SHIFT) + 1])[:most].tolist():
             start = stretch << _SHIFT

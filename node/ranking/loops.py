@@ -146,9 +146,9 @@ def context_of(
         context[f] = 0
     length = 0
     width = ring.shape[1]
-    last = total[user] - 1
+    last = (total[user] - 1) % width
     for back in range(min(total[user], window)):
-        entry = ring[user, (last - back) % width]
+        entry = ring[user, last - back]  # a negative index counts from the end
         h = entry & SLOT
         if h != left_out and h < known and not entry & flags and has_item(h, births, newest):
             length += 1
@@ -162,6 +162,13 @@ def context_of(
             value += np.int64(U[user, f])
         context[f] = value
     return length
+
+
+@_inlined
+def _drawn(draw: Any, seed: Any, known: Any, living: Any) -> Any:
+    """Return the slot of the random item with the number `draw`."""
+    row = (mix(draw, seed) * known) >> 32
+    return living[row] if living.shape[0] else row
 
 
 @_part
@@ -187,15 +194,15 @@ def descend(
     bias_rate = (rule[BIAS_RATE] * vote) >> 16
     for f in range(factors):
         gradient[f] = 0
-    # In a long list, a sample would wait for memory twice: for its slot, and then for its factors.
-    for sample in range(rule[NEGATIVES] if liked and living.shape[0] and known > CACHED_ITEMS else 0):
-        prefetch(V.ctypes.data, living[(mix(counters[DRAWS] + sample, rule[SEED]) * known) >> 32] * factors, 0)
+    # With many items, each sample would wait for memory: for its slot, and then for its factors.
+    for sample in range(rule[NEGATIVES] if liked and known > CACHED_ITEMS else 0):
+        target = _drawn(counters[DRAWS] + sample, rule[SEED], known, living)
+        prefetch(V.ctypes.data, target * factors, 0)
+        prefetch(b.ctypes.data, target, 0)
     for sample in range(rule[NEGATIVES] + 1 if liked else 1):
         target, label = item, ONE if liked else 0
         if sample:
-            target = (mix(counters[DRAWS], rule[SEED]) * known) >> 32
-            if living.shape[0]:
-                target = living[target]
+            target = _drawn(counters[DRAWS], rule[SEED], known, living)
             label = 0
             counters[DRAWS] += 1
             if target == item:
@@ -220,8 +227,9 @@ def descend(
     scale = (history_rate * INVERSE_ROOT[length] + 32768) >> 16
     for f in range(factors):
         gradient[f] = (scale * gradient[f] + 8388608) >> 24
+    last = (total[user] - 1) % width
     for back in range(min(total[user], window)):
-        entry = ring[user, (total[user] - 1 - back) % width]
+        entry = ring[user, last - back]
         h = entry & SLOT
         if h != item and not entry & (DISLIKED | UNLEARNED) and has_item(h, births, EVERY_BIRTH):
             touch(item_guard, h)

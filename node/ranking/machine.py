@@ -219,20 +219,27 @@ class RankingMachine:
             full = self._no_room_for_new(new_users, new_items)
             if full:
                 return full
-            portion = self._portion(new_users, new_items)
-            if len(users) > min(portion, until_step):
-                self._collect_in_portions(users, items, values, portion)
+            portion = self._expiry.portion(_need(new_users, new_items), self._most) if self._expiry else None
+            if portion or len(users) > until_step:
+                self._collect_in_portions(users, items, values, portion or MAX_ROWS)
                 return None
-        self._collect_portion(users, items, values, user_slots, item_slots)
+            item_slots = _with_new(items, item_slots, new_items, self._rows.add_items)
+            user_slots = _with_new(users, user_slots, new_users, self._rows.add_users)
+        self._add_to_learner(user_slots, item_slots, values)
         return None
 
     def _collect_in_portions(self, users: list[Id], items: list[Id], values: list[int] | None, portion: int) -> None:
-        state, start = self._state, 0
-        while start < len(users):
-            part = slice(start, start + min(portion, self._complete_steps()))
-            slots = state.user_slots.find(users[part]), state.item_slots.find(items[part])
-            self._collect_portion(users[part], items[part], values and values[part], *slots)
-            start = part.stop
+        """Like `_collect`, if ids must expire or a step of the sweep is due among these interactions."""
+        state, stop = self._state, 0
+        while stop < len(users):
+            start, stop = stop, stop + min(portion, self._complete_steps())
+            some_users, some_items = users[start:stop], items[start:stop]
+            user_slots, item_slots = state.user_slots.find(some_users), state.item_slots.find(some_items)
+            new_users, new_items = _unknown(some_users, user_slots), _unknown(some_items, item_slots)
+            self._make_room(_need(new_users, new_items), user_slots, item_slots)
+            item_slots = _with_new(some_items, item_slots, new_items, self._rows.add_items)
+            user_slots = _with_new(some_users, user_slots, new_users, self._rows.add_users)
+            self._add_to_learner(user_slots, item_slots, values and values[start:stop])
 
     def _complete_steps(self) -> int:
         """To be called before new ids get rows. Returns how many interactions can be collected before it is called again."""
@@ -242,26 +249,13 @@ class RankingMachine:
         # Ask again. A replica that has applied the earlier commands in another turn has done these steps already.
         return until_step if self._turnover.has_work() else MAX_ROWS
 
-    def _portion(self, users: list[Id], items: list[Id]) -> int:
-        """Return for how many interactions at a time room must be made, if a command has these new ids."""
-        portion = self._expiry and self._expiry.portion(_need(users, items), self._most)
-        return portion or MAX_ROWS
-
-    def _collect_portion(
-        self, users: list[Id], items: list[Id], values: list[int] | None, user_slots: list[int], item_slots: list[int]
-    ) -> None:
-        if self._expiry and (-1 in user_slots or -1 in item_slots):
-            self._make_room(_need(_unknown(users, user_slots), _unknown(items, item_slots)), user_slots, item_slots)
-        if -1 in item_slots:
-            item_slots = _with_new(items, item_slots, self._rows.add_items)
-        if -1 in user_slots:
-            user_slots = _with_new(users, user_slots, self._rows.add_users)
+    def _add_to_learner(self, user_slots: list[int], item_slots: list[int], values: list[int] | None) -> None:
         self._learner.users += user_slots
         self._learner.items += item_slots
         self._surge.add(item_slots)
         if values and min(values) < 0:
             self.fallback.has_dislikes = True
-        self._learner.values += values if values is not None else [1] * len(users)
+        self._learner.values += values if values is not None else [1] * len(user_slots)
 
     def _make_room(self, need: Need, user_slots: list[int], item_slots: list[int]) -> None:
         """Let ids expire if that is necessary, but not those with these slots."""
@@ -280,7 +274,7 @@ class RankingMachine:
         if full:
             return full
         self._make_room(_need(users, items, more), *((slots, []) if kind == USERS else ([], slots)))
-        slots = _with_new(ids, slots, self._rows.add_users if kind == USERS else self._rows.add_items)
+        slots = _with_new(ids, slots, new, self._rows.add_users if kind == USERS else self._rows.add_items)
         # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
         state.counters[layout.KNOWN] = state.drawable_items
         if self._turnover:
@@ -551,8 +545,8 @@ class RankingMachine:
                 return encode_result(Status.FULL, f"{len(new)} {words}: all {rows} rows are taken; nothing was changed")
         if self._expiry and not together:
             users, items = users[:1], items[:1]
-        need = _need(users, items, more)
-        return self._too_large(len(users) * state.user_bytes + len(items) * state.item_bytes + need.text_bytes, can_expire=True)
+        more += len(users) * state.user_bytes + len(items) * state.item_bytes + _text_bytes(users + items)
+        return self._too_large(more, can_expire=True)
 
     def _least_needed(self, kind: str, new: list[Id], together: Sequence[int]) -> int:
         """Return how many users or items a command with these new ones needs room for, if all others expire that can."""
@@ -757,19 +751,25 @@ def _known(ids: list[Id], slots: list[int]) -> dict[Id, int]:
 
 def _unknown(ids: list[Id], slots: list[int]) -> list[Id]:
     """Return those of `ids` whose slot is -1, each once."""
+    if -1 not in slots:
+        return []
     return list(dict.fromkeys([identity for identity, slot in zip(ids, slots, strict=True) if slot < 0]))
 
 
 def _need(users: list[Id], items: list[Id], more: int = 0) -> Need:
     """Return the room that these new ids and `more` bytes of titles take."""
-    texts = sum(len(identity.encode()) for identity in users + items if type(identity) is str)
-    return Need({USERS: len(users), ITEMS: len(items)}, texts + more)
+    return Need({USERS: len(users), ITEMS: len(items)}, _text_bytes(users + items) + more)
 
 
-def _with_new(ids: list[Id], slots: list[int], add: Callable[[list[Id]], list[int]]) -> list[int]:
-    """Return `slots` after adding those of `ids` whose slot is -1."""
-    unknown = _unknown(ids, slots)
-    new = dict(zip(unknown, add(unknown), strict=True)) if unknown else {}
+def _text_bytes(ids: list[Id]) -> int:
+    return sum([len(identity.encode()) for identity in ids if type(identity) is str])
+
+
+def _with_new(ids: list[Id], slots: list[int], unknown: list[Id], add: Callable[[list[Id]], list[int]]) -> list[int]:
+    """Return `slots` after adding the `unknown` ones of `ids`."""
+    if not unknown:
+        return slots
+    new = dict(zip(unknown, add(unknown), strict=True))
     return [new[identity] if slot < 0 else slot for identity, slot in zip(ids, slots, strict=True)]
 
 

@@ -320,7 +320,9 @@ class State:
     def size(self) -> int:
         """Return the approximate size of the state in bytes, without the lists of seen items. Unused capacity of the tables does
         not count, so the result is the same on every replica. With the rules 3, vacant rows are such capacity."""
-        users, items = (self.user_count, self.item_count) if self.rules < 3 else (self.alive(USERS), self.alive(ITEMS))
+        users, items = self.tables[USERS].rows, self.tables[ITEMS].rows
+        if self.rules >= 3:
+            users, items = users - self.extra[VACANT[USERS]], items - self.extra[VACANT[ITEMS]]
         rows = users * self.user_bytes + items * self.item_bytes
         return rows + self.size_of_texts() + sum(version.size() for version in self.versions.values())
 
@@ -346,7 +348,8 @@ class State:
             self._copying = [values for values in self._copying if values.source is not None]
         for tables in (self.tables, *[version.tables for version in self.versions.values()]):
             for table in tables.values():
-                table.tidy()
+                if table.has_logs:
+                    table.tidy()
 
     # -------------------------------------------------------------------------------------------------- rows
 

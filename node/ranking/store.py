@@ -223,6 +223,8 @@ class Table:
         """What a compiled loop passes to `touch`."""
         self.capacity = 0
         self._marks: Bytes = np.zeros(0, np.uint8)
+        self.has_logs = False
+        """Whether there are undo logs. A table is asked that before each batch of commands."""
         self._logs: list[tuple[weakref.ref[_Lease], _UndoLog]] = []
         self._log_addresses: Int64s = np.zeros(0, np.int64)
 
@@ -314,10 +316,11 @@ class Table:
 
     def tidy(self) -> None:
         """End the undo logs that nobody reads any more."""
-        if self._logs and any(lease() is None for lease, _ in self._logs):
+        if any(lease() is None for lease, _ in self._logs):
             self._set_logs(self._logs)
 
     def _set_logs(self, logs: list[tuple[weakref.ref[_Lease], _UndoLog]]) -> None:
         self._logs = [(lease, log) for lease, log in logs if lease() is not None]
+        self.has_logs = bool(self._logs)
         self._log_addresses = np.array([log.header.ctypes.data for _, log in self._logs], np.int64)
         self.guard[layout.UNDO_COUNT], self.guard[layout.UNDO_LOGS] = len(self._logs), self._log_addresses.ctypes.data

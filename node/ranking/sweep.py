@@ -56,7 +56,8 @@ def waiting(state: State) -> int:
 
 def is_due(state: State) -> bool:
     """Return whether `step` has something to do."""
-    return bool(state.extra[_PHASE] != _IDLE or WAITING_SHARE * waiting(state) > state.alive(ITEMS))
+    rows = state.extra[_WAITING]
+    return bool(state.extra[_PHASE] != _IDLE or (rows and WAITING_SHARE * rows > state.alive(ITEMS)))
 
 
 def step(state: State, work: int) -> Int64s:

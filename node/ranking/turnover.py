@@ -68,7 +68,7 @@ class Turnover:
 
     def add_users(self, users: Sequence[Id]) -> list[int]:
         """Like `State.add_users`."""
-        slots = self.state.add_users(users, self.free[USERS].take(self._births(USERS), len(users)))
+        slots = self.state.add_users(users, self._take_free(USERS, len(users)))
         rows = np.array(slots, np.int64)
         self._give_births(USERS, rows)
         self.idleness[USERS].let_expire(rows, True)
@@ -77,7 +77,7 @@ class Turnover:
     def add_items(self, items: Sequence[Id]) -> list[int]:
         """Like `State.add_items`."""
         state = self.state
-        slots = state.add_items(items, self.free[ITEMS].take(self._births(ITEMS), len(items)))
+        slots = state.add_items(items, self._take_free(ITEMS, len(items)))
         rows = np.array(slots, np.int64)
         self._give_births(ITEMS, rows)
         if state.item_texts:
@@ -87,6 +87,9 @@ class Turnover:
         if self.expires:
             self.idleness[ITEMS].let_expire(rows[state.hidden[rows] == 0], True)
         return slots
+
+    def _take_free(self, kind: str, most: int) -> list[int]:
+        return self.free[kind].take(self._births(kind), most) if self.free[kind].count else []
 
     def _give_births(self, kind: str, slots: Int64s) -> None:
         extra, newest = self.state.extra, self.state.extra[NEWEST[kind]]
@@ -121,7 +124,7 @@ class Turnover:
 
     def has_work(self) -> bool:
         """Return whether `step` would change something. If not, that stays so until an id is removed."""
-        return sweep.is_due(self.state) or any(self._ends_free(kind) for kind in TABLES_OF)
+        return sweep.is_due(self.state) or self._ends_free(USERS) or self._ends_free(ITEMS)
 
     def _ends_free(self, kind: str) -> bool:
         return bool(self.free[kind].count and self._births(kind)[-1] == FREE)

@@ -41,8 +41,8 @@ def checkout(commit, tmp_path_factory):
 class Mixed(LocalCluster):
     """A cluster whose nodes all begin with the release."""
 
-    def __init__(self, folder, released, model=1, **options):
-        super().__init__(folder / "c", settings={"ranking": {"model": model, "rules": 1}}, **options)
+    def __init__(self, folder, released, model=1, rules=1, **options):
+        super().__init__(folder / "c", settings={"ranking": {"model": model, "rules": rules}}, **options)
         self.programs, self.released = folder, released
         made = self.init()
         create_journals(released, made)
@@ -210,3 +210,28 @@ def test_an_old_node_that_is_added_after_the_switch_gets_nothing_until_it_is_upg
         first, second = rankings(cluster, feed, ["n1", "n2"])
         assert first == second
         assert "diverged" not in cluster.log("n1") + cluster.log("n2")
+
+
+@pytest.mark.slow
+def test_a_cluster_of_0_5_0_keeps_its_rules_until_all_nodes_can_use_rows_again(tmp_path, tmp_path_factory):
+    with Mixed(tmp_path, checkout("2ac7050b", tmp_path_factory), model=3, rules=2, nodes=3) as cluster, cluster.feed() as feed:
+        cluster.upgrade("n1")
+        cluster.upgrade("n2")
+        feed.observe_many([(number % 100, number // 10) for number in range(4000)])
+        feed.publish("v")
+        feed.delete_items(range(100, 400))
+        feed.forget_users(range(10, 100))
+        with pytest.raises(BadCommand, match="every member must run a release"):
+            feed.configure(rules=3)
+        before, size = rankings(cluster, feed, cluster.names), feed.stats()["bytes"]
+
+        cluster.upgrade("n3")
+        once_connected(lambda: feed.configure(rules=3, expire=1, max_users=50))
+        feed.observe_many([(visitor, 1) for visitor in range(1000, 3000)])
+        after = rankings(cluster, feed, cluster.names)
+
+        assert (before, after) == ([before[0]] * 3, [after[0]] * 3)
+        assert (feed.stats()["users"], feed.stats()["bytes"] < size / 2) == (50, True)
+        assert feed.rank(5, 1).source == "model"
+        assert not {"ModelNearlyFull", "ModelFull"} & set(cluster.status().alarms)
+        assert not any("diverged" in cluster.log(name) for name in cluster.names)

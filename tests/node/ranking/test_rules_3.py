@@ -302,6 +302,21 @@ def test_turns_digests_and_restarts_make_no_difference(seed, monkeypatch):
         assert at_once.digest() == digest
 
 
+def test_a_fixed_log_gives_what_it_gave_when_the_rules_3_were_defined():
+    # If the value changes, old logs get another meaning. Then define other rules; do not just replace the value.
+    machine = model(rules=2, **NARROW)
+    machine.limit(1 << 20)
+    for day in range(24):
+        if day == 4:
+            do(machine, commands.configure(ModelSettings(**NARROW, max_users=900, expire=1), rules=3))
+        observe(machine, [(row % 40 if row % 3 else 300 * day + row, f"{day + row % 2}/{row * row % 397}") for row in range(900)])
+        do(machine, commands.hide([f"{day}/1"]), commands.delete_items([f"{day - 1}/{number}" for number in range(100)]))
+        do(machine, commands.publish(f"v{day}") if day % 6 < 5 else commands.rollback(f"v{day - 2}", reset=True))
+
+    assert min(stats(machine)["expired_users"], stats(machine)["expired_items"]) > 100
+    assert machine.digest().hex()[:16] == "GOLD"
+
+
 def test_the_grouping_of_interactions_makes_no_difference_while_rows_are_freed():
     machines, rows = (model(**NARROW), model(**NARROW)), [(row % 50, 300 + row // 20) for row in range(3000)]
     for machine in machines:
