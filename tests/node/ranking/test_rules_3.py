@@ -314,7 +314,7 @@ def test_a_fixed_log_gives_what_it_gave_when_the_rules_3_were_defined():
         do(machine, commands.publish(f"v{day}") if day % 6 < 5 else commands.rollback(f"v{day - 2}", reset=True))
 
     assert min(stats(machine)["expired_users"], stats(machine)["expired_items"]) > 100
-    assert machine.digest().hex()[:16] == "GOLD"
+    assert machine.digest().hex()[:16] == "29da5efa6b4a3b27"
 
 
 def test_the_grouping_of_interactions_makes_no_difference_while_rows_are_freed():
