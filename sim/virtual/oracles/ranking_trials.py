@@ -15,7 +15,7 @@ import msgpack
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.rows import decode_rows
-from sim.virtual.oracles.ranking_reference import OK, UNKNOWN_SCORE, BrokenPromise, Id, Reference
+from sim.virtual.oracles.ranking_reference import LIKE_ITSELF, OK, UNKNOWN_SCORE, BrokenPromise, Id, Reference
 
 FLOODS: Final = "floods"
 RELEARNING: Final = "learning after a reset"
@@ -29,6 +29,7 @@ IMPORTS_AGAIN: Final = "imports that are repeated"
 REGULARS: Final = "regulars"
 TURNOVER: Final = "rows that are used again"
 BURST: Final = "a burst of visitors"
+HIDDEN_STAYS: Final = "hidden items in a full model"
 MANY_IMPORTS: Final = "many imports"
 MANY_RESETS: Final = "many resets"
 """The promises, by the names under which they are counted and reported."""
@@ -100,11 +101,12 @@ class Trials:
             trials[MANY_IMPORTS] = self._import_many_files
         if self._rng.random() < LONG_SHARE:
             trials[MANY_RESETS] = self._reset_many_times
-        # These two come last, because they switch to the rules 3.
+        # These come last, because they switch to the rules 3.
         if self._rng.random() < LONG_SHARE:
             trials[TURNOVER] = self._replace_items
         if self._rng.random() < LONG_SHARE:
             trials[BURST] = self._survive_visitors
+            trials[HIDDEN_STAYS] = self._keep_hidden
         for self._promise, trial in trials.items():
             try:
                 self._apply(commands.configure(self._settings, model=3), commands.unfreeze())
@@ -297,6 +299,8 @@ class Trials:
             )
             similar = queries.decode_ranking(self._machine.query(queries.similar(kept, 1, items, version=version)))
             self._expect("the score of a new item in an older version", similar.scores, [UNKNOWN_SCORE])
+            similar = queries.decode_ranking(self._machine.query(queries.similar(kept, 1, items, version=commands.LIVE)))
+            self._expect("a new item is a neighbour", similar.scores[0] > LIKE_ITSELF, False)
             self._apply(commands.delete_items(items))
         self._expect(
             "a version's answers change when rows are used again", [self._machine.query(one) for one in asked] != before, False
@@ -319,3 +323,13 @@ class Trials:
             queries.decode_ranking(self._machine.query(queries.rank(user, 1, version=commands.LIVE))).source for user in regulars
         }
         self._expect("the sources of the regulars' rankings", sources, {queries.MODEL})
+
+    def _keep_hidden(self) -> None:
+        (hidden,) = self._new(1)
+        room = self._stats()["hidden"] + 16
+        self._apply(commands.configure(replace(self._settings, max_items=room, expire=1), rules=3))
+        self._apply(commands.upsert_item(hidden, title="Seasonal"), commands.hide([hidden]))
+        self._apply(*[commands.upsert_items([(item, None, None) for item in self._new(8)]) for _ in range(2 + room // 8)])
+        self._expect(
+            "the title of a hidden item after a full model has replaced its items", self._machine.title(hidden), "Seasonal"
+        )

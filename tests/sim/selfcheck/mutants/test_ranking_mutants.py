@@ -37,11 +37,11 @@ ORACLES = {
     "delete-unhides": "ranking: items left out",
     "undone-rows-count-as-learned": "ranking: imports",
     "new-item-counts-as-seen": "ranking: new ids",
-    "new-item-inherits-neighbours": "ranking: new ids",
+    "new-item-inherits-neighbours": "ranking: rows that are used again",
     "new-item-is-in-old-versions": "ranking: new ids",
     "new-id-is-exported-from-old-versions": "ranking: published versions",
     "rows-are-never-freed": "ranking: rows that are used again",
-    "hidden-item-expires": "ranking: expiry",
+    "hidden-item-expires": "ranking: hidden items in a full model",
     "use-does-not-renew": "ranking: expiry",
     "visitors-push-out-regulars": "ranking: a burst of visitors",
 }

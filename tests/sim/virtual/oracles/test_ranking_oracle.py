@@ -87,7 +87,7 @@ def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_o
 @pytest.mark.parametrize("variant", RANKING_WEIGHTS)
 def test_the_machine_keeps_every_promise(monkeypatch: pytest.MonkeyPatch, variant: str) -> None:
     monkeypatch.setattr(trials, "LONG_SHARE", float(variant == "ranking/narrow"))
-    assert len(+judged(variant)) == {"ranking/narrow": 21, "ranking/churn": 17}.get(variant, 16)
+    assert len(+judged(variant)) == {"ranking/narrow": 22, "ranking/churn": 17}.get(variant, 16)
 
 
 def _nothing(*arguments: Any) -> None:
