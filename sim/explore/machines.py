@@ -23,6 +23,8 @@ RANKING_WEIGHTS: Final = {
     "ranking/from-model-2": 2,
 }
 """The variants of the ranking machine (`sim.virtual.stock.shop`), and how often each is drawn."""
+LEAST_STATE_BYTES: Final = 40_000
+"""`ranking/churn` never reaches this limit. Its oracle does not count bytes, so it could not say which ids expire for them."""
 OVERLOAD_SHARE: Final = 0.25
 """Share of Raft's ranking seeds in which a query takes so long that nodes give cheaper answers."""
 RANKING_BATCH: Final = 3
@@ -64,12 +66,14 @@ def with_machine(plan: Plan) -> Plan:
     is_ranking = rng.random() < RANKING_SHARE
     if plan.machine == MIXED and not is_ranking:
         return replace(plan, machine="kv")
+    if plan.machine == "ranking/churn" and plan.settings.get("max_state_bytes", LEAST_STATE_BYTES) < LEAST_STATE_BYTES:
+        return replace(plan, settings={**plan.settings, "max_state_bytes": LEAST_STATE_BYTES})
     if plan.machine not in (MIXED, "ranking"):
         return plan
     (machine,) = rng.choices(list(RANKING_WEIGHTS), list(RANKING_WEIGHTS.values()))
     settings = dict(plan.settings)
     # The small limit of the key-value store would hold hardly any rows.
-    settings["max_state_bytes"] = rng.choice((40_000, 1 << 30, 1 << 30, 1 << 30))
+    settings["max_state_bytes"] = rng.choice((LEAST_STATE_BYTES, 1 << 30, 1 << 30, 1 << 30))
     settings["digest_parts"] = rng.choice((1, 2, 8))
     if rng.random() < QUICK_DIGESTS_SHARE:
         settings["digest"] = 50_000

@@ -142,3 +142,12 @@ def test_linearizable_queries_that_wait_for_a_slow_model_may_fill_its_line() -> 
     assert (plan.settings["model"] > 0, plan.settings["queries_in_queue"]) == (True, 2)
     result = observed(plan).run()
     assert result.outcome == "ok", result.text
+
+
+@pytest.mark.medium
+def test_no_id_expires_for_the_small_limit_on_bytes_that_a_seed_has_for_the_key_value_store() -> None:
+    assert draw(105, Options(machine="kv")).settings["max_state_bytes"] == 6000
+
+    result = observed(draw(105, Options(machine="ranking/churn"))).run()
+
+    assert result.outcome == "ok", result.text
