@@ -236,7 +236,8 @@ class RankingMachine:
             some_users, some_items = users[start:stop], items[start:stop]
             user_slots, item_slots = state.user_slots.find(some_users), state.item_slots.find(some_items)
             new_users, new_items = _unknown(some_users, user_slots), _unknown(some_items, item_slots)
-            self._make_room(_need(new_users, new_items), user_slots, item_slots)
+            if new_users or new_items:
+                self._make_room(_need(new_users, new_items), user_slots, item_slots)
             item_slots = _with_new(some_items, item_slots, new_items, self._rows.add_items)
             user_slots = _with_new(some_users, user_slots, new_users, self._rows.add_users)
             self._add_to_learner(user_slots, item_slots, values and values[start:stop])

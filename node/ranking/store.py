@@ -9,7 +9,8 @@
   chain is cut at `MAX_DEPTH`. That is the one case in which a column is copied at once (`Table.freeze_as_sources`).
 
 Some of the model's steps still take longer the more items there are: a ranking of all items, the first ranking after a publish,
-the first update after a reset, a publish or reset that cuts such a chain, freeing a version, and the switch to a later model."""
+the first update after a reset, a publish or reset that cuts such a chain, freeing a version, and the switch to a later model,
+to later rules or to `expire`."""
 
 from __future__ import annotations
 

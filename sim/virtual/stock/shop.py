@@ -85,7 +85,7 @@ class ShopWorkload:
         rng = self._rng
         if self._sizes in ("huge", "empty"):
             count = commands.MAX_ROWS if self._sizes == "huge" else 1
-            return commands.observe([(self._user(), self._item()) for _ in range(count)])
+            return commands.observe(self._interactions(count))
         if self._repeats:
             self._repeats -= 1
         elif rng.random() < BURST_SHARE:
@@ -94,6 +94,9 @@ class ShopWorkload:
         else:
             self._kind = pick(rng, self._kinds)
         return self._kind()
+
+    def _interactions(self, count: int) -> list[tuple[Id, Id]]:
+        return [(self._user(), self._item()) for _ in range(count)]
 
     def _observe(self) -> bytes:
         rng = self._rng
@@ -221,6 +224,10 @@ class ChurnWorkload(ShopWorkload):
 
     def _item(self) -> Id:
         return pick(self._rng, ITEMS[:8]) if self._rng.random() < 0.5 else super()._item()
+
+    def _interactions(self, count: int) -> list[tuple[Id, Id]]:
+        """A long command repeats one interaction. If each of 256 made an id expire, a run would take a minute."""
+        return super()._interactions(1) * count
 
     def _hide(self) -> bytes:
         """Hidden items stay, so only a few may be hidden at a time."""
