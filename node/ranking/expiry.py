@@ -4,14 +4,13 @@ The constants here are part of the meaning of old logs, and must never change.""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-import numpy as np
-
 from node.ranking.columns import ITEMS, TABLES_OF, USERS
 from node.ranking.ids import FIRST_TEXT, Id
+from node.ranking.layout import SLOT
 from node.ranking.turnover import Turnover
 
 EXPIRED: Final = {USERS: "expired_users", ITEMS: "expired_items"}
@@ -42,13 +41,11 @@ class Need:
 
 
 class Expiry:
-    """Makes room in the state of `turnover`. It must be replaced when the settings change. `remove`: for users and for items, a
-    function that removes some."""
+    """Makes room in the state of `turnover`. It must be replaced when the settings change."""
 
-    def __init__(self, turnover: Turnover, remove: Mapping[str, Callable[[list[Id]], None]]) -> None:
+    def __init__(self, turnover: Turnover) -> None:
         state = self._state = turnover.state
         self._idleness = turnover.idleness
-        self._remove = remove
         self._limits = {USERS: state.settings.max_users, ITEMS: state.settings.max_items}
         self._live_bytes = {USERS: state.user_bytes, ITEMS: state.item_bytes}
         self._version_bytes = state.live().bytes_of_rows()
@@ -62,27 +59,29 @@ class Expiry:
         return self._state.alive(kind) - self._idleness[kind].expirable
 
     def portion(self, need: Need, most_bytes: int) -> int | None:
-        """Return for how many interactions at a time `make_room` must be called, or None if there is room for all."""
+        """Return for how many interactions at a time room must be made, or None if there is room for all."""
         kinds = [kind for kind, count in self._excess(need, most_bytes).items() if count]
         if not kinds:
             return None
         return max(min(self._idleness[kind].expirable for kind in kinds) // _PORTION_SHARE, 1)
 
     def is_short(self, need: Need, most_bytes: int) -> bool:
-        """Return whether `make_room` would drop something."""
+        """Return whether `choose` would name some ids."""
         return any(self._excess(need, most_bytes).values())
 
-    def make_room(self, need: Need, most_bytes: int, spared: Mapping[str, list[int]]) -> None:
-        """Drop the idlest ids. All collected interactions must have been learned. `spared`: the slots that the command uses."""
+    def choose(self, need: Need, most_bytes: int, spared: Mapping[str, list[int]]) -> dict[str, list[Id]]:
+        """Return the users and the items that expire, which the caller must remove. All collected interactions must have been
+        learned. `spared`: the slots that the command uses."""
         state = self._state
+        going: dict[str, list[Id]] = {USERS: [], ITEMS: []}
         for kind, count in self._excess(need, most_bytes).items():
             if count:
                 ahead = min(state.alive(kind) // _AHEAD_SHARE, _MOST_AHEAD)
                 slots = self._idleness[kind].take_idlest(count + ahead, spared[kind], max(need.new[kind] - count, 0))
                 codes, texts = (state.user_ids, state.user_texts) if kind == USERS else (state.item_ids, state.item_texts)
-                pairs = np.stack([slots, codes[slots]], axis=1).tolist()
-                self._remove[kind]([code if code < FIRST_TEXT else texts[slot] for slot, code in pairs])
+                going[kind] = [code if code < FIRST_TEXT else texts[code & SLOT] for code in codes[slots].tolist()]
                 state.extra[EXPIRED[kind]] = state.extra.get(EXPIRED[kind], 0) + len(slots)
+        return going
 
     def _excess(self, need: Need, most_bytes: int) -> dict[str, int]:
         """Return how many users and items must go."""

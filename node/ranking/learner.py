@@ -102,18 +102,14 @@ class Learner:
         while start < len(users):
             stop = min(start + regulars.STEP - (recorded + start) % regulars.STEP, len(users))
             rule[layout.PACE] = extra.get(regulars.PACE, 0)
-            step = (
-                (users, items, values)
-                if stop - start == len(users)
-                else (users[start:stop], items[start:stop], values[start:stop])
-            )
-            votes, faded_votes = self._learn(*step)
-            regulars.note(extra, step[0], step[1], recorded + stop)
+            some_users, some_items = users[start:stop], items[start:stop]
+            votes, faded_votes = self._learn(some_users, some_items, values[start:stop])
+            regulars.note(extra, some_users, some_items, recorded + stop)
             extra[VOTES] = min(extra.get(VOTES, 0) + votes, _MAX_VOTES)
             extra[FADED_VOTES] = min(extra.get(FADED_VOTES, 0) + faded_votes, _MAX_VOTES)
             if turnover is not None:
-                turnover.idleness[USERS].note_uses(step[0], interactions=True)
-                turnover.idleness[ITEMS].note_uses(step[1], interactions=True)
+                turnover.idleness[USERS].note_uses(some_users, interactions=True)
+                turnover.idleness[ITEMS].note_uses(some_items, interactions=True)
                 if (recorded + stop) % regulars.STEP == 0:
                     turnover.step()
             start = stop

@@ -15,20 +15,17 @@ import numpy as np
 
 from node.machine import QueryError, Usage, apply_each
 from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching, turnover
+from node.ranking.admission import Admission, unknown
 from node.ranking.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.commands import (
     FIRST_RULES_KEY,
     FORMAT,
-    ITEMS_DO_NOT_FIT,
     LIVE,
     MAX_IMPORTS,
-    MAX_ROWS,
     RULES_KEY,
     SERVING,
-    STATE_IS_LIMITED,
     TOO_MANY_IMPORTS,
     UNKNOWN_KIND,
-    USERS_DO_NOT_FIT,
     CommandError,
     Kind,
     Status,
@@ -38,7 +35,7 @@ from node.ranking.commands import (
     encode_result,
     show,
 )
-from node.ranking.expiry import EXPIRED, Expiry, Need
+from node.ranking.expiry import EXPIRED
 from node.ranking.fallback import Fallback
 from node.ranking.ids import Id
 from node.ranking.layout import LEARNED, LIMIT, ONE, RECORDED
@@ -57,9 +54,8 @@ from node.ranking.queries import (
 from node.ranking.rows import encode_rows
 from node.ranking.settings import FIXED, RankingSettings
 from node.ranking.state import VACANT, Image, State
-from node.ranking.store import RESERVED_ROWS
 from node.ranking.surge import Surge
-from node.ranking.turnover import ID_WORK, Turnover
+from node.ranking.turnover import Turnover
 from node.ranking.versions import Version
 
 _ROW_BYTES: Final = 8
@@ -70,8 +66,6 @@ because a deletion must never fail. This limit is part of the log's meaning."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
 
-_MOSTLY_HIDDEN: Final = 0.8
-"""If this share of `max_items` is hidden, the operator is warned although other items expire."""
 
 _CONFIGURE: Final = int(Kind.CONFIGURE)
 _INTERACTIONS: Final = frozenset({Kind.OBSERVE, Kind.IMPORT, Kind.OBSERVE_SIGNED, Kind.IMPORT_SIGNED})
@@ -95,7 +89,6 @@ class RankingMachine:
         compiled.load()  # now, because no turn of a node may wait for the compiler
         self.settings = settings if settings is not None else RankingSettings()
         """The settings of model 1. Those of model 2 are part of the state."""
-        self._most = 1 << 62  # maximum bytes of the state
         self._surge = Surge()
         self._vote_count = VoteCount()
         self._use(State(self.settings))
@@ -123,14 +116,10 @@ class RankingMachine:
         self._state = state
         self._turnover = turnover.of(state, present)
         """None before the rules 3."""
-        self._rows = self._turnover or state
-        """What creates and removes users and items."""
-        self._expiry = None
-        if self._turnover and self._turnover.expires:
-            self._expiry = Expiry(self._turnover, {USERS: self._remove_users, ITEMS: self._remove_items})
         self._learner = Learner(state, self._vote_count, self._turnover)
         self._ranker = ranker.Ranker(state, self.settings.static)
         self.fallback = Fallback(state, self._popular)
+        self._admission = Admission(state, self._turnover, self._learner, self.fallback, self._surge)
 
     # ---------------------------------------------------------------------------------------------- commands
 
@@ -174,12 +163,11 @@ class RankingMachine:
 
     def limit(self, most: int) -> None:
         """Limit the state to about `most` bytes (`node.machine.LargeMachine`)."""
-        self._most = most
         self._state.limit(most)
 
     def _observe(self, fields: list[Any]) -> bytes:
         _, users, items, values = fields
-        full = self._collect(users, items, values)
+        full = self._admission.collect(users, items, values)
         if full:
             return full
         state = self._state
@@ -191,7 +179,7 @@ class RankingMachine:
         reached = self._state.imported(source)
         if first != reached:  # these rows are recorded already, or earlier ones are missing
             return encode_result(Status.OK, 0, reached)
-        full = self._no_room_for_source(source) or self._collect(users, items, values)
+        full = self._no_room_for_source(source) or self._admission.collect(users, items, values)
         if full:
             return full
         self._state.count_import(source, reached + len(users))
@@ -201,91 +189,14 @@ class RankingMachine:
         """Return the result FULL if the state cannot count the rows of a source. Else return None."""
         state = self._state
         if state.model > 2:
-            return None if source in state.import_counts else self._too_large(import_counts.SOURCE_BYTES, can_expire=True)
+            return (
+                None if source in state.import_counts else self._admission.too_large(import_counts.SOURCE_BYTES, can_expire=True)
+            )
         if source in state.imports:
             return None
         if len(state.imports) >= MAX_IMPORTS:
             return TOO_MANY_IMPORTS
-        return self._too_large(len(source.encode()))
-
-    def _collect(self, users: list[Id], items: list[Id], values: list[int] | None) -> bytes | None:
-        """Add interactions to those that the learner will record. Create unknown users and items. If there is no room for them,
-        return the result FULL and change nothing; else return None."""
-        state = self._state
-        user_slots, item_slots = state.user_slots.find(users), state.item_slots.find(items)
-        if -1 in user_slots or -1 in item_slots:
-            new_users, new_items = _unknown(users, user_slots), _unknown(items, item_slots)
-            until_step = self._complete_steps()
-            full = self._no_room_for_new(new_users, new_items)
-            if full:
-                return full
-            portion = self._expiry.portion(_need(new_users, new_items), self._most) if self._expiry else None
-            if portion or len(users) > until_step:
-                self._collect_in_portions(users, items, values, portion or MAX_ROWS)
-                return None
-            item_slots = _with_new(items, item_slots, new_items, self._rows.add_items)
-            user_slots = _with_new(users, user_slots, new_users, self._rows.add_users)
-        self._add_to_learner(user_slots, item_slots, values)
-        return None
-
-    def _collect_in_portions(self, users: list[Id], items: list[Id], values: list[int] | None, portion: int) -> None:
-        """Like `_collect`, if ids must expire or a step of the sweep is due among these interactions."""
-        state, stop = self._state, 0
-        while stop < len(users):
-            start, stop = stop, stop + min(portion, self._complete_steps())
-            some_users, some_items = users[start:stop], items[start:stop]
-            user_slots, item_slots = state.user_slots.find(some_users), state.item_slots.find(some_items)
-            new_users, new_items = _unknown(some_users, user_slots), _unknown(some_items, item_slots)
-            if new_users or new_items:
-                self._make_room(_need(new_users, new_items), user_slots, item_slots)
-            item_slots = _with_new(some_items, item_slots, new_items, self._rows.add_items)
-            user_slots = _with_new(some_users, user_slots, new_users, self._rows.add_users)
-            self._add_to_learner(user_slots, item_slots, values and values[start:stop])
-
-    def _complete_steps(self) -> int:
-        """To be called before new ids get rows. Returns how many interactions can be collected before it is called again."""
-        if self._turnover is None or not self._turnover.has_work():
-            return MAX_ROWS
-        until_step = self._learner.complete_steps()
-        # Ask again. A replica that has applied the earlier commands in another turn has done these steps already.
-        return until_step if self._turnover.has_work() else MAX_ROWS
-
-    def _add_to_learner(self, user_slots: list[int], item_slots: list[int], values: list[int] | None) -> None:
-        self._learner.users += user_slots
-        self._learner.items += item_slots
-        self._surge.add(item_slots)
-        if values and min(values) < 0:
-            self.fallback.has_dislikes = True
-        self._learner.values += values if values is not None else [1] * len(user_slots)
-
-    def _make_room(self, need: Need, user_slots: list[int], item_slots: list[int]) -> None:
-        """Let ids expire if that is necessary, but not those with these slots."""
-        if self._expiry and self._expiry.is_short(need, self._most):
-            self._learner.flush()
-            self._expiry.make_room(need, self._most, {USERS: user_slots, ITEMS: item_slots})
-
-    def _slots_to_write(self, kind: str, ids: list[Id], more: int = 0) -> tuple[list[int], int] | bytes:
-        """Return the slots of some users or items, and how many of them are new. Return the result FULL if there is no room for
-        these, and for `more` bytes."""
-        state = self._state
-        slots = (state.user_slots if kind == USERS else state.item_slots).find(ids)
-        new = _unknown(ids, slots)
-        users, items = (new, []) if kind == USERS else ([], new)
-        full = self._no_room_for_new(users, items, more, together=slots)
-        if full:
-            return full
-        self._make_room(_need(users, items, more), *((slots, []) if kind == USERS else ([], slots)))
-        slots = _with_new(ids, slots, new, self._rows.add_users if kind == USERS else self._rows.add_items)
-        # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
-        state.counters[layout.KNOWN] = state.drawable_items
-        if self._turnover:
-            self._turnover.idleness[kind].note_uses(np.array(slots, np.int64), interactions=False)
-        self._sweep_for(ids)
-        return slots, len(new)
-
-    def _sweep_for(self, ids: list[Id]) -> None:
-        if self._turnover:
-            self._turnover.step(ID_WORK * len(ids))
+        return self._admission.too_large(len(source.encode()))
 
     def _delta(self, fields: list[Any]) -> bytes:
         _, table, rows, deltas = fields
@@ -306,7 +217,7 @@ class RankingMachine:
 
     def _set(self, fields: list[Any]) -> bytes:
         _, table, rows, values, add = fields
-        found = self._too_wide(rows, values) or self._slots_to_write(USERS if table == Table.USER else ITEMS, rows)
+        found = self._too_wide(rows, values) or self._admission.slots_to_write(USERS if table == Table.USER else ITEMS, rows)
         if isinstance(found, bytes):
             return found
         slots, new = found
@@ -344,7 +255,7 @@ class RankingMachine:
             return conflict
         if version in self._state.versions:
             return encode_result(Status.EXISTS, f"version {version!r} exists and never changes; choose a new name")
-        full = self._too_large(self._state.publishing_takes())
+        full = self._admission.too_large(self._state.publishing_takes())
         if full:
             return full
         dropped = self._state.publish(version)
@@ -393,7 +304,7 @@ class RankingMachine:
         rows = fields[1]
         titles = {item: title for item, _, title in rows if title is not None}
         longer = sum(len(title.encode()) - len((self.title(item) or "").encode()) for item, title in titles.items())
-        found = self._slots_to_write(ITEMS, [row[0] for row in rows], longer)
+        found = self._admission.slots_to_write(ITEMS, [row[0] for row in rows], longer)
         if isinstance(found, bytes):
             return found
         slots, new = found
@@ -430,7 +341,7 @@ class RankingMachine:
             return encode_result(Status.CONFLICT, f"expire needs the rules 3, not the rules {rules}; nothing was changed")
         # The few bytes that the rules 3 add to each row are never refused, because these rules are a way out of a full model.
         user_bytes, item_bytes = bytes_of_rows(settings, new_model, earlier_rules)
-        full = self._too_large(
+        full = self._admission.too_large(
             state.user_count * (user_bytes - state.user_bytes) + state.item_count * (item_bytes - state.item_bytes)
         )
         if full:
@@ -455,7 +366,7 @@ class RankingMachine:
         slots = state.item_slots.find(items)
         unused = []
         if state.model > 2:
-            unused = [item for item in _unknown(items, slots) if (item in state.hidden_ids) != bool(wanted)]
+            unused = [item for item in unknown(items, slots) if (item in state.hidden_ids) != bool(wanted)]
         full = self._no_room_to_hide(unused) if wanted else None
         if full:
             return full
@@ -488,13 +399,13 @@ class RankingMachine:
                 f"{held} of at most {MAX_HIDDEN_IDS} ids are hidden {advice} some, or"
                 " make items of them by giving them titles; nothing was changed",
             )
-        return self._too_large(lists.bytes_of(unused))
+        return self._admission.too_large(lists.bytes_of(unused))
 
     def _delete(self, fields: list[Any]) -> bytes:
         state, items = self._state, list(dict.fromkeys(fields[1]))
         known = _known(items, state.item_slots.find(items))
         hidden = [item for item, slot in known.items() if state.hidden[slot] == layout.HIDDEN]
-        self._remove_items(list(known))
+        self._admission.remove_items(list(known))
         if state.model > 2:
             # A job that sends the same deletions again and again must not push other ids out.
             remembered = zip(items, state.were_deleted(items), strict=True)
@@ -508,66 +419,15 @@ class RankingMachine:
                 if item in state.hidden_ids:
                     state.hidden_ids.remove(item)
                     state.extra[_HIDDEN] -= 1
-        self._sweep_for(items)
+        self._admission.sweep_for(items)
         return encode_result(Status.OK, len(known), len(items) - len(known))
-
-    def _remove_items(self, items: list[Id]) -> None:
-        self.fallback.items_are_withdrawn()
-        self._surge.forget(self._rows.remove_items(items).tolist())
 
     def _forget(self, fields: list[Any]) -> bytes:
         state, users = self._state, list(dict.fromkeys(fields[1]))
         known = _known(users, state.user_slots.find(users))
-        self._remove_users(list(known))
-        self._sweep_for(users)
+        self._admission.remove_users(list(known))
+        self._admission.sweep_for(users)
         return encode_result(Status.OK, len(known), len(users) - len(known))
-
-    def _remove_users(self, users: list[Id]) -> None:
-        self._rows.remove_users(users)
-
-    def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0, together: Sequence[int] = ()) -> bytes | None:
-        """Return the result FULL if there is too little room to create these users and items, which must differ, and to store
-        `more` bytes. Else return None. `together`: the slots, or -1, of all ids of a command that needs them at the same time.
-        Interactions do not: if ids expire, these can take turns in one row."""
-        state, settings = self._state, self._state.settings
-        for kind, words, new, bound in (
-            (USERS, USERS_DO_NOT_FIT, users, settings.max_users),
-            (ITEMS, ITEMS_DO_NOT_FIT, items, settings.max_items),
-        ):
-            if not new:
-                continue
-            held, rows = state.alive(kind), state.tables[kind].rows
-            if held + len(new) > bound and self._least_needed(kind, new, together) > bound:
-                return encode_result(Status.FULL, f"{len(new)} {words}: {held} of at most {bound} exist; nothing was changed")
-            if self._turnover is None and rows + len(new) > RESERVED_ROWS:
-                return encode_result(Status.FULL, f"{rows} {kind} were created, counting removed ones; no more are possible")
-            # Items that expire leave rows that must wait. The last slot stays unused, because it is part of `layout.GONE`.
-            if self._turnover and kind == ITEMS and rows - self._turnover.free[kind].count + MAX_ROWS >= RESERVED_ROWS:
-                return encode_result(Status.FULL, f"{len(new)} {words}: all {rows} rows are taken; nothing was changed")
-        if self._expiry and not together:
-            users, items = users[:1], items[:1]
-        more += len(users) * state.user_bytes + len(items) * state.item_bytes + _text_bytes(users + items)
-        return self._too_large(more, can_expire=True)
-
-    def _least_needed(self, kind: str, new: list[Id], together: Sequence[int]) -> int:
-        """Return how many users or items a command with these new ones needs room for, if all others expire that can."""
-        state = self._state
-        if self._expiry is None:
-            return state.alive(kind) + len(new)
-        hidden = sum(item in state.hidden_ids for item in new) if kind == ITEMS else 0
-        if not together:
-            return self._expiry.staying(kind) + hidden + 1
-        return self._expiry.staying(kind) + len(new) + sum(kind == USERS or not state.hidden[slot] for slot in {*together} - {-1})
-
-    def _too_large(self, more: int, *, can_expire: bool = False) -> bytes | None:
-        """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None. `can_expire`: whether
-        ids make room for these bytes if the setting `expire` is on."""
-        size = self._state.size()
-        if more <= 0 or size + more <= self._most:
-            return None
-        if can_expire and self._expiry and self._expiry.can_free_bytes(more):
-            return None
-        return encode_result(Status.FULL, f"{STATE_IS_LIMITED} {self._most} bytes and takes {size}; nothing was changed")
 
     # ----------------------------------------------------------------------------------------------- queries
 
@@ -637,15 +497,7 @@ class RankingMachine:
 
     def usage_of_limits(self) -> dict[str, Usage]:
         """Return the users, items and bytes with their limits (`node.machine.ReportsUsage`)."""
-        state, makes_room = self._state, self._expiry is not None
-        usage = {
-            kind: Usage(used=state.alive(kind), limit=limit, makes_room=makes_room, expired=state.extra.get(EXPIRED[kind], 0))
-            for kind, limit in ((USERS, state.settings.max_users), (ITEMS, state.settings.max_items))
-        }
-        if self._expiry and self._expiry.staying(ITEMS) >= _MOSTLY_HIDDEN * state.settings.max_items:
-            # Hidden items do not expire, so they can fill the model after all.
-            usage[ITEMS] = replace(usage[ITEMS], makes_room=False)
-        return usage | {"bytes": Usage(used=state.size(), limit=self._most, makes_room=makes_room)}
+        return self._admission.usage()
 
     def title(self, item: Id) -> str | None:
         """Return the title of an item, or None if the item is unknown."""
@@ -741,37 +593,13 @@ class RankingMachine:
         return partial(self._install, state, turnover.of(state))
 
     def _install(self, state: State, prepared: Turnover | None) -> None:
-        state.limit(self._most)
+        state.limit(self._state.most_bytes)
         self._use(state, prepared)
 
 
 def _known(ids: list[Id], slots: list[int]) -> dict[Id, int]:
     """Return id -> slot for those of `ids` whose slot is not -1."""
     return {identity: slot for identity, slot in zip(ids, slots, strict=True) if slot >= 0}
-
-
-def _unknown(ids: list[Id], slots: list[int]) -> list[Id]:
-    """Return those of `ids` whose slot is -1, each once."""
-    if -1 not in slots:
-        return []
-    return list(dict.fromkeys([identity for identity, slot in zip(ids, slots, strict=True) if slot < 0]))
-
-
-def _need(users: list[Id], items: list[Id], more: int = 0) -> Need:
-    """Return the room that these new ids and `more` bytes of titles take."""
-    return Need({USERS: len(users), ITEMS: len(items)}, _text_bytes(users + items) + more)
-
-
-def _text_bytes(ids: list[Id]) -> int:
-    return sum([len(identity.encode()) for identity in ids if type(identity) is str])
-
-
-def _with_new(ids: list[Id], slots: list[int], unknown: list[Id], add: Callable[[list[Id]], list[int]]) -> list[int]:
-    """Return `slots` after adding the `unknown` ones of `ids`."""
-    if not unknown:
-        return slots
-    new = dict(zip(unknown, add(unknown), strict=True))
-    return [new[identity] if slot < 0 else slot for identity, slot in zip(ids, slots, strict=True)]
 
 
 def _failed(error: str) -> bytes:

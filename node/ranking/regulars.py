@@ -50,7 +50,9 @@ def forget(extra: dict[str, Any], users: Int64s) -> None:
     """Remove the interactions of the users with these slots."""
     if LATEST in extra and len(users):
         rows = np.frombuffer(extra[LATEST], _ROW)
-        extra[LATEST] = rows[~np.isin(rows >> _SLOT_BITS, users)].tobytes()
+        owners = rows >> _SLOT_BITS
+        # A small model that is full drops one user at a time, for which `isin` is slow.
+        extra[LATEST] = rows[owners != users[0] if len(users) == 1 else ~np.isin(owners, users)].tobytes()
 
 
 def drop_items(extra: dict[str, Any], hidden: Bytes) -> None:

@@ -333,7 +333,8 @@ class State:
         return texts + lists + self.tables[DELETIONS].rows * deletions.KEY_BYTES
 
     def limit(self, most: int) -> None:
-        """Tell the lists of seen items that the size of the state is limited to `most` bytes."""
+        """Note that the size of the state is limited to `most` bytes. That also limits the lists of seen items."""
+        self.most_bytes = most
         self.pool[layout.MAX_PAGE] = min(most // PAGES_SHARE // (4 + 4 * PAGE_ITEMS), (1 << 31) - 2)
 
     def publishing_takes(self) -> int:

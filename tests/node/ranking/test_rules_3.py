@@ -278,7 +278,7 @@ def churn(rng: Random, settings: ModelSettings, count: int) -> list[bytes]:
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.medium) for seed in range(1, 4))])
 def test_turns_digests_and_restarts_make_no_difference(seed, monkeypatch):
     # Sweeps then take many steps, and most ids are in the index.
-    monkeypatch.setattr("node.ranking.machine.ID_WORK", 16)
+    monkeypatch.setattr("node.ranking.admission.ID_WORK", 16)
     monkeypatch.setattr(turnover.Turnover.step, "__defaults__", (2000,))
     monkeypatch.setattr(slots, "IN_DICTIONARY", 8)
     rng = Random(seed)
