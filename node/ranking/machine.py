@@ -189,9 +189,8 @@ class RankingMachine:
         """Return the result FULL if the state cannot count the rows of a source. Else return None."""
         state = self._state
         if state.model > 2:
-            return (
-                None if source in state.import_counts else self._admission.too_large(import_counts.SOURCE_BYTES, can_expire=True)
-            )
+            more = 0 if source in state.import_counts else import_counts.SOURCE_BYTES
+            return self._admission.too_large(more, can_expire=True)
         if source in state.imports:
             return None
         if len(state.imports) >= MAX_IMPORTS:
