@@ -200,7 +200,7 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
     table: dict[str, Any] = msgpack.unpackb(answer)
     if LATER_RULES_KEY in table:
         table[RULES_KEY] = table.pop(LATER_RULES_KEY)
-    if table.get("model", 1) > 1:
+    if table.get("model", 1) > 1 and "settings" in table:
         table["settings"].setdefault(EXPIRE_KEY, 0)
     return table
 
