@@ -69,7 +69,7 @@ class Idleness:
         """Note that these ids are used, in this order."""
         extra, key, uses = self._state.extra, self._now, getattr(self._state, self._column)
         extra[key] = int(
-            compiled.note_uses(slots, interactions, extra[key], self._guard, uses, self._groups, self._sizes, self._tree)
+            compiled.note_uses(slots, int(interactions), extra[key], self._guard, uses, self._groups, self._sizes, self._tree)
         )
 
     def take_idlest(self, count: int, spared: list[int], growth: int = 0) -> Int64s:
