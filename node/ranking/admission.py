@@ -213,4 +213,4 @@ def _with_new(ids: list[Id], slots: list[int], new_ids: list[Id], add: Callable[
     if not new_ids:
         return slots
     new = dict(zip(new_ids, add(new_ids), strict=True))
-    return [new[identity] if slot < 0 else slot for identity, slot in zip(ids, slots, strict=True)]
+    return list(map(new.get, ids, slots))

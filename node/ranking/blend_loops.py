@@ -53,10 +53,11 @@ from node.ranking.layout import (
     UNLEARNED,
     UNTRAINED_SCORE,
     VOTES,
+    WINDOW,
 )
 from node.ranking.loops import LOOPS as LOOPS
 from node.ranking.loops import context_of, descend, has_item
-from node.ranking.store_loops import DOT_WIDTH, dot, inlined, loop, part, prefetch, push, touch
+from node.ranking.store_loops import DOT_WIDTH, dot, inlined, loop, part, prefetch, prefetch_start, push, touch
 
 MAX_REPEATS: Final = 8
 """After this many interactions of a user with an item, further ones have no vote."""
@@ -79,7 +80,31 @@ _AMOUNT: Final = (1 << 32) - 1
 # ---------------------------------------------------------------------------------------------------------- learning
 
 
-@part
+@inlined
+def _prefetch_row(row: Any, neighbours: Any, strengths: Any) -> None:
+    """Begin to load an item's neighbours, so that several rows come from memory at the same time. The row need not exist."""
+    width = neighbours.shape[1]
+    for column in range(0, width, 16):  # a cache line has 16
+        prefetch(neighbours.ctypes.data, np.int64(row) * width + column, 0)
+        prefetch(strengths.ctypes.data, np.int64(row) * width + column, 0)
+
+
+@inlined
+def _prefetch_history(
+    user: Any, window: Any, P: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any
+) -> None:
+    """Begin to load what the user's next interaction reads of the latest items."""
+    last = (total[user] - 1) % ring.shape[1]
+    for back in range(min(total[user], max(window, REACH), ring.shape[1])):
+        other = np.int64(ring[user, last - back] & SLOT)
+        prefetch_start(P, other)
+        if back < REACH:
+            prefetch_start(hidden, other)
+            prefetch_start(sums, other)
+            _prefetch_row(other, neighbours, strengths)
+
+
+@inlined
 def _count(table: Any, row: Any, length: Any, entry: Any, mask: Any) -> Any:
     """Return how many of the first `length` entries of a row equal `entry` in the bits of `mask`."""
     found, wanted = np.int32(0), np.int32(entry)
@@ -88,7 +113,7 @@ def _count(table: Any, row: Any, length: Any, entry: Any, mask: Any) -> Any:
     return np.int64(found)
 
 
-@part
+@inlined
 def _repeats(user: Any, entry: Any, mask: Any, ring: Any, total: Any, seen_last: Any, seen_count: Any, pages: Any) -> Any:
     """Return how many remembered entries of the user equal `entry` in the bits of `mask`, up to MAX_REPEATS."""
     found = _count(ring, user, min(total[user], ring.shape[1]), entry, mask)
@@ -122,7 +147,7 @@ def _mark_unlearned(
                 number += direction * (-int(pages[page, column]) if pages[page, column] < 0 else 1)
 
 
-@part
+@inlined
 def _charge_load(user: Any, stamps: Any, rule: Any) -> Any:
     """Add an interaction to a user's load in model 3, and return the part of it that counts, in Q16.
 
@@ -144,7 +169,7 @@ def _charge_load(user: Any, stamps: Any, rule: Any) -> Any:
     return counted
 
 
-@part
+@inlined
 def _vote(value: Any, repeats: Any, rule: Any) -> Any:
     """Return how much an interaction counts before the user's load is considered, in Q16.
 
@@ -190,7 +215,7 @@ def _link(row: Any, item: Any, strength: Any, neighbours: Any, strengths: Any, s
             strengths[row, place] >>= 1
 
 
-@part
+@inlined
 def _link_history(
     user: Any, item: Any, vote: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, guard: Any,
     earlier: Any,
@@ -238,6 +263,27 @@ def learn(
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
     for event in range(users.shape[0]):
         user, item, value = users[event], items[event], values[event]
+        # Most rows of a large model are in no cache. Those of a user come first, because they name the rows of the history.
+        if event + 2 < users.shape[0]:
+            soon = users[event + 2]
+            for column in range(0, width, 16):
+                prefetch(ring.ctypes.data, soon * width + column, 0)
+            prefetch_start(total, soon)
+            prefetch_start(U, soon)
+            prefetch_start(stamps, soon)
+            prefetch_start(taught, soon)
+            prefetch_start(seen_last, soon)
+            prefetch_start(seen_count, soon)
+        if event + 1 < users.shape[0]:
+            soon = items[event + 1]
+            prefetch_start(V, soon)
+            prefetch_start(b, soon)
+            prefetch_start(recent, soon)
+            prefetch_start(popularity, soon)
+            prefetch_start(untrained, soon)
+            prefetch_start(sums, soon)
+            _prefetch_row(soon, neighbours, strengths)
+            _prefetch_history(users[event + 1], rule[WINDOW], P, ring, total, hidden, neighbours, strengths, sums)
         counters[KNOWN] = max(counters[KNOWN], (np.int64(living_rows[item]) if living_rows.shape[0] else item) + 1)
         touch(user_guard, user)
         touch(item_guard, item)
@@ -309,15 +355,6 @@ def _enter(slots: Any, places: Any, on: Any) -> None:
 def _place(slot: Any, every: Any, places: Any) -> Any:
     """Return the place of an item in `scores`, or -1."""
     return np.int64(slot) if every else np.int64(places[slot]) - 1
-
-
-@inlined
-def _prefetch_row(row: Any, neighbours: Any, strengths: Any) -> None:
-    """Begin to load an item's neighbours, so that several rows come from memory at the same time. The row need not exist."""
-    width = neighbours.shape[1]
-    for column in range(0, width, 16):  # a cache line has 16
-        prefetch(neighbours.ctypes.data, np.int64(row) * width + column, 0)
-        prefetch(strengths.ctypes.data, np.int64(row) * width + column, 0)
 
 
 @inlined

@@ -51,7 +51,7 @@ from node.ranking.store_loops import LOOPS as LOOPS
 from node.ranking.store_loops import inlined as _inlined
 from node.ranking.store_loops import loop as _loop
 from node.ranking.store_loops import part as _part
-from node.ranking.store_loops import prefetch, touch
+from node.ranking.store_loops import prefetch_start, touch
 
 
 def _sigmoid_table() -> Int64s:
@@ -194,16 +194,16 @@ def descend(
     bias_rate = (rule[BIAS_RATE] * vote) >> 16
     for f in range(factors):
         gradient[f] = 0
-    # With many items, each sample would wait for memory: for its slot, and then for its factors.
-    for sample in range(rule[NEGATIVES] if liked and known > CACHED_ITEMS else 0):
-        target = _drawn(counters[DRAWS] + sample, rule[SEED], known, living)
-        prefetch(V.ctypes.data, target * factors, 0)
-        prefetch(b.ctypes.data, target, 0)
     for sample in range(rule[NEGATIVES] + 1 if liked else 1):
         target, label = item, ONE if liked else 0
         if sample:
             target = _drawn(counters[DRAWS], rule[SEED], known, living)
             label = 0
+            # With many items, each sample would wait for memory. So one of the next interaction is fetched meanwhile.
+            if known > CACHED_ITEMS:
+                soon = _drawn(counters[DRAWS] + rule[NEGATIVES], rule[SEED], known, living)
+                prefetch_start(V, soon)
+                prefetch_start(b, soon)
             counters[DRAWS] += 1
             if target == item:
                 continue

@@ -70,10 +70,11 @@ def clear(extra: dict[str, Any]) -> None:
 
 
 def _pace(rows: Any) -> int:
-    users, counts = np.unique(rows >> _SLOT_BITS, return_counts=True)
+    # Sorting takes most of the time here, and half as long with 32 bits.
+    users, counts = np.unique((rows >> _SLOT_BITS).astype(np.int32), return_counts=True)
     if len(users) < max(MULTIPLES):
         return 0
-    ordered = np.sort(counts)
+    ordered = np.sort(counts.astype(np.int32))
     usual = min(multiple * int(ordered[-place]) for place, multiple in MULTIPLES.items())
     # By its share alone, one heavy buyer cannot be told from a flood. Such a user may have as many votes as all others together.
     # The test begins below the limit, because the user's load falls only with the share that the others have.

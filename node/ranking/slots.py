@@ -3,8 +3,9 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
@@ -17,6 +18,8 @@ IN_DICTIONARY: Final = 1 << 15
 """The ids of the first rows are in a dictionary after all, because that is faster for a single id."""
 _AT_ONCE: Final = 4096
 """Slots that are entered in one call, which keeps the interpreter lock."""
+_MANY: Final = 16
+"""So many ids of a large table are hardly ever all in the dictionary."""
 _NO_TEXTS: Final = bytes(BLOCK)
 
 
@@ -96,6 +99,14 @@ def _key(identity: Id) -> int:
     return identity if type(identity) is int else FIRST_TEXT + (hash(identity) & ((1 << 60) - 1))
 
 
+def _integers(ids: Sequence[Any]) -> Int64s | None:
+    """Return the ids as an array, or None if one of them is a text. numpy alone would convert a text such as `007`."""
+    try:
+        return np.frombuffer(array("q", ids), np.int64)
+    except TypeError:
+        return None
+
+
 class Slots:
     """Maps ids to slots. It grows by a constant amount of work for each id, and takes 16 bytes for it."""
 
@@ -113,6 +124,9 @@ class Slots:
     def find(self, ids: Sequence[Id]) -> list[int]:
         """Return the slot of each id, or -1 if it is unknown."""
         get = self._first.get
+        if self._rows > IN_DICTIONARY and len(ids) >= _MANY and (found := _integers(ids)) is not None:
+            compiled.find_slots(found, *self._index)
+            return list(map(get, ids, found.tolist()))
         slots = [get(identity, -1) for identity in ids]
         return self._search(ids, slots) if self._rows > IN_DICTIONARY and -1 in slots else slots
 
@@ -180,7 +194,7 @@ class Slots:
 
     def _reserve(self) -> None:
         if self._rows > len(self._index[0]) or self._rows > len(self._index[1]):
-            self._index[:3] = [grown(array, self._rows) for array in self._index[:3]]
+            self._index[:3] = [grown(column, self._rows) for column in self._index[:3]]
 
     def remove(self, identity: Id) -> int:
         """Forget a known id. Returns the slot that it had."""

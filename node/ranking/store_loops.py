@@ -58,11 +58,12 @@ def _if_accepted(**options: Any) -> dict[str, Any]:
 _NO_ENTRY_FOR_C: Final = _if_accepted(no_cfunc_wrapper=True)
 """An entry for C code would only take time to compile."""
 _NO_REFERENCE_COUNTS: Final = _if_accepted(_nrt=False)
+"""No loop keeps an array, so counting the references to its arguments would only take time."""
 
 
 def part(function: Any) -> Any:
     """Mark a function that only the loops call. It is compiled into them."""
-    return njit(function, **_NO_ENTRY_FOR_C)
+    return njit(function, **_NO_ENTRY_FOR_C, **_NO_REFERENCE_COUNTS)
 
 
 def inlined(function: Any) -> Any:
@@ -167,6 +168,12 @@ _copy: Final = _operation(ctypes.memmove, _emit_copy)
 _fence: Final = _operation(lambda *_: None, _emit_fence)
 
 
+@inlined
+def prefetch_start(column: Any, row: Any) -> None:
+    """Begin to load the first cache line of a row, which need not exist."""
+    prefetch(np.int64(column.ctypes.data) + np.int64(row) * column.strides[0], 0, 0)
+
+
 # -------------------------------------------------------------------------------------------------------- undo logs
 
 
@@ -193,7 +200,7 @@ def _save(logs: Any, count: Any, row: Any) -> None:
         _fence(0, 0, 0)
 
 
-@part
+@inlined
 def touch(guard: Any, row: Any) -> None:
     """Announce that a row of a table is about to change. Must be called before the write. `guard`: `Table.guard`."""
     _store8(guard[MARKS], row >> MARK_SHIFT, CHANGED)
@@ -237,7 +244,7 @@ def _bucket(key: Any, shape: Any) -> Any:
     return bucket if bucket < shape[0] else bucket & (shape[1] >> 1)
 
 
-@part
+@inlined
 def _slot_of(key: Any, keys: Any, heads: Any, links: Any, shape: Any) -> Any:
     slot = heads[_bucket(key, shape)]
     while slot and keys[slot] != key:
@@ -269,6 +276,13 @@ def _add_bucket(keys: Any, heads: Any, links: Any, shape: Any) -> None:
 @loop("void(int64[::1], int64[::1], int32[::1], int32[::1], int64[::1])")
 def find_slots(wanted: Any, keys: Any, heads: Any, links: Any, shape: Any) -> None:
     """Replace each key in `wanted` by its slot, or by -1."""
+    # Each step of a search waits for memory. In separate rounds, the searches wait at the same time.
+    for place in range(wanted.shape[0]):
+        prefetch_start(heads, _bucket(wanted[place], shape))
+    for place in range(wanted.shape[0]):
+        first = heads[_bucket(wanted[place], shape)]
+        prefetch_start(keys, first)
+        prefetch_start(links, first)
     for place in range(wanted.shape[0]):
         slot = _slot_of(wanted[place], keys, heads, links, shape)
         wanted[place] = slot if slot else -1
