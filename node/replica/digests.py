@@ -22,10 +22,13 @@ _DIGEST: Final = 32
 KEPT: Final = 16
 """Reports are kept for this many digest marks, the newest ones."""
 PART_WAIT_US: Final = 300
-"""After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes about 3, so
-digests take about 1 % of the time."""
+"""After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes 3 to 10,
+so digests take a few per cent of the time."""
 MAX_WAIT_INTERVALS: Final = 5
 """But do not wait longer than this many intervals: a replica that has diverged must be found soon."""
+MAX_BUSY_INTERVALS: Final = 30
+"""The same limit while entries follow each other without a pause of one interval. A few thousand interactions change nearly every
+part of a large model, so each digest hashes all of it."""
 PORTION_PAUSE: Final = 30
 """A large state is hashed in portions. The next one begins after this many microseconds, times `Settings.digest_parts`. All
 replicas hash at the same time. Without pauses, writes would be slow until they have finished."""
@@ -45,16 +48,24 @@ class MarkSchedule:
         self.portion_at = 0
         """When the next portion of an unfinished digest is hashed."""
         self._interval = interval
+        self._latest = 0  # `note_entry` moves the deadline no further than this
 
     def postpone(self, now: int, parts: int = 0) -> None:
         """Let the next mark be proposed one interval from now, or later if `parts` parts of the state were hashed for the last
         one. Called when a mark is proposed or applied."""
-        self.deadline = now + min(max(self._interval, PART_WAIT_US * parts), MAX_WAIT_INTERVALS * self._interval)
+        wait = max(self._interval, PART_WAIT_US * parts)
+        self.deadline = now + min(wait, MAX_WAIT_INTERVALS * self._interval)
+        self._latest = now + min(wait, MAX_BUSY_INTERVALS * self._interval)
+
+    def note_entry(self, now: int) -> None:
+        """Note that an entry is applied. If the last digest took long, the next mark waits for a pause between entries."""
+        if self.deadline < self._latest:
+            self.deadline = min(max(self.deadline, now + self._interval), self._latest)
 
     def hasten(self, now: int) -> None:
         """Let the next mark be proposed after one interval at the latest, even if nothing has been written since the last one."""
         self.compared_index = -1
-        self.deadline = min(self.deadline, now + self._interval)
+        self.deadline = self._latest = min(self.deadline, now + self._interval)
 
 
 @dataclass(slots=True, frozen=True)

@@ -720,6 +720,7 @@ class Replica:
                 self._handle(state.continue_digest(DIGEST_HASTE), now)
                 break
             entry = queue.popleft()
+            self._marks.note_entry(now)
             extra_before = state.extra_bytes_applied
             self._handle(state.apply(entry, backlog.note_next(entry)), now)
             budget -= len(entry) + state.extra_bytes_applied - extra_before

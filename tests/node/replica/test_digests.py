@@ -12,7 +12,16 @@ from hypothesis import strategies as st
 
 from consensus import marks
 from node.protocol import DigestReport
-from node.replica.digests import KEPT, ByzantineDigestWatch, DigestWatch, Finding
+from node.replica.digests import (
+    KEPT,
+    MAX_BUSY_INTERVALS,
+    MAX_WAIT_INTERVALS,
+    PART_WAIT_US,
+    ByzantineDigestWatch,
+    DigestWatch,
+    Finding,
+    MarkSchedule,
+)
 
 GOOD, BAD, WORSE = b"g" * 32, b"b" * 32, b"w" * 32
 CHAIN = b"c" * 32
@@ -213,3 +222,30 @@ def test_byzantine_reports_are_compared_only_when_the_node_has_its_own_digest_fo
     watch = ByzantineDigestWatch("a", MEMBERS)
     assert watch.add("b", report(1)) == watch.add("c", report(1, BAD)) == []
     assert watch.add("a", report(1)) == [Finding("c", 1, False)]
+
+
+SECOND = 1_000_000
+
+
+def time_of_next_mark(hashed_for: int, entries_until: int, hastened: bool = False) -> int:
+    """Returns the second of the next mark, after a digest that asks for a wait of `hashed_for` seconds."""
+    marks = MarkSchedule(SECOND)
+    marks.postpone(0, parts=hashed_for * SECOND // PART_WAIT_US)
+    if hastened:
+        marks.hasten(0)
+    for now in range(0, entries_until * SECOND + 1, SECOND // 2):
+        if now < marks.deadline:
+            marks.note_entry(now)
+    return round(marks.deadline / SECOND)
+
+
+@pytest.mark.parametrize(
+    ("hashed_for", "entries_until", "mark"),
+    [(0, 99, 1), (3, 99, 3), (20, 0, MAX_WAIT_INTERVALS), (20, 9, 10), (20, 99, 20), (90, 99, MAX_BUSY_INTERVALS)],
+)
+def test_after_a_long_digest_the_next_mark_waits_for_a_pause_but_not_for_ever(hashed_for, entries_until, mark):
+    assert time_of_next_mark(hashed_for, entries_until) == mark
+
+
+def test_entries_do_not_delay_a_mark_for_which_a_member_waits():
+    assert time_of_next_mark(hashed_for=20, entries_until=99, hastened=True) == 1
