@@ -92,6 +92,14 @@ class HasCostlyCommands(Protocol):
         takes (`node.settings.Settings.snapshot_commands`)."""
 
 
+class HasBulkCommands(Protocol):
+    """Optional addition to `HasCostlyCommands`, for a machine into which data is now and then loaded as fast as possible."""
+
+    def is_bulk(self, commands: Sequence[bytes]) -> bool:
+        """Return whether these commands are part of such a load. A Raft node takes fewer snapshots during one, and accepts that a
+        restart takes longer."""
+
+
 class HasSlowCommands(Protocol):
     """Optional addition to `Machine`, for a machine in which a short command may take as long as a long one."""
 
@@ -185,6 +193,7 @@ class MachineAbilities:
         self.gradual_digest: HasGradualDigest | None = offering(machine, "begin_digest")
         self.lazy_snapshots: HasLazySnapshots | None = offering(machine, "freeze_lazily")
         self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
+        self.bulk_commands: HasBulkCommands | None = offering(machine, "is_bulk")
         self.slow_commands: HasSlowCommands | None = offering(machine, "extra_bytes")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")

@@ -60,6 +60,11 @@ class Admission:
         self._add_to_learner(user_slots, item_slots, values)
         return None
 
+    def can_join(self) -> bool:
+        """Return whether `collect`, if it accepts the interactions of several commands, does the same as for each in turn."""
+        # Which ids expire depends on the commands, and so does the refusal when nearly all addresses for rows are taken.
+        return self._expiry is None and self._state.item_count + 2 * MAX_ROWS < RESERVED_ROWS
+
     def _collect_in_portions(self, users: list[Id], items: list[Id], values: list[int] | None, portion: int) -> None:
         """Like `collect`, if ids must expire or a step of the sweep is due among these interactions."""
         state, stop = self._state, 0

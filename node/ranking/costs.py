@@ -20,6 +20,7 @@ _ORDINARY: Final = frozenset(
     for elements in (4, 6)
 )
 """The first two bytes of nearly all interactions: a short msgpack array, and the kind. These commands need not be decoded."""
+_IMPORTS: Final = frozenset(start for start in _ORDINARY if start[1] in (Kind.IMPORT, Kind.IMPORT_SIGNED))
 
 _ROW: Final = {Kind.DELTA: 4, Kind.SET: 4, Kind.UPSERT: 12}
 """Kind -> work for each row, for commands that change their rows one by one."""
@@ -37,6 +38,11 @@ _VERSION: Final = 256
 """Work for beginning a version, a reset or new settings."""
 _COPIED_A_UNIT: Final = 1024
 """So many bytes of a version are copied in a unit."""
+
+
+def are_imports(commands: Sequence[bytes]) -> bool:
+    """Return whether these commands import rows."""
+    return all(command[:2] in _IMPORTS for command in commands)
 
 
 def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> int:

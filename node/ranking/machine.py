@@ -7,14 +7,27 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Any, Final
 
 import msgpack
 import numpy as np
 
-from node.machine import QueryError, Usage, apply_each
-from node.ranking import compiled, costs, import_counts, layout, lists, ranker, recent, regulars, snapshots, switching, turnover
+from node.machine import LOCAL_ERRORS, QueryError, Usage, apply_each
+from node.ranking import (
+    compiled,
+    costs,
+    import_counts,
+    layout,
+    lists,
+    ranker,
+    recent,
+    regulars,
+    runs,
+    snapshots,
+    switching,
+    turnover,
+)
 from node.ranking.admission import Admission, unknown
 from node.ranking.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.commands import (
@@ -136,9 +149,29 @@ class RankingMachine:
         no error; its result says what is wrong."""
         self._state.work()
         self.fallback.state_changes()
-        results = apply_each(commands, self._apply_one, _failed)
+        results: list[bytes] = []
+        if len(commands) > 1 and self._admission.can_join():
+            for run in runs.split(commands):
+                results += self._observe_run(run) or apply_each(run.commands, self._apply_one, _failed)
+        else:
+            results = apply_each(commands, self._apply_one, _failed)
         self._learner.flush()
         return results
+
+    def _observe_run(self, run: runs.Run) -> list[bytes] | None:
+        """Apply a run of short OBSERVE commands as one, and return their results. Change nothing and return None if they must be
+        applied one by one, as when only some of them fit."""
+        if not run.sizes or not self._admission.can_join():  # an earlier command may have changed the settings
+            return None
+        before = self._recorded()
+        try:
+            if self._admission.collect(run.users, run.items, run.values):
+                return None
+        except LOCAL_ERRORS:
+            raise
+        except Exception:  # `apply_each` will make this the result of the command that causes it
+            return None
+        return [self._observed(size, before + total) for size, total in zip(run.sizes, accumulate(run.sizes), strict=True)]
 
     def _apply_one(self, command: bytes) -> bytes:
         try:
@@ -157,6 +190,10 @@ class RankingMachine:
         """Return about how many interactions take as long as these commands (`node.machine.HasCostlyCommands`)."""
         return sum(len(command) // _ROW_BYTES or 1 for command in commands) + self.extra_bytes(commands) // _ROW_BYTES
 
+    def is_bulk(self, commands: Sequence[bytes]) -> bool:
+        """Return whether these commands are part of an import (`node.machine.HasBulkCommands`)."""
+        return costs.are_imports(commands)
+
     def extra_bytes(self, commands: Sequence[bytes]) -> int:
         """Return for how many bytes these commands count in addition to their length (`node.machine.HasSlowCommands`)."""
         return costs.extra_bytes(commands, self._state, self.block_bytes)
@@ -167,12 +204,15 @@ class RankingMachine:
 
     def _observe(self, fields: list[Any]) -> bytes:
         _, users, items, values = fields
-        full = self._admission.collect(users, items, values)
-        if full:
-            return full
-        state = self._state
-        recorded = int(state.counters[RECORDED]) + len(self._learner.users)
-        return encode_result(Status.OK, len(users), 0 if state.frozen else len(users), int(state.frozen), recorded)
+        return self._admission.collect(users, items, values) or self._observed(len(users), self._recorded())
+
+    def _recorded(self) -> int:
+        """Return the number of all interactions, including those that are collected but not learned yet."""
+        return int(self._state.counters[RECORDED]) + len(self._learner.users)
+
+    def _observed(self, count: int, recorded: int) -> bytes:
+        frozen = self._state.frozen
+        return encode_result(Status.OK, count, 0 if frozen else count, int(frozen), recorded)
 
     def _import(self, fields: list[Any]) -> bytes:
         _, source, first, users, items, values = fields

@@ -42,6 +42,9 @@ this rate. Then another peer is asked, even if pieces still arrive. All links ma
 JOURNAL_A_SNAPSHOT: Final = 8
 """A snapshot waits (`Settings.snapshot_bytes_at_most`) only until the journal has this many times the size of the last one.
 Without waiting, a busy node with a large state would write more for snapshots than for its log."""
+BULK_RESTS: Final = 3
+"""If most of the work since the last snapshot was for a bulk load, such as an import, `Settings.snapshot_rest` is this many times
+as long. A snapshot of a large state takes as much CPU time as several seconds of that load."""
 
 
 class SnapshotSearch:
@@ -185,6 +188,7 @@ class SnapshotSchedule:
         self._requested = False  # whether `request` was called and no snapshot has been taken since
         self._stopped = False
         self._rested_at = 0  # earliest time of the next snapshot that can wait
+        self._work_then = self._bulk_work_then = 0  # `ReplicatedState.work` and `bulk_work` at the last snapshot
         self._asks_at = 0  # a witness does not ask for a snapshot before this time
 
     def is_due(self, now: int, quarantined: str) -> bool:
@@ -196,9 +200,9 @@ class SnapshotSchedule:
         grown = self._requested or self._gate.journal_bytes >= self._space.snapshot_at
         if self._backlog.state.witness:
             return grown and now >= self._asks_at
-        if not grown and (self._backlog.state.work <= self._compaction.due_at_commands or now < self._rested_at):
+        if not grown and (self._backlog.state.work <= self._compaction.due_at_commands or self._rests(now)):
             return False
-        if now < self._rested_at and self._can_wait():
+        if self._rests(now) and self._can_wait():
             return False
         # A quarantined replica takes no snapshots, because its state is wrong. After a snapshot, the journal may continue in a
         # new file, which must repeat every entry that the snapshot does not cover. So a snapshot waits until all committed
@@ -206,6 +210,14 @@ class SnapshotSchedule:
         return not (quarantined or self._at_checkpoints) and (
             not self._backlog.entries or self._gate.journal_bytes >= self._settings.snapshot_bytes
         )
+
+    def _rests(self, now: int) -> bool:
+        """Return whether the last snapshot is so recent that one that can wait should do so."""
+        if now < self._rested_at:
+            return True
+        state = self._backlog.state
+        is_loading = 2 * (state.bulk_work - self._bulk_work_then) > state.work - self._work_then
+        return is_loading and self._rested_at > 0 and now < self._rested_at + (BULK_RESTS - 1) * self._settings.snapshot_rest
 
     def _can_wait(self) -> bool:
         """Return whether the snapshot for a journal that has grown can wait until `Settings.snapshot_rest` is over."""
@@ -232,6 +244,7 @@ class SnapshotSchedule:
                 self._search.ask_in_turn(self._compaction.index, leader, now, effects, WITNESS_STALL_TIMEOUT_US)
             return
         self._rested_at = now + self._settings.snapshot_rest
+        self._work_then, self._bulk_work_then = self._backlog.state.work, self._backlog.state.bulk_work
         early = self._gate.journal_bytes < self._space.snapshot_at
         self._compaction.take(self._backlog.state, self._members(), effects, early=early)
 

@@ -20,6 +20,7 @@ _NUMBER: Final = ("an int", lambda value: isinstance(value, Real))
 OPTIONAL_METHODS: Final[dict[str, tuple[str, Callable[[Any], bool]]]] = {
     "limit": ("anything", lambda value: True),
     "cost": _NUMBER,
+    "is_bulk": ("a bool", lambda value: isinstance(value, bool)),
     "extra_bytes": _NUMBER,
     "queries_a_turn": ("an int", lambda value: value is None or isinstance(value, Real)),
     "cheaper": ("bytes or None", lambda value: value is None or isinstance(value, _BYTES)),

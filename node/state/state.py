@@ -173,6 +173,8 @@ class ReplicatedState:
         self.commands_applied = 0
         self.work = 0
         """Like `commands_applied`, but a costly command counts for several (`node.machine.HasCostlyCommands`)."""
+        self.bulk_work = 0
+        """The part of `work` that was for bulk loads (`node.machine.HasBulkCommands`)."""
         self.extra_bytes_applied = 0
         """The sum of `extra_bytes` for all commands that were applied."""
         self.digest_parts = 1 << 30
@@ -288,8 +290,11 @@ class ReplicatedState:
 
     def _apply_commands(self, commands: Sequence[bytes]) -> list[bytes]:
         self.commands_applied += len(commands)
-        costly = self.abilities.costly_commands
-        self.work += len(commands) if costly is None else costly.cost(commands)
+        costly, bulk = self.abilities.costly_commands, self.abilities.bulk_commands
+        work = len(commands) if costly is None else costly.cost(commands)
+        self.work += work
+        if bulk is not None and bulk.is_bulk(commands):
+            self.bulk_work += work
         self.extra_bytes_applied += self.extra_bytes(commands)
         try:
             return self.callee.apply(commands)

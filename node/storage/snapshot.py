@@ -13,8 +13,9 @@ from __future__ import annotations
 import functools
 import re
 import struct
+import zlib
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Final
 
@@ -72,6 +73,14 @@ class Manifest:
     members: tuple[NodeId, ...]
     sizes: tuple[int, ...]
     hashes: tuple[bytes, ...]
+    checksums: tuple[int, ...] = field(default=(), compare=False)
+    """The CRC-32 of each chunk, if this node has hashed them. They are not stored, and only make `write_ops` quicker."""
+
+    def matches(self, number: int, chunk: bytes) -> bool:
+        """Return whether a chunk from this node's own memory is still the one that was hashed."""
+        if self.checksums:
+            return zlib.crc32(chunk) == self.checksums[number]
+        return sha256(chunk).digest() == self.hashes[number]
 
     def encode(self) -> bytes:
         """Return piece 0. Equal manifests give equal bytes."""
@@ -106,12 +115,14 @@ def make_manifest(
     its limit, or if `chain` has the wrong length."""
     if len(chain) != 32:
         raise ValueError(f"the hash of the log up to the snapshot must have 32 bytes, not {len(chain)}")
-    sizes, hashes = [], []
+    sizes, hashes, checksums = [], [], []
     for number, chunk in enumerate(chunks):
         if len(chunk) > MAX_CHUNK_BYTES:
             raise ValueError(f"chunk {number} has {len(chunk)} bytes; the limit is {MAX_CHUNK_BYTES}")
         sizes.append(len(chunk))
         hashes.append(sha256(chunk).digest())
+        if isinstance(chunks, Lazy):
+            checksums.append(zlib.crc32(chunk))
     manifest = Manifest(
         cluster=identity.cluster,
         index=index,
@@ -120,6 +131,7 @@ def make_manifest(
         members=tuple(members),
         sizes=tuple(sizes),
         hashes=tuple(hashes),
+        checksums=tuple(checksums),
     )
     if len(manifest.encode()) > MAX_MANIFEST_BYTES:
         raise ValueError(f"{len(chunks)} chunks make a manifest above {MAX_MANIFEST_BYTES} bytes; use longer chunks")
@@ -210,7 +222,7 @@ def _lazy_op(name: str, manifest: Manifest, chunks: Sequence[bytes], step: int) 
     number = group * SYNC_CHUNKS + place
     chunk = chunks[number]
     # This chunk was made anew. If it differed, the file would replace a part of the journal, and fail at the next start.
-    if sha256(chunk).digest() != manifest.hashes[number]:
+    if not manifest.matches(number, chunk):
         raise ValueError(f"chunk {number} of snapshot {manifest.index} has changed since it was hashed")
     return _append_chunk(name, chunk)
 

@@ -12,6 +12,7 @@ from node.chunks import Lazy
 from node.disk import SNAPSHOT, Truncate
 from node.protocol import Chunk, DigestReport
 from node.ranking import RankingMachine, commands
+from node.replica.snapshots import BULK_RESTS
 from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.segment import Identity
@@ -95,10 +96,34 @@ def test_a_few_commands_with_many_rows_make_a_snapshot_due() -> None:
     assert bench.replica.snapshot_index == 2
 
 
-def test_lazy_chunks_give_the_same_file_and_must_not_change() -> None:
+@pytest.mark.parametrize(("imported", "observed", "rests"), [(1, 0, BULK_RESTS), (2, 1, BULK_RESTS), (1, 2, 1), (0, 1, 1)])
+def test_snapshots_are_rarer_while_most_of_the_work_is_an_import(imported: int, observed: int, rests: int) -> None:
+    rest = 1_000_000
+    bench = Bench(replace(QUIET, snapshot_commands=10, snapshot_rest=rest), RankingMachine())
+    ids = list(range(100_000, 100_250))
+    bench.state._apply_commands([commands.observe_columns(ids, ids)])
+    bench.commit(kind=EntryKind.DIGEST)
+    first_at = bench.now
+    bench.finish_all()
+    bench.state._apply_commands([commands.import_rows("file", 250 * number, ids, ids) for number in range(4 * imported)])
+    bench.state._apply_commands([commands.observe_columns(ids, ids)] * 4 * observed)
+    bench.commit(kind=EntryKind.DIGEST)
+
+    newest = []
+    for bench.now in (first_at + rests * rest - 1_000, first_at + rests * rest):
+        bench.turn()
+        bench.finish_all()
+        newest.append(bench.replica.snapshot_index)
+
+    assert newest == [1, 2]
+
+
+@pytest.mark.parametrize("fetched", [False, True])
+def test_lazy_chunks_give_the_same_file_and_must_not_change(fetched: bool) -> None:
     chunks = [bytes([number]) * number for number in range(2 * snapshot.SYNC_CHUNKS + 1)]
-    manifest, disk = snapshot.make_manifest(ME, 1, 1, bytes(32), MEMBERS, chunks), MemoryDisk()
-    ops = snapshot.write_ops(manifest, Lazy(len(chunks), chunks.__getitem__))
+    lazy, disk = Lazy(len(chunks), chunks.__getitem__), MemoryDisk()
+    manifest = snapshot.make_manifest(ME, 1, 1, bytes(32), MEMBERS, lazy)
+    ops = snapshot.write_ops(snapshot.decode_manifest(manifest.encode()) if fetched else manifest, lazy)
     disk.perform(ops)
     assert snapshot.read(disk, snapshot.snapshot_name(1)) == (manifest, chunks)
     chunks[3] = b"new"
