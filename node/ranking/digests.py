@@ -134,6 +134,8 @@ def hash_tables(model: int, tables: Iterable[FrozenTable]) -> Generator[int, Non
     for table in tables:
         hashes, changed = table.known or (BlockHashes(model), np.arange(table.blocks))
         found.append((yield from hashes.update(table, changed)))
+        if table.known is not None:  # no snapshot will read it, so its undo log can end before the digest does
+            table.columns = {}
     return found
 
 

@@ -102,6 +102,21 @@ def test_an_undo_log_ends_with_its_last_reader() -> None:
         gc.enable()
 
 
+def test_a_digest_ends_the_undo_log_of_each_table_that_it_has_hashed() -> None:
+    machine = RankingMachine()
+    machine.apply([commands.configure(), commands.observe([(number, number) for number in range(200)])])
+    tables = machine._state.tables
+    _, advance = machine.begin_digest()
+
+    with_logs = []
+    while advance(1) is None:
+        machine.apply([commands.observe([(1, 2)])])
+        with_logs.append([name for name in ("users", "items", "neighbours") if tables[name].has_logs])
+
+    assert ["items", "neighbours"] in with_logs
+    assert ["neighbours"] in with_logs
+
+
 def test_a_large_column_grows_without_a_copy() -> None:
     column = store.grown(np.zeros((0, 16), np.int32), 10_000)
     assert store.grown(column, 10_000_000) is column
