@@ -57,7 +57,7 @@ def test_an_update_warns_of_manifests_that_let_kubernetes_restart_the_pods(tmp_p
 @pytest.mark.parametrize(
     ("options", "gib"),
     [
-        ({"machine": "ranking"}, 7),
+        ({"machine": "ranking"}, 9),
         ({"machine": "ranking", "nodes": 4, "protocol": "bft", "stop": 1, "lie": 1}, 8),
         ({"settings": {"limits": {"max_state_bytes": 8 << 30}}}, 18),
     ],

@@ -209,18 +209,21 @@ def manifests(deployment: Deployment, image: str) -> str:
 
 def memory_limit_gib(deployment: Deployment) -> int:
     """Return the memory that a node may need with the largest state that its limits allow, rounded up. With less, a cluster could
-    run for months, and then be killed at every start: all nodes have the same state, and a start needs it twice.
+    run for months, and then be killed at every start: all nodes have the same state, and a start needs it twice. A ranking
+    model that learns needs up to three times its size, while a snapshot and a digest each keep the old content of changed rows.
 
     The parts are those of the table in docs/reference/configuration.md."""
     limits, has_committee = Limits(**deployment.settings.get("limits", {})), deployment.has_committee
-    seen_items = limits.max_state_bytes // 4 if deployment.machine == "ranking" else 0
+    is_ranking = deployment.machine == "ranking"
+    machine_bytes = limits.max_state_bytes + (limits.max_state_bytes // 4 if is_ranking else 0)  # with the lists of seen items
     parts = {
-        "process": 75 << 20,
+        "process": (125 if is_ranking else 75) << 20,
         "connections": 2 * limits.connection_bytes + (70 << 20),
         "uncommitted commands": limits.max_inflight_bytes * (len(deployment.members) if has_committee else 1),
         "log entries": (256 + 16) << 20,
         "waiting queries": 2 * limits.queries_in_queue * (128 << 10),
-        "state": (limits.max_state_bytes + seen_items + limits.max_result_bytes) * (4 if has_committee else 2),
+        "state": (machine_bytes + limits.max_result_bytes) * (4 if has_committee else 2),
+        "a digest beside a snapshot": machine_bytes if is_ranking and not has_committee else 0,
     }
     return math.ceil(sum(parts.values()) / (1 << 30))
 

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import learning_memory
 import pytest
 
 from sim.bench.loads import Load
@@ -236,6 +237,13 @@ def test_compiled_modules_have_their_old_paths_and_names() -> None:
 def test_a_written_snapshot_is_freed_without_the_garbage_collector() -> None:
     """A node that only learns makes few objects, so the collector comes too rarely to free a copy of the model in a cycle."""
     assert python("-c", SNAPSHOT).split() == ["2", "0"]
+
+
+def test_a_compiled_node_that_learns_needs_no_more_memory_than_the_manual_says(built: Path) -> None:
+    memory = learning_memory.while_learning()
+
+    assert f"{built}/node/storage" in memory.mapped_files
+    assert learning_memory.MODEL_BYTES < memory.growth_bytes < learning_memory.ALLOWED_BYTES
 
 
 def test_a_compiled_loop_that_never_ends_is_interrupted() -> None:
