@@ -21,6 +21,8 @@ END_HEADERS: Final = 0x4
 _INITIAL_WINDOW_SIZE: Final = 4
 _WINDOW_BYTES: Final = 65_535
 """Bytes that a peer may send before the first WINDOW_UPDATE. RFC 9113, section 6.9.2."""
+_FRAME_BYTES: Final = 16_384
+"""The largest frame that every server takes."""
 _LARGE_BYTES: Final = 1 << 30
 """Bytes that this client lets the server send without a WINDOW_UPDATE. Large, so that the server never waits."""
 
@@ -66,36 +68,63 @@ class Calls:
         window = frame(WINDOW_UPDATE, 0, 0, _LARGE_BYTES.to_bytes(4))
         self._outgoing = bytearray(PREFACE + frame(SETTINGS, 0, 0, settings) + window)
         self._incoming = bytearray()
-        self._stream = 1
+        self._stream = -1
+        """The latest stream. Those of a client have odd numbers."""
         self._open: dict[int, tuple[float, bool]] = {}
         """Stream -> (intended start, whether a message has arrived)."""
         self._window = _WINDOW_BYTES
+        """Bytes that the server accepts on the connection."""
+        self._first_stream_window = _WINDOW_BYTES
         self._blocked: deque[tuple[bytes, float]] = deque()
         """Calls that wait until the server accepts more bytes."""
+        self._unsent = memoryview(b"")
+        """The rest of the request on the latest stream. The next call begins when all of it has been sent."""
+        self._stream_window = 0
+        """Bytes that the server accepts on that stream."""
         self._received = 0
         """Bytes of DATA since the last WINDOW_UPDATE that was sent."""
         self.last_message = b""
         """The latest message that the server returned, without prefix."""
 
     def start(self, body: bytes, intended: float) -> None:
-        """Start a call with an encoded request. `body` may have up to 65,530 bytes. `intended`: when the call was meant to start,
-        for `FinishedCall`."""
+        """Start a call with an encoded request. `intended`: when the call was meant to start, for `FinishedCall`."""
         self._blocked.append((body, intended))
         self._send_blocked()
 
     def _send_blocked(self) -> None:
-        while self._blocked and len(self._blocked[0][0]) + 5 <= self._window:
-            body, intended = self._blocked.popleft()
-            data = message(body)
-            self._window -= len(data)
-            self._outgoing += frame(HEADERS, END_HEADERS, self._stream, self._headers)
-            for start in range(0, len(data), 16_384):  # the largest frame that every server takes
-                part = data[start : start + 16_384]
-                last = start + len(part) == len(data)
-                self._outgoing += frame(DATA, END_STREAM if last else 0, self._stream, part)
-            self._headers = self._later
-            self._open[self._stream] = (intended, False)
-            self._stream += 2
+        """Send as much as the windows of the connection and of the stream allow. RFC 9113, section 6.9."""
+        while self._window > 0 and (self._unsent or self._blocked):
+            if not self._unsent:
+                self._open_stream(*self._blocked.popleft())
+            size = min(self._window, self._stream_window, _FRAME_BYTES)
+            if size <= 0:
+                return
+            part, self._unsent = bytes(self._unsent[:size]), self._unsent[size:]
+            self._window -= len(part)
+            self._stream_window -= len(part)
+            self._outgoing += frame(DATA, 0 if self._unsent else END_STREAM, self._stream, part)
+
+    def _open_stream(self, body: bytes, intended: float) -> None:
+        self._stream += 2
+        self._outgoing += frame(HEADERS, END_HEADERS, self._stream, self._headers)
+        self._headers = self._later
+        self._open[self._stream] = (intended, False)
+        self._unsent, self._stream_window = memoryview(message(body)), self._first_stream_window
+
+    def _abandon(self, stream: int) -> None:
+        """Send no more on a stream that the server has ended. It would never widen its window, so later calls would wait."""
+        if stream == self._stream and self._unsent:
+            self._unsent = memoryview(b"")
+            self._send_blocked()
+
+    def _on_settings(self, payload: bytearray) -> None:
+        self._outgoing += frame(SETTINGS, ACK, 0, b"")
+        for place in range(0, len(payload), 6):
+            if int.from_bytes(payload[place : place + 2]) == _INITIAL_WINDOW_SIZE:
+                window = int.from_bytes(payload[place + 2 : place + 6])
+                self._stream_window += window - self._first_stream_window
+                self._first_stream_window = window
+        self._send_blocked()
 
     def take(self) -> bytes:
         """Returns the bytes to send."""
@@ -130,13 +159,18 @@ class Calls:
         elif kind == HEADERS and flags & END_STREAM:
             intended, answered = self._open.pop(stream)
             finished.append(FinishedCall(intended, "" if answered else "refused by the server"))
+            self._abandon(stream)
         elif kind == RST_STREAM and stream in self._open:
             finished.append(FinishedCall(self._open.pop(stream)[0], "reset by the server"))
+            self._abandon(stream)
         elif kind == WINDOW_UPDATE and stream == 0:
             self._window += int.from_bytes(payload)
             self._send_blocked()
+        elif kind == WINDOW_UPDATE and stream == self._stream:
+            self._stream_window += int.from_bytes(payload)
+            self._send_blocked()
         elif kind == SETTINGS and not flags & ACK:
-            self._outgoing += frame(SETTINGS, ACK, 0, b"")
+            self._on_settings(payload)
         elif kind == PING and not flags & ACK:
             self._outgoing += frame(PING, ACK, 0, bytes(payload))
         elif kind == GOAWAY:

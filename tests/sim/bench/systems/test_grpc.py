@@ -103,7 +103,40 @@ def test_calls_wait_until_the_server_accepts_more_bytes() -> None:
     for _ in range(3):
         calls.start(bytes(30_000), 0.0)
     sent = frames(calls.take())
-    assert {stream for _, _, stream, _ in sent} == {1, 3}
+    assert sum(len(payload) for kind, *_, payload in sent if kind == DATA) == 65_535
     assert max(len(payload) for *_, payload in sent) <= 16_384
     calls.receive(frame(WINDOW_UPDATE, 0, 0, (30_000).to_bytes(4)))
-    assert {stream for _, _, stream, _ in frames(calls.take())} == {5}
+    assert frames(calls.take())[-1][:3] == (DATA, END_STREAM, 5)
+
+
+def with_large_call() -> Calls:
+    """Returns a connection with a wide window, on which a call of 100,000 bytes has used up the window of its stream."""
+    calls = opened()
+    calls.receive(frame(WINDOW_UPDATE, 0, 0, (1 << 20).to_bytes(4)))
+    calls.start(bytes(100_000), 0.0)
+    assert sum(len(payload) for kind, *_, payload in frames(calls.take()) if kind == DATA) == 65_535
+    return calls
+
+
+@pytest.mark.parametrize(
+    "widening",
+    [frame(WINDOW_UPDATE, 0, 1, (50_000).to_bytes(4)), frame(SETTINGS, 0, 0, b"\0\4" + (200_000).to_bytes(4))],
+    ids=["window update", "settings"],
+)
+def test_a_large_call_goes_on_when_the_server_widens_the_window_of_its_stream(widening: bytes) -> None:
+    calls = with_large_call()
+
+    calls.receive(widening)
+
+    sent = [one for one in frames(calls.take()) if one[0] == DATA]
+    assert sum(len(payload) for *_, payload in sent) == len(message(bytes(100_000))) - 65_535
+    assert [flags for _, flags, _, _ in sent] == [0, 0, END_STREAM]
+
+
+def test_a_large_call_that_the_server_refuses_does_not_hold_up_the_next() -> None:
+    calls = with_large_call()
+    calls.start(b"next", 1.0)
+
+    calls.receive(TRAILERS)
+
+    assert [one[:3] for one in frames(calls.take())] == [(HEADERS, END_HEADERS, 3), (DATA, END_STREAM, 3)]
