@@ -35,6 +35,9 @@ class Load:
     """Whether one node is stopped during the load. Its connections stay open."""
     failover: bool = False
     """Whether the leader is killed in the middle of the measured time. It stays dead."""
+    batch: int = 1
+    """Competitors in a closed loop only: updates in one request. As many whole requests are in flight as `in_flight` allows. The
+    load's words do not name the batch, so that it is compared with the same load on our nodes, which batch by themselves."""
 
     def __str__(self) -> str:
         noun = "update" if self.operation == WRITE else "linearizable read"
@@ -47,7 +50,9 @@ class Load:
 
 
 class LoadRecorder:
-    """Tells a client when to start operations, and records their latencies. All times are in seconds, from any one clock."""
+    """Tells a client when to start operations, and records their latencies. All times are in seconds, from any one clock.
+
+    A batch (`Load.batch`) is started and finished as one operation, but `acknowledged` and `errors` count each of its updates."""
 
     def __init__(self, load: Load, began: float, warm_up: float, seconds: float) -> None:
         """`began`: when the load begins. The first `warm_up` seconds are not measured, the next `seconds` are. If both are 0, a
@@ -91,7 +96,7 @@ class LoadRecorder:
     def due(self, now: float) -> list[float]:
         """Returns the intended start times of the operations to start now. Call it once for a closed loop."""
         if not self.load.rate:
-            times = [now] * self.load.in_flight
+            times = [now] * (self.load.in_flight // self.load.batch)
         else:
             until = min(now, self.end)
             count = int((until - self._began) * self.load.rate) + 1
@@ -108,10 +113,10 @@ class LoadRecorder:
         if self._over:
             return False
         if error:
-            self.errors[error] += 1
+            self.errors[error] += self.load.batch
         else:
             if self.measure_from <= now < self.end:
-                self.acknowledged += 1
+                self.acknowledged += self.load.batch
                 if now - self._last > self._gap:
                     self._gap = now - self._last
                 self._last = now
@@ -124,13 +129,13 @@ class LoadRecorder:
 
     def refuse(self, error: str) -> None:
         """Record that an operation could not be started."""
-        self.errors[error] += 1
+        self.errors[error] += self.load.batch
         self.open -= 1
 
     def give_up(self) -> None:
         """Count the operations that are still open as errors, and ignore what happens to them later."""
         if self.open:
-            self.errors["no answer"] += self.open
+            self.errors["no answer"] += self.open * self.load.batch
         self._over = True
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from node import escape
+from sim.bench import batches
 from sim.bench.loads import LATENCY
 from sim.bench.machine import Environment
 from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
@@ -37,13 +38,21 @@ _DIFFERENCES: Final = {
     "connections; the shipped client, with sessions.",
     "etcd": "puts into a key-value store on disk that keeps every revision, with default timing. A majority has synced its log "
     "before the acknowledgement. No TLS; a minimal gRPC client.",
+    "etcd-batched": "is etcd with transactions of many puts, each of which is one log entry.",
     "nats": "appends to one subject of a stream in files, and keeps no keys. With `sync_interval: always`, each replica syncs "
     "its log, and also its stream after every single message, so the disk limits its throughput. No TLS; a minimal client that "
     "pipelines publications.",
+    "nats-batched": "is NATS with many values in each message, which it stores and syncs as one.",
     "pysyncobj": "puts into a dictionary. Its journal is synced before a node sends a message. No TLS and no client: the load "
     "runs inside the leader.",
+    "pysyncobj-batched": "is PySyncObj with many keys in each call of `update`, which is one log entry.",
 }
 """What an update is in each system, so that a reader can judge the comparison."""
+_BATCHING: Final = (
+    "Our client and leader pack many updates into one log entry without the caller's help. A competitor gets that advantage only "
+    "if the application groups its updates. So each competitor is measured twice, with the same number of updates in flight: "
+    "with a request for each update, and with batches of the size that was fastest in [a short trial](bench-command.md#batches)."
+)
 
 
 def shown(interval: Interval) -> str:
@@ -83,10 +92,15 @@ def warnings(runs: Sequence[Run]) -> list[str]:
         for run in runs
         if _outdated(run)
     )
-    others = fmean(run.other_cores for run in runs) if runs else 0.0
+    return found + noise([run.other_cores for run in runs])
+
+
+def noise(other_cores: Sequence[float]) -> list[str]:
+    """Returns a warning if other programs were busy. `other_cores`: the cores that they used during each run."""
+    others = fmean(other_cores) if other_cores else 0.0
     if others > NOISE:
-        found.append(f"other programs used {others:.1f} cores during the measurement, so do not trust the figures")
-    return found
+        return [f"other programs used {others:.1f} cores during the measurement, so do not trust the figures"]
+    return []
 
 
 def _outdated(run: Run) -> bool:
@@ -130,13 +144,22 @@ def limits(runs: Sequence[Run], machine: Environment) -> list[str]:
 def ratio_rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
     """Returns one row of `RATIO_COLUMNS` for each of our figures and each competitor."""
     return [
-        (name_of(one.own), one.own[3], one.other[0], *(ratio_text(getattr(one, name)) for name in _RATIOS))
+        (name_of(one.own), one.own[3], _other(one), *(ratio_text(getattr(one, name)) for name in _RATIOS))
         for one in beside_competitors(runs)
     ]
 
 
+def _other(one: LoadRatios) -> str:
+    return batches.describe(one.other[0], one.batch_sizes) if one.batch_sizes else one.other[0]
+
+
 def ratio_json(one: LoadRatios) -> dict[str, Any]:
-    return {**_named(one.own), "beside": one.other[0], **{name: getattr(one, name).as_json() for name in _RATIOS}}
+    return {
+        **_named(one.own),
+        "beside": one.other[0],
+        "batch_sizes": list(one.batch_sizes),
+        **{name: getattr(one, name).as_json() for name in _RATIOS},
+    }
 
 
 def bft_row(cost: BftCost) -> tuple[str, ...]:
@@ -181,7 +204,8 @@ def caption(result: BenchResult, runs: Sequence[Run]) -> str:
 
 
 def _versions(runs: Sequence[Run]) -> str:
-    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" + " (past its end of life)" * _outdated(run) for run in runs))
+    plain = [run for run in runs if not run.system.endswith(batches.BATCHED)]
+    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" + " (past its end of life)" * _outdated(run) for run in plain))
 
 
 def bullets(*items: str) -> str:
@@ -216,6 +240,7 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         "### Beside competitors",
         "Each figure of ours is divided by the other system's figure in the same repetition, so a ratio above 1 is good for "
         "throughput and bad for latency. The parentheses give the 95 % confidence interval.",
+        *([_BATCHING] if any(name.endswith(batches.BATCHED) for name in measured) else []),
         table(RATIO_COLUMNS, ratios) if ratios else "No competitor was measured.",
         "### BFT",
         "The BFT cluster is compared with a Raft cluster that tolerates as many stopped nodes. The limit is the throughput that "

@@ -70,7 +70,7 @@ class Run:
     """Bytes that one node wrote to its journal for each update. 0 if not measured: for reads, for competitors, and if the leader
     was killed."""
     updates_per_entry: float = 0.0
-    """Updates in one log entry; 0 if not measured."""
+    """Updates in one log entry; 0 if not measured. For a competitor that got batches, it is their size."""
     updates_per_signature: float = 0.0
     """BFT only: updates that the client signed together; 0 if not measured."""
     machine: str = ""
@@ -108,6 +108,8 @@ class BenchResult(TypedDict):
     """Our figures divided by those of each competitor."""
     bft: NotRequired[list[dict[str, Any]]]
     """From `targets`: BFT beside Raft, and beside its signature verifications."""
+    batch_trials: NotRequired[list[dict[str, Any]]]
+    """The fields of each `sim.bench.batches.Trial`."""
     warnings: NotRequired[list[str]]
 
 
@@ -137,6 +139,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
     ordered = sorted(recorder.latencies)
     late = percentile(sorted(recorder.late), 0.99) if recorder.late else 0.0
     servers = sum(usage.servers)
+    more = {"updates_per_entry": float(load.batch)} if load.batch > 1 else measured.more
     if load.failover and recorder.gap_is_open:
         error = OUTAGE_GOES_ON
     elif errors:
@@ -162,7 +165,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         server_cores=round(servers, 3),
         other_cores=round(max(0.0, setting.cores - usage.client - servers - usage.idle), 3),
         machine=setting.machine,
-        **{name: round(value, 2) for name, value in measured.more.items()},
+        **{name: round(value, 2) for name, value in more.items()},
     )
 
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Final
 
+from sim.bench.batches import BATCHED
 from sim.bench.loads import READ, Load
 from sim.bench.machine import Environment
 from sim.bench.results import Group, Run, figures
@@ -30,7 +31,8 @@ SIGNED: Final = (ALONE, BUNDLED, BUNDLED_DARK, SIGNED_EACH, SIGNED_TOGETHER)
 """Loads for BFT."""
 LARGE_VALUE_BYTES: Final = 4096
 """Bytes of a large value."""
-COMPETITORS: Final = ("etcd", "nats", "pysyncobj")
+COMPETITORS: Final = tuple(name + ending for name in ("etcd", "nats", "pysyncobj") for ending in ("", BATCHED))
+"""Their names in results."""
 
 
 def _repetitions(runs: Sequence[Run], group: Group) -> dict[int, Run]:
@@ -156,11 +158,15 @@ class LoadRatios:
     per_s: Interval
     p50_ms: Interval
     p99_ms: Interval
+    batch_sizes: tuple[int, ...]
+    """Updates in a batch of the other system; empty if it got none. Workers of `--engine` may have chosen different sizes."""
 
 
 def _compared(runs: Sequence[Run], own: Group, other: Group) -> LoadRatios | None:
     per_s, p50_ms, p99_ms = (ratio_of(runs, field, own, other) for field in ("per_s", "p50_ms", "p99_ms"))
-    return LoadRatios(own, other, per_s, p50_ms, p99_ms) if per_s and p50_ms and p99_ms else None
+    batched = _repetitions(runs, other).values() if other[0].endswith(BATCHED) else ()
+    sizes = tuple(sorted({round(run.updates_per_entry) for run in batched}))
+    return LoadRatios(own, other, per_s, p50_ms, p99_ms, sizes) if per_s and p50_ms and p99_ms else None
 
 
 def beside_competitors(runs: Sequence[Run]) -> Iterator[LoadRatios]:

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import gc
 import os
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
+from sim.bench.batches import BATCHED, Trial, can_be_batched, try_sizes
 from sim.bench.loads import Load
 from sim.bench.machine import Environment, describe_machine
 from sim.bench.plugins import tolerates_byzantine
@@ -43,6 +44,13 @@ class Contender:
     nodes: int
     value_bytes: int
     loads: tuple[Load, ...]
+    batched: bool = False
+    """Whether this competitor gets its updates in batches, of the size that a trial finds best (`sim.bench.batches`)."""
+
+    @property
+    def name(self) -> str:
+        """The system's name in results."""
+        return self.system + BATCHED if self.batched else self.system
 
 
 @dataclass(slots=True)
@@ -57,11 +65,13 @@ class Results:
     """Name of a machine that has measured -> its description (`describe_machine`)."""
     stopped: dict[tuple[str, int, int, str], str] = field(default_factory=dict)
     """`Run.group` -> the node that was stopped during its latest repetition; empty if none was."""
+    trials: list[Trial] = field(default_factory=list)
 
     def add(self, other: Results) -> None:
         """Add the results of another repetition."""
         self.runs += other.runs
         self.problems += other.problems
+        self.trials += other.trials
         self.stopped |= other.stopped
         self.missing = other.missing | self.missing
         for name, description in other.machines.items():
@@ -76,6 +86,17 @@ def opener(system: str) -> Open:
 def nodes_of(system: str, wanted: int | None) -> int:
     """Returns the number of nodes: `wanted`, or else the fewest with which the system survives the loss of one."""
     return wanted or (4 if tolerates_byzantine(system) else 3)
+
+
+def with_batches(contenders: Sequence[Contender]) -> list[Contender]:
+    """Returns the contenders, and after each competitor the same one with batches, under those loads that can have them."""
+    found = []
+    for one in contenders:
+        found.append(one)
+        loads = tuple(filter(can_be_batched, one.loads))
+        if one.system in PEERS and loads:
+            found.append(replace(one, loads=loads, batched=True))
+    return found
 
 
 def check_bytes(in_flight: int, size: int) -> None:
@@ -97,7 +118,7 @@ def measure_all(
     for repetition in range(1, repeat + 1):
         for contender in _in_order(contenders, repetition):
             if contender.system not in results.missing:
-                say(f"{repetition} of {repeat}: {contender.nodes} nodes of {contender.system}, {contender.value_bytes} bytes")
+                say(f"{repetition} of {repeat}: {contender.nodes} nodes of {contender.name}, {contender.value_bytes} bytes")
                 _measure_one(contender, repetition, seconds, folder, say, results)
     return results
 
@@ -121,9 +142,12 @@ def _measure_one(
     contender: Contender, repetition: int, seconds: float, folder: Path | None, say: Callable[[str], None], results: Results
 ) -> None:
     """Start a cluster, put all loads on it, and stop it."""
-    name = contender.system
+    name = contender.name
     try:
-        with data_folder(folder) as home, opener(name)(home, contender.nodes, contender.value_bytes) as system:
+        loads = contender.loads
+        if contender.batched:
+            loads = tuple(replace(load, batch=_best_batch(contender, load, seconds, folder, say, results)) for load in loads)
+        with _running(contender, folder) as system:
             setting = Setting(
                 system=name,
                 version=system.version,
@@ -133,7 +157,7 @@ def _measure_one(
                 cores_per_server=system.cores_per_server,
                 machine=machine_name(),
             )
-            for load in contender.loads:
+            for load in loads:
                 say(f"    {load}")
                 # A garbage collection that visits all objects of this program would stop the load client for 0.1 s.
                 gc.collect()
@@ -147,9 +171,40 @@ def _measure_one(
                 except BenchError as error:
                     results.problems.append(f"{name}, {load}: {error}. Last log lines: {system.servers.logs()}")
     except NotOffered as error:
-        results.missing[f"{name}, {contender.nodes} nodes"] = f"{name} was not run with {contender.nodes} nodes: {error}"
+        text = f"{contender.system} was not run with {contender.nodes} nodes: {error}"
+        results.missing[f"{contender.system}, {contender.nodes} nodes"] = text
     except Missing as error:
-        results.missing[name] = str(error)
+        results.missing[contender.system] = str(error)
         say(f"{error}. The run goes on without it.")
     except BenchError as error:  # one system that does not start must not cost the results of all others
         results.problems.append(f"{name}: {error}")
+
+
+@contextmanager
+def _running(contender: Contender, folder: Path | None) -> Iterator[RunningCluster]:
+    with data_folder(folder) as home, opener(contender.system)(home, contender.nodes, contender.value_bytes) as system:
+        yield system
+
+
+def _best_batch(
+    contender: Contender, load: Load, seconds: float, folder: Path | None, say: Callable[[str], None], results: Results
+) -> int:
+    """Returns the size of batch with which a competitor is fastest. It makes a trial unless `results` has one, on a cluster of
+    its own, so that the data of the trial does not slow down the measurement. Raises BenchError."""
+    for trial in results.trials:
+        if trial.group == (contender.name, contender.nodes, contender.value_bytes, str(load)):
+            return trial.chosen
+    say(f"    {load}: trying sizes of batches")
+    with _running(contender, folder) as system:
+        speeds = try_sizes(system, load, seconds)
+    trial = Trial(
+        system=contender.name,
+        nodes=contender.nodes,
+        value_bytes=contender.value_bytes,
+        load=str(load),
+        machine=machine_name(),
+        per_s=speeds,
+        chosen=max(speeds, key=speeds.__getitem__),
+    )
+    results.trials.append(trial)
+    return trial.chosen

@@ -3,6 +3,8 @@
 An update appends its value to one subject, so the server keeps no index of keys and removes no old value. The load client speaks
 the text protocol itself (https://docs.nats.io/reference/reference-protocols/nats-protocol), because the library needs a task and
 a future for each publication.
+
+A batch is one message with several values. The server then syncs once for all of them, but cannot address them one by one.
 """
 
 from __future__ import annotations
@@ -20,6 +22,8 @@ from sim.bench.systems.system import NotOffered, Servers
 from sim.systems.system import Node, System
 
 MAX_REPLICAS: Final = 5
+MAX_MESSAGE_BYTES: Final = 1 << 20
+"""The default of the server's setting `max_payload`."""
 SUBJECT: Final = b"kv.log"
 """One of the subjects of the stream that `sim.systems.nats.Nats.create` makes."""
 _CONNECT: Final = b'CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true}\r\n'
@@ -103,7 +107,10 @@ class RunningNats(RunningPeer):
     def prepare(self, load: Load, leader: Node) -> Requests:
         if load.operation == READ:
             raise NotOffered("JetStream promises no linearizable reads")
-        return self.writes
+        body = self.writes.bodies[0] * load.batch
+        if len(body) > MAX_MESSAGE_BYTES:
+            raise NotOffered(f"a message has at most {MAX_MESSAGE_BYTES:,} bytes")
+        return Requests(self.writes.exchange, [body])
 
 
 @contextmanager

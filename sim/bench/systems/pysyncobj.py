@@ -5,6 +5,8 @@ process. The library never syncs its journal, a memory-mapped file. Here it is s
 acknowledged update is on the disks of a majority. The library's reads are not linearizable; here they go through the log. Log
 compaction is off, because it removes entries whose snapshot is only in memory.
 
+The library sends many log entries in one message, but each call is an entry of its own. A batch is one call of `ReplDict.update`.
+
 Run as a module, this file is one node: `python -m sim.bench.systems.pysyncobj SOCKET JOURNAL OWN_ADDRESS OTHER_ADDRESS...`.
 """
 
@@ -32,6 +34,7 @@ from sim.bench.systems.system import (
     Meter,
     Missing,
     Servers,
+    batches_of_keys,
     fill,
     key,
     keys_for,
@@ -44,6 +47,9 @@ _TICK_S: Final = 0.002
 """How long a node waits for messages before it looks at its other tasks."""
 _BATCH_S: Final = 0.005
 """How long the leader collects entries for one message. With the library's default of 0.1 s, every update takes that long."""
+_MESSAGE_BYTES_WITH_BATCHES: Final = 64 << 20
+"""More than any batch has. The library splits an entry that exceeds this setting, by default 64 KiB, and version 0.3.17 can take
+a part in the middle for the last one, which crashes the followers."""
 _SETTLE_S: Final = 1.0
 """A leader must have led for this long before the load begins. A new cluster sometimes replaces its first leader almost
 immediately, and then loses commands."""
@@ -155,6 +161,8 @@ def serve(socket: str, journal: str, address: str, *others: str) -> None:
                     control.send(node._isLeader() and node.isReady())
                 else:
                     recorder, size = question
+                    if recorder.load.batch > 1:
+                        node.conf.appendEntriesBatchSizeBytes = _MESSAGE_BYTES_WITH_BATCHES
                     drive(node.doTick, store, recorder, size)
                     control.send(recorder)
 
@@ -193,10 +201,16 @@ def drive(tick: Callable[[float], None], store: Any, recorder: LoadRecorder, siz
     value, number = os.urandom(size), 0
     reads = recorder.load.operation == READ
     known = min(READ_KEYS, keys_for(size)) if reads else keys_for(size)
+    batch = recorder.load.batch
+    # Each key gets a copy of the value, because pickle would store a repeated object only once.
+    batches = [{key(one): bytes(bytearray(value)) for one in keys} for keys in batches_of_keys(known, batch)] if batch > 1 else []
 
     def begin(intended: float) -> None:
         nonlocal number
         number += 1
+        if batches:
+            store.update(batches[number % len(batches)], callback=partial(settled, intended))
+            return
         # There is no replicated `get`. `setdefault` returns the value of a key that exists.
         change = store.setdefault if reads else store.set
         change(key(number % known), b"" if reads else value, callback=partial(settled, intended))

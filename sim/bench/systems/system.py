@@ -151,6 +151,12 @@ def key(number: int) -> bytes:
     return b"key-%010d" % number
 
 
+def batches_of_keys(keys: int, batch: int) -> list[list[int]]:
+    """Returns the numbers of the keys for each of some batches, which together write all `keys`. No batch names a key twice,
+    because etcd refuses such a transaction. `batch`: updates in a batch, at most `keys`."""
+    return [[number % keys for number in range(first, first + batch)] for first in range(0, keys, batch)]
+
+
 def fill(in_flight: int = READ_KEYS) -> LoadRecorder:
     """Returns a recorder for the load that writes the keys before they are read. This load starts `in_flight` writes together,
     each to a different key."""

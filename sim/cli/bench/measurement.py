@@ -117,6 +117,7 @@ class Measurement:
             },
             "runs": [asdict(run) for run in results.runs],
             "figures": page.summary(results.runs),
+            "batch_trials": [asdict(trial) for trial in results.trials],
             "missing": results.missing,
             "problems": results.problems,
         }  # fmt: skip

@@ -23,7 +23,7 @@ from sim.bench.results import FORMAT, BenchResult, Run, compare, parse_runs
 from sim.bench.scale import Scale, measure_scale
 from sim.bench.systems.system import BenchError
 from sim.bench.targets import LARGE_VALUE_BYTES, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
-from sim.bench.throughput import PEERS, Contender, check_bytes, nodes_of
+from sim.bench.throughput import PEERS, Contender, check_bytes, nodes_of, with_batches
 from sim.cli.bench.measurement import Measurement, check_files, from_option, measurement_options
 from sim.cli.bench.output import check_output, console, fail, read_result, say, show_table
 from sim.cli.bench.protocol_option import protocols_option
@@ -93,7 +93,10 @@ def throughput(
     """Measure throughput and latency of our clusters, and optionally of competitors in the same run.
 
     The nodes are real processes on this machine, and each update is on the disks of a majority before it is acknowledged. If you
-    give none of --in-flight, --reads and --rate, the loads are 1 and 1000 updates in flight."""
+    give none of --in-flight, --reads and --rate, the loads are 1 and 1000 updates in flight.
+
+    With several updates in flight, a competitor is measured twice: with a request for each update, and with batches (for etcd,
+    transactions) of the size that is fastest in a short trial."""
     loads = chosen_loads(in_flight, reads, rate)
     sizes = sizes or (256,)
     try:
@@ -106,7 +109,7 @@ def throughput(
         for size in sizes
         for system in (*protocols, *peers)
     ]
-    measurement.finish(*measurement.run(contenders))
+    measurement.finish(*measurement.run(with_batches(contenders)))
 
 
 def chosen_loads(in_flight: Sequence[int], reads: Sequence[int], rates: Sequence[float]) -> list[Load]:
@@ -145,7 +148,7 @@ def payload(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[s
     loads = chosen_loads((1000,), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, None, size, loads, (MANY,), False) for size in SIZES for system in systems]
-    measurement.finish(*measurement.run(contenders))
+    measurement.finish(*measurement.run(with_batches(contenders)))
 
 
 @click.command()
@@ -160,7 +163,7 @@ def scale(measurement: Measurement, protocols: tuple[str, ...], peers: tuple[str
     loads = chosen_loads((1, 1000), (), ())
     systems = (*protocols, *peers)
     contenders = [contender(system, count, 256, loads, (MANY,), False) for count in NODES for system in systems]
-    result, runs = measurement.run(contenders)
+    result, runs = measurement.run(with_batches(contenders))
     simulated = _simulate(
         [RAFT, *(one for one in protocols if is_plugin(one) and not tolerates_byzantine(one))], result["problems"]
     )
@@ -233,7 +236,7 @@ def plan(long: bool) -> list[Contender]:
         contenders += [Contender(system, nodes, 256, UPDATES) for nodes in (5, 7) for system in shared]
         contenders += [Contender(system, 3, 16, (MANY_UPDATES,)) for system in shared]
         contenders.append(Contender(BFT, 7, 256, SIGNED[:2]))
-    return contenders
+    return with_batches(contenders)
 
 
 def read_measured(path: Path, measurement: Measurement) -> tuple[BenchResult, list[Run]]:
