@@ -14,14 +14,13 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
 
-import msgpack
 import numpy as np
 import numpy.typing as npt
 
 from node.ranking import commands, queries
-from node.ranking.machine import RankingMachine
 from node.ranking.settings import ModelSettings
 from sim.bench.serve import workload
+from sim.bench.trained import SavedModel
 from sim.local.folder.ports import HOST
 
 PACKAGES: Final = ("uvicorn", "uvloop", "httptools")
@@ -34,9 +33,8 @@ Rank = Callable[[list[int], int], list[dict[str, Any]]]
 
 
 def same_scoring(items: int, snapshot: Path) -> Rank:
-    """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster. `snapshot`: of the model."""
-    machine, writes, due = RankingMachine(), workload.writes(items), 0.0
-    machine.restore(msgpack.unpackb(snapshot.read_bytes()))
+    """Rank as a node does, with `RankingMachine.rank_each`, and learn as much as the cluster. `snapshot`: a `SavedModel`."""
+    machine, writes, due = SavedModel(snapshot).load(), workload.writes(items), 0.0
 
     def rank(users: list[int], k: int) -> list[dict[str, Any]]:
         nonlocal due

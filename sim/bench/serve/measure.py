@@ -11,28 +11,29 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
 from typing import Final
 
-import msgpack
 import trio
 
 from node.io.client.types import Settings
-from node.io.config.config import RAFT, Member
+from node.io.config.config import Member
 from node.ranking import commands, queries
 from node.ranking.machine import RankingMachine
+from sim.bench import trained
 from sim.bench.loads import Load, LoadRecorder, why_void
 from sim.bench.serve import workload
 from sim.bench.serve.baseline import PACKAGES
 from sim.bench.serve.generator import DEGRADED, WARM_UP, Stream, drive, exchange
 from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, ServingResults
 from sim.bench.statistics import percentile
-from sim.bench.systems.cluster import OwnCluster, http_port, servers_of, write_cluster
+from sim.bench.systems.cluster import OwnCluster, http_port
 from sim.bench.systems.system import START_S, BenchError, Meter, Servers, data_folder
+from sim.bench.trained import SavedModel
 from sim.installation import ROOT
 from sim.local.folder.ports import HOST, find_row
 
@@ -41,8 +42,6 @@ SHARES: Final = (0.1, 0.25, 0.5, 0.75, 1.0)
 """The offered loads, as shares of what the scoring loop alone does on one core."""
 CONNECTIONS: Final = (1, 16)
 """Of the closed loops. An open loop has the larger number to each server."""
-_SNAPSHOT: Final = "model"
-"""The file from which the baselines get the trained model."""
 _WRITE_CONNECTIONS: Final = 4
 _FRESH: Final = b'"tier":"fresh"'
 """A node says this only of an answer from the model, from a state that is known to be current."""
@@ -89,23 +88,22 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
         result.runs.append(_run(system, items, load, plan.seconds))
 
     say(f"{items:,} items: training the model, then the scoring loop alone")
-    machine = workload.model(items)
-    (folder / _SNAPSHOT).write_bytes(msgpack.packb(machine.snapshot()))
-    limit = _limit(machine, items, plan.seconds)
+    model = SavedModel(folder / "model")
+    limit, scores = _prepare(model, items, plan.seconds)
     result.limits.append(limit)
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
-    say(f"{items:,} items: starting and training the servers")
+    say(f"{items:,} items: starting the servers")
     with ExitStack() as stack:
-        three = stack.enter_context(_cluster(NODES, items, folder / "three"))
-        systems = [three.system(OWN)]
-        if not result.missing:
-            systems.append(stack.enter_context(_baseline(SAME, "same", NODES, items, folder)))
-        replicated = systems.copy()
-        systems.append(stack.enter_context(_cluster(1, items, folder / "one")).system(SINGLE))
-        for system in systems:
-            _check_scoring(system, machine)
-        if not result.missing:
-            systems.append(stack.enter_context(_baseline(NUMPY, "numpy", 1, items, folder)))
+        three = stack.enter_context(_cluster(NODES, model, folder / "three"))
+        same = [] if result.missing else [stack.enter_context(_baseline(SAME, "same", NODES, items, model, folder))]
+        single = stack.enter_context(_cluster(1, model, folder / "one")).system(SINGLE)
+        numpy = [] if result.missing else [stack.enter_context(_baseline(NUMPY, "numpy", 1, items, model, folder))]
+        for system in (three.system(OWN), *same, single):
+            _check_scoring(system, scores)
+        # With a large model, the start of the other servers or a node's first ranking may have caused an election.
+        three.find_leader()
+        replicated = [three.system(OWN), *same]
+        systems = [*replicated, single, *numpy]
         for repetition in range(plan.repeat):
             for connections in CONNECTIONS:
                 for system in systems[:: -1 if repetition % 2 else 1]:
@@ -113,31 +111,41 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
         for load in loads:
             for system in replicated:
                 run(system, load)
+        three.find_leader()
         three.stop_leader()
-        three.submit([commands.observe(next(workload.writes(items)))])
+        three.find_leader()
         for load in loads:
             run(three.system(DARK), load)
+
+
+def _prepare(model: SavedModel, items: int, seconds: float) -> tuple[Limit, list[int]]:
+    """Train and save the model. Returns the speed of the scoring loop, and the scores of user 0. This process then needs the
+    model no more, which leaves its memory to the servers."""
+    machine = workload.model(items)
+    model.save(machine)
+    # The first ranking builds an index of a large catalogue, so it must come before the timed ones.
+    scores = queries.decode_ranking(machine.query(queries.rank(0, workload.K))).scores
+    return _limit(machine, items, seconds), scores
 
 
 class _Nodes:
     """A running cluster of the ranking model."""
 
-    def __init__(self, folder: Path, members: tuple[Member, ...], servers: Servers) -> None:
+    def __init__(self, cluster: OwnCluster, members: tuple[Member, ...]) -> None:
         self.ports = {member.id: http_port(member, len(members)) for member in members}
         """Of the nodes that run."""
-        self._cluster = OwnCluster(folder, RAFT, members, servers, size=1)
+        self._cluster = cluster
         self._leader = ""
 
-    def submit(self, in_order: Iterable[bytes]) -> None:
-        """Submit commands one by one, because their order decides the model, and note who is the leader. Raises ClientError."""
+    def find_leader(self) -> None:
+        """Wait for a leader that commits, and note who it is. The model stays as it is. Raises ClientError."""
 
-        async def submit() -> None:
+        async def find() -> None:
             async with self._cluster.client(Settings(), connected=False) as client:
-                for command in in_order:
-                    await client.submit(command, deadline_s=2 * START_S)
+                await client.submit(commands.unfreeze(), deadline_s=2 * START_S)  # it is not frozen
                 self._leader = client.leader or next(iter(self.ports))
 
-        trio.run(submit)
+        trio.run(find)
 
     def stop_leader(self) -> None:
         """Like a machine without power, a stopped process closes no connection."""
@@ -152,32 +160,31 @@ class _Nodes:
 
 
 @contextmanager
-def _cluster(nodes: int, items: int, folder: Path) -> Iterator[_Nodes]:
+def _cluster(nodes: int, model: SavedModel, folder: Path) -> Iterator[_Nodes]:
     """Run nodes with the benchmark's model during `with`."""
     folder.mkdir()
-    members = write_cluster(folder, nodes, RAFT, {"ranking": {"model": 3, "rules": 2, "max_items": items}}, "ranking")
-    with servers_of(folder, members, RAFT) as servers:
-        cluster = _Nodes(folder, members, servers)
-        _wait_for_ports(OWN, list(cluster.ports.values()), servers)
-        cluster.submit(workload.first_commands(items))
-        yield cluster
+    with trained.running(model, nodes, folder) as (cluster, members):
+        started = _Nodes(cluster, members)
+        _wait_for_ports(OWN, list(started.ports.values()), cluster.servers, START_S)
+        started.find_leader()
+        yield started
 
 
 @contextmanager
-def _baseline(name: str, scoring: str, processes: int, items: int, folder: Path) -> Iterator[_System]:
+def _baseline(name: str, scoring: str, processes: int, items: int, model: SavedModel, folder: Path) -> Iterator[_System]:
     """Run processes of `sim.bench.serve.baseline` during `with`. Raises BenchError if one does not answer in time."""
     base = find_row(processes)
     ports = list(range(base, base + processes))
     # Threads would only slow down so small a product.
     program = ["env", f"PYTHONPATH={ROOT}", "OPENBLAS_NUM_THREADS=1", sys.executable, "-m", "sim.bench.serve.baseline"]
-    programs = {f"{scoring}-{port}": [*program, scoring, str(items), str(port), str(folder / _SNAPSHOT)] for port in ports}
+    programs = {f"{scoring}-{port}": [*program, scoring, str(items), str(port), str(model.folder)] for port in ports}
     with Servers(folder, programs) as servers:
-        _wait_for_ports(name, ports, servers)
+        _wait_for_ports(name, ports, servers, model.start_s)
         yield _System(name, ports, servers.pids, _FROM_MODEL)
 
 
-def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers) -> None:
-    deadline = time.monotonic() + 2 * START_S
+def _wait_for_ports(name: str, ports: Sequence[int], servers: Servers, timeout_s: float) -> None:
+    deadline = time.monotonic() + timeout_s
     for port in ports:
         while not _listens(port):
             if time.monotonic() > deadline:
@@ -190,13 +197,12 @@ def _listens(port: int) -> bool:
         return probe.connect_ex((HOST, port)) == 0
 
 
-def _check_scoring(system: _System, machine: RankingMachine) -> None:
-    """Raises BenchError unless each server's first answer has the scores that `machine` computes."""
-    expected = queries.decode_ranking(machine.query(queries.rank(0, workload.K)))
+def _check_scoring(system: _System, scores: Sequence[int]) -> None:
+    """Raises BenchError unless each server's first answer, for user 0, has these scores."""
     request = workload.rank_request(0, fallback=False, consistency="linearizable", patience_ms=10_000)
     for port in system.ports:
         answer = exchange(port, request, START_S)
-        if json.dumps(expected.scores, separators=(",", ":")).encode() not in answer:
+        if json.dumps(scores, separators=(",", ":")).encode() not in answer:
             raise BenchError(f"{system.name} does not rank with the benchmark's model; it answered {answer[:1000]!r}")
 
 

@@ -14,6 +14,7 @@ from node.ranking.layout import Int64s
 from node.ranking.machine import RankingMachine
 from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings
+from sim.bench.trained import train
 
 USERS: Final = 2000
 """The users who ask for rankings. A large catalogue is trained by more."""
@@ -63,9 +64,7 @@ def first_commands(items: int) -> Iterator[bytes]:
 
 def model(items: int) -> RankingMachine:
     """Returns the model that a new cluster has after `first_commands`."""
-    machine = RankingMachine()
-    machine.apply([commands.configure(ModelSettings(max_items=items)), *first_commands(items)])
-    return machine
+    return train(ModelSettings(max_items=items), first_commands(items))
 
 
 def writes(items: int) -> Iterator[list[tuple[int, int]]]:
