@@ -99,7 +99,7 @@ def _load(tool: str, words: list[str]) -> ModuleType:
         from sim.cli.partition.native_choice import choose
 
         choose(words)
-    elif tool == "bench" and _measures_plugin(words):
+    elif tool == "bench" and (_measures_plugin(words) or words[:1] == ["learn"]):  # `learn` measures what pip installs
         from sim import native
 
         native.forgo()

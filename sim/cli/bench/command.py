@@ -31,6 +31,7 @@ SECTIONS: Final = {
         Entry("soak", "sim.cli.bench.outages", "Run full load for a long time, with regular power cuts."),
     ),
     "The ranking model": (
+        Entry("learn", "sim.cli.bench.learn", "Measure how fast three nodes learn and make it durable."),
         Entry("serve", "sim.cli.bench.serve", "Measure rank requests over HTTP while the model learns."),
         Entry("apply", "sim.cli.bench.apply", "Measure how fast the model learns on one core."),
         Entry("size", "sim.cli.bench.size", "Measure a cluster with a small and with a large model."),

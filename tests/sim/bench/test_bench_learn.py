@@ -1,0 +1,144 @@
+"""Tests of the benchmark `learn`."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, replace
+from itertools import repeat
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+from click.testing import CliRunner
+from trio.testing import MockClock
+
+from node.ranking import commands, queries
+from node.ranking.commands import Status
+from sim import native
+from sim.bench import trained, workers
+from sim.bench.learn import results
+from sim.bench.learn.measure import IN_FLIGHT, Maintenance, Writer, applied_by_all
+from sim.bench.learn.results import Run
+from sim.bench.learn.workload import Site
+from sim.bench.systems.system import BenchError
+from sim.bench.trained import SavedModel
+from sim.cli.bench.learn import learn
+from sim.cli.launch import _load
+
+RUN = Run(
+    users=3000, items=1000, state_bytes=2_000_000, batch=256, repetition=1, compiled=False, seconds=10.0, learned=10_000,
+    per_s=1000.0, snapshots=2, digests=5, elections=0, failed=0, error="", client_cores=0.1, server_cores=1.8, other_cores=0.0,
+    void="",
+)  # fmt: skip
+MACHINE = {"date": "2026-01-01", "cpu": "x", "cores": 2, "python": "3.11", "python_build": "optimised", "fdatasync_us": 200}
+
+
+@pytest.mark.parametrize("site", [Site(users=700, items=100), Site(users=100, items=300)])
+def test_the_saved_model_has_every_user_and_every_item(site: Site, tmp_path: Path) -> None:
+    model = SavedModel(tmp_path / "model")
+
+    model.save(trained.train(site.settings, site.training()))
+
+    stats = queries.decode_stats(model.load().query(queries.stats()))
+    assert (stats["users"], stats["items"]) == (site.users, site.items)
+
+
+def test_a_training_that_the_model_declines_is_an_error() -> None:
+    site = Site(users=100, items=300)
+
+    with pytest.raises(BenchError, match="max_items"):
+        trained.train(replace(site.settings, max_items=10), site.training())
+
+
+def test_only_interactions_that_are_acknowledged_as_learned_count() -> None:
+    callbacks: list[Any] = []
+    client: Any = SimpleNamespace(begin=lambda command, callback: callbacks.append(callback))
+    writer = Writer(client, repeat(b""), batch=256)
+    learned, frozen = commands.encode_result(Status.OK, 256, 256, 0, 0), commands.encode_result(Status.OK, 256, 0, 1, 0)
+    writer.start()
+
+    for index, result in enumerate((learned, frozen, commands.encode_result(Status.FULL, "full"))):
+        callbacks.pop(0)(SimpleNamespace(error=None, result=result, index=index))
+    callbacks.pop(0)(SimpleNamespace(error="lost"))
+
+    assert (writer.learned, writer.errors) == (256, {"full": 256, "lost": 256})
+    assert len(callbacks) * 256 == IN_FLIGHT
+
+
+def test_the_span_ends_only_when_the_slowest_follower_has_applied_everything() -> None:
+    async def status(node: str) -> dict[str, int]:
+        return {"durable_index": 9, "applied_index": 9 if node == "n1" or trio.current_time() >= 5 else 8}
+
+    async def wait() -> float:
+        client: Any = SimpleNamespace(status=status)
+        await applied_by_all(client, ["n1", "n2"], 9)
+        return trio.current_time()
+
+    assert trio.run(wait, clock=MockClock(autojump_threshold=0)) == pytest.approx(5, abs=0.1)
+
+
+@pytest.mark.parametrize(("snapshot", "digest", "included"), [(11, 11, True), (10, 11, False), (11, 10, False)])
+def test_every_node_must_finish_a_snapshot_and_a_digest_of_the_timed_span(snapshot: int, digest: int, included: bool) -> None:
+    maintenance = Maintenance(["n1", "n2"], begin_index=10)
+    statuses: Any = [
+        {"node": "n1", "snapshot_index": 12, "digest_agreed_index": 12},
+        {"node": "n2", "snapshot_index": snapshot, "digest_agreed_index": digest},
+    ]
+
+    maintenance.note(statuses)
+
+    assert maintenance.was_included is included
+
+
+def test_the_command_forgoes_a_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
+    chosen: list[str] = []
+    monkeypatch.setattr(native, "forgo", lambda: chosen.append("interpreted"))
+    monkeypatch.setattr(native, "use", lambda: chosen.append("compiled"))
+
+    _load("bench", ["learn"])
+
+    assert chosen == ["interpreted"]
+
+
+def test_void_runs_are_named_and_left_out_of_the_figure() -> None:
+    runs = [RUN, replace(RUN, repetition=2, per_s=9000.0, void="no snapshot")]
+
+    assert [row[4] for row in results.rows(runs)] == ["1,000"]
+    assert "no snapshot" in results.warnings(runs)[0]
+
+
+def test_the_page_is_written_from_saved_results_with_an_interval(tmp_path: Path) -> None:
+    runs = [asdict(RUN), asdict(replace(RUN, repetition=2, per_s=1020.0))]
+    saved, page = tmp_path / "saved.json", tmp_path / "page.md"
+    saved.write_text(json.dumps({"environment": MACHINE, "settings": {}, "runs": runs, "problems": []}))
+
+    done = CliRunner().invoke(learn, ["--from", str(saved), "--page", str(page)], catch_exceptions=False)
+
+    assert done.exit_code == 0, done.output
+    assert "| 1,000 | 3,000 | interpreted | 256 | 1,010 ± 127 |" in page.read_text()
+
+
+def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "other.json").write_text(json.dumps({"runs": [{"system": "raft"}]}))
+
+    done = CliRunner().invoke(learn, ["--from", str(tmp_path / "other.json")])
+
+    assert (done.exit_code, "bench learn" in done.stderr) == (2, True)
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_real_nodes_begin_with_the_model_and_take_snapshots_while_they_are_measured(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(workers, "LOCK", tmp_path / "lock")
+    small = ["--users", "300", "--items", "100", "--batch", "256", "--seconds", "0.5", "--repeat", "1"]
+
+    done = CliRunner().invoke(learn, [*small, "--folder", str(tmp_path), "--json"], catch_exceptions=False)
+
+    assert done.exit_code == 0, done.output
+    (run,) = (Run(**fields) for fields in json.loads(done.stdout)["runs"])
+    assert (run.users, run.items) == (300, 100)
+    assert min(run.learned, run.snapshots, run.digests) > 0
