@@ -97,12 +97,13 @@ BENCH := $(BIN)/python scripts/bench.py
 BENCH_RESULTS := runs/bench$(if $(QUICK),-quick)
 BENCH_PAGE := $(if $(QUICK),$(BENCH_RESULTS)/reference,docs/reference)/benchmarks.md
 # Each of these commands writes its own section of the page.
-BENCH_PARTS := targets serve protocols
+BENCH_PARTS := learn targets serve protocols
 # SECONDS for each load, and REPEAT, are for `targets` only.
 SECONDS := $(if $(QUICK),1,3)
 OPTIONS_targets = --seconds $(SECONDS) --repeat $(or $(REPEAT),$(if $(QUICK),1,4))
 OPTIONS_check := --operations 200000 --budget 2
 ifdef QUICK
+OPTIONS_learn := --users 3000 --items 1000 --batch 256 --seconds 0.5 --repeat 1
 OPTIONS_serve := --items 1000 --rate 200 --seconds 0.2 --repeat 1
 OPTIONS_protocols := --seconds 1 --repeat 1
 OPTIONS_apply := --interactions 10000
@@ -112,11 +113,11 @@ endif
 part = echo "== $(1), from $$(date +%T)"; $(BENCH) $(1) $(2) || failed="$$failed $(1)";
 report = test -z "$$failed" || { echo "these parts failed:$$failed"; exit 1; }
 
-bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they are installed (under 20 minutes; QUICK=1: a trial of 3 minutes)
-	@echo "This takes $(if $(QUICK),about 3 minutes,under 20 minutes after compiling (once: 2 to 5 minutes)). Keep the machine idle."
+bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they are installed (about 40 minutes; QUICK=1: a trial of 5 minutes)
+	@echo "This takes $(if $(QUICK),about 5 minutes,about 40 minutes after compiling (once: 2 to 5 minutes)). Keep the machine idle."
 	@echo "The figures go to $(BENCH_PAGE), the raw results to $(BENCH_RESULTS)."
 	@mkdir -p $(BENCH_RESULTS) $(if $(QUICK),$(BENCH_RESULTS)/reference $(BENCH_RESULTS)/images)
-	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted.
+	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted, as they always do in `learn`.
 	-$(if $(QUICK),,$(BIN)/python -m sim.native build)
 	@failed=; \
 	$(foreach name,$(BENCH_PARTS),$(call part,$(name),$(OPTIONS_$(name)) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/$(name).json)) \

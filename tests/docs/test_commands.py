@@ -65,6 +65,7 @@ SMALLER: Final = {
     r"bench (throughput|failover|targets).*": r"\g<0> --seconds 1 --repeat 1",
     r"bench protocols.*": r"\g<0> --seconds 1.5 --repeat 1",
     r"bench wan.*": r"\g<0> --seconds 2 --repeat 1",
+    r"bench learn$": r"\g<0> --users 3000 --items 1000 --batch 256 --seconds 0.5 --repeat 1",
     r"bench serve$": r"\g<0> --items 1000 --rate 200 --seconds 0.5 --repeat 1",
     r"bench apply$": r"\g<0> --interactions 10000",
     r"bench size$": r"\g<0> --users 3000 --items 1000 --seconds 0.5",
