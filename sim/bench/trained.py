@@ -85,7 +85,8 @@ class SavedModel:
 @contextmanager
 def running(model: SavedModel, nodes: int, folder: Path) -> Iterator[tuple[OwnCluster, tuple[Member, ...]]]:
     """Run Raft nodes that begin with `model` during `with`. They have the settings of a new cluster, and each has loaded the
-    model when the block begins. Raises BenchError, ClientError and OSError."""
+    model when the block begins. `folder` is created for their files. Raises BenchError, ClientError and OSError."""
+    folder.mkdir()
     settings = {name: dict(table) for name, table in with_model({}, "ranking").items()}
     members = write_cluster(folder, nodes, RAFT, settings, "ranking")
     _add_snapshots(model, folder, [member.id for member in members])

@@ -1,7 +1,11 @@
 """Measures three nodes with a trained model under a closed loop of interactions.
 
-The timed span begins and ends when nothing is in flight and every node has applied all that was acknowledged. So no node can
-make the figure look better by falling behind."""
+A timed span begins and ends when nothing is in flight and every node has applied all that was acknowledged. So no node can make
+the figure look better by falling behind.
+
+A large model takes so long to write that a busy node is writing a snapshot for most of the time, but a node that has just started
+is not. So the warm-up and each span end when every node has just finished a snapshot, and a span covers whole periods between
+snapshots. All spans use one cluster, because such a warm-up takes longer than a span."""
 
 from __future__ import annotations
 
@@ -34,8 +38,7 @@ from sim.bench.trained import SavedModel
 NODES: Final = 3
 IN_FLIGHT: Final = 2048
 """Interactions that the client has sent and that are not acknowledged yet."""
-WARM_UP_S: Final = 2.0
-MAX_OVERTIME_S: Final = 300.0
+MAX_OVERTIME_S: Final = 600.0
 """So much longer than planned may a load go on, until every node has finished a snapshot and a digest."""
 _POLL_S: Final = 0.25
 """How often the nodes are asked about these. A node finishes at most one of each in a second."""
@@ -55,23 +58,32 @@ class Plan:
 
 
 def measure(plan: Plan, say: Callable[[str], None]) -> tuple[list[Run], list[str]]:
-    """Train the model once, and measure each repetition of each load on a new cluster that begins with it. Returns the runs, and
-    a text for each that failed. Raises BenchError, NoPorts and OSError."""
-    runs, problems = [], []
-    with data_folder(plan.folder) as home:
+    """Train the model, start a cluster with it, and measure each repetition of each load. Returns the runs, and why the others
+    could not be measured, if so. Raises BenchError, ClientError, NoPorts and OSError."""
+    runs: list[Run] = []
+    with data_folder(plan.folder) as folder:
         say(f"training a model of {plan.site.users:,} users and {plan.site.items:,} items")
-        model = SavedModel(home / "model")
+        model = SavedModel(folder / "model")
         model.save(trained.train(plan.site.settings, plan.site.training()))
+        say("starting the nodes")
+        with trained.running(model, NODES, folder / "cluster") as (cluster, _):
+            try:
+                reactor.run_hosted(_run_all, cluster, plan, runs.append, say)
+            except (BenchError, ClientError) as error:  # a late failure must not cost the earlier results
+                return runs, [f"{error}. Last log lines: {cluster.servers.logs()}"]
+    return runs, []
+
+
+async def _run_all(cluster: OwnCluster, plan: Plan, add: Callable[[Run], None], say: Callable[[str], None]) -> None:
+    async with cluster.client(Settings()) as client:
+        say("warming up, until every node has finished a snapshot")
+        warm_up = await _run(cluster, client, plan.site, batch=max(plan.batches), repetition=0, least_s=0)
+        if warm_up.failed:
+            raise BenchError(f"{warm_up.failed:,} interactions of the warm-up failed: {warm_up.error}")
         for repetition in range(1, plan.repeat + 1):
             for batch in plan.batches:
-                what = f"{repetition} of {plan.repeat}: commands of {batch}"
-                say(what)
-                try:
-                    with data_folder(home) as folder, trained.running(model, NODES, folder) as (cluster, _):
-                        runs.append(reactor.run_hosted(_run, cluster, plan, batch, repetition))
-                except (BenchError, ClientError) as error:  # one failure must not cost the results of the other runs
-                    problems.append(f"{what}: {error}")
-    return runs, problems
+                say(f"{repetition} of {plan.repeat}: commands of {batch}")
+                add(await _run(cluster, client, plan.site, batch=batch, repetition=repetition, least_s=plan.seconds))
 
 
 class Writer:
@@ -121,57 +133,50 @@ class Writer:
 
 
 class Maintenance:
-    """The snapshots that each node has finished, and the digests on which it has agreed with a majority, of entries after
-    `begin_index`. Each is known by the index of its entry."""
+    """Counts the snapshots that each node finishes during a span, and the digests on which it agrees with a majority."""
 
-    def __init__(self, nodes: Sequence[str], begin_index: int) -> None:
-        self._begin_index = begin_index
-        self._snapshots: dict[str, set[int]] = {node: set() for node in nodes}
-        self._digests: dict[str, set[int]] = {node: set() for node in nodes}
+    def __init__(self, statuses: Sequence[StatusFields]) -> None:
+        """`statuses`: of all nodes, at the beginning of the span."""
+        self._snapshots = {status["node"]: {status["snapshot_index"]} for status in statuses}
+        self._digests = {status["node"]: {status["digest_agreed_index"]} for status in statuses}
 
-    def note(self, statuses: Sequence[StatusFields]) -> None:
+    def note(self, statuses: Sequence[StatusFields]) -> bool:
+        """Returns whether the span may end now: the last of the nodes has just finished a snapshot, and all have had a digest."""
+        before = self.fewest_snapshots
         for status in statuses:
-            if status["snapshot_index"] > self._begin_index:
-                self._snapshots[status["node"]].add(status["snapshot_index"])
-            if status["digest_agreed_index"] > self._begin_index:
-                self._digests[status["node"]].add(status["digest_agreed_index"])
+            self._snapshots[status["node"]].add(status["snapshot_index"])
+            self._digests[status["node"]].add(status["digest_agreed_index"])
+        return self.fewest_snapshots > before and self.fewest_digests > 0
 
     @property
     def fewest_snapshots(self) -> int:
-        return min(map(len, self._snapshots.values()))
+        return min(map(len, self._snapshots.values())) - 1
 
     @property
     def fewest_digests(self) -> int:
-        return min(map(len, self._digests.values()))
-
-    @property
-    def was_included(self) -> bool:
-        return self.fewest_snapshots > 0 and self.fewest_digests > 0
+        return min(map(len, self._digests.values())) - 1
 
 
-async def _run(cluster: OwnCluster, plan: Plan, batch: int, repetition: int) -> Run:
-    """Raises BenchError and ClientError."""
-    async with cluster.client(Settings()) as client:
-        nodes, writer = list(cluster.servers.processes), Writer(client, plan.site.interactions(batch, seed=repetition), batch)
-        writer.start()
-        await trio.sleep(min(WARM_UP_S, plan.seconds))
-        await writer.stop()
-        before = await applied_by_all(client, nodes, writer.last_index)
-        stats = await Feed(client).stats()
-        if (stats["users"], stats["items"]) != (plan.site.users, plan.site.items):
-            raise BenchError(f"the model has {stats['users']:,} users and {stats['items']:,} items, which is not what was asked")
+async def _run(cluster: OwnCluster, client: Client, site: Site, *, batch: int, repetition: int, least_s: float) -> Run:
+    """Measure one span of at least `least_s` seconds. Raises BenchError and ClientError."""
+    nodes, stats = list(cluster.servers.processes), await Feed(client).stats()
+    if (stats["users"], stats["items"]) != (site.users, site.items):
+        raise BenchError(f"the model has {stats['users']:,} users and {stats['items']:,} items, which is not what was asked")
+    before = await applied_by_all(client, nodes, 0)
+    writer, maintenance = Writer(client, site.interactions(batch, repetition), batch), Maintenance(before)
 
-        maintenance, warm_up = Maintenance(nodes, max(status["applied_index"] for status in before)), writer.learned
-        meter, began = Meter(os.getpid(), cluster.servers.pids), time.perf_counter()
-        writer.start()
-        while _goes_on(time.perf_counter() - began - plan.seconds, maintenance):
-            await trio.sleep(_POLL_S)
-            maintenance.note(await _statuses(client, nodes))
-        await writer.stop()
-        after = await applied_by_all(client, nodes, writer.last_index)
-        seconds, usage = time.perf_counter() - began, meter.read()
+    meter, began, complete = Meter(os.getpid(), cluster.servers.pids), time.perf_counter(), False
+    writer.start()
+    while not complete and time.perf_counter() < began + least_s + MAX_OVERTIME_S:
+        await trio.sleep(_POLL_S)
+        if not all(process.alive for process in cluster.servers.processes.values()):
+            raise BenchError("a node has ended")
+        complete = maintenance.note(await _statuses(client, nodes)) and time.perf_counter() >= began + least_s
+    await writer.stop()
+    after = await applied_by_all(client, nodes, writer.last_index)
+    seconds, usage = time.perf_counter() - began, meter.read()
 
-    no_maintenance = "" if maintenance.was_included else f"a node finished no snapshot or no digest in {seconds:.0f} s"
+    no_maintenance = "" if complete else f"a node finished no snapshot or no digest in the last {MAX_OVERTIME_S:g} s"
     return Run(
         users=stats["users"],
         items=stats["items"],
@@ -180,8 +185,8 @@ async def _run(cluster: OwnCluster, plan: Plan, batch: int, repetition: int) -> 
         repetition=repetition,
         compiled=any(status["compiled"] for status in after),
         seconds=round(seconds, 3),
-        learned=writer.learned - warm_up,
-        per_s=round((writer.learned - warm_up) / seconds, 1),
+        learned=writer.learned,
+        per_s=round(writer.learned / seconds, 1),
         snapshots=maintenance.fewest_snapshots,
         digests=maintenance.fewest_digests,
         elections=max(status["term"] for status in after) - max(status["term"] for status in before),
@@ -192,10 +197,6 @@ async def _run(cluster: OwnCluster, plan: Plan, batch: int, repetition: int) -> 
         other_cores=round(max(0.0, (os.cpu_count() or 1) - usage.client - sum(usage.servers) - usage.idle), 3),
         void=no_maintenance or why_void(usage, cluster.cores_per_server),
     )
-
-
-def _goes_on(overtime_s: float, maintenance: Maintenance) -> bool:
-    return overtime_s < (0 if maintenance.was_included else MAX_OVERTIME_S)
 
 
 async def applied_by_all(client: Client, nodes: Sequence[str], index: int) -> list[StatusFields]:

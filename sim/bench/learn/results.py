@@ -47,7 +47,7 @@ class Run:
     elections: int
     """By how much the highest term has grown."""
     failed: int
-    """Interactions that were not acknowledged, or were declined, including those of the warm-up."""
+    """Interactions that were not acknowledged, or were declined."""
     error: str
     """The most frequent reason for that; empty if there was none."""
     client_cores: float

@@ -17,6 +17,8 @@ TRAINING_AN_ITEM: Final = 10
 """After each user and each item has occurred, the training goes on with so many interactions for each item."""
 SKEW: Final = 3
 """An id is drawn as a uniform number to this power, so an eighth of the users and of the items have half of the interactions."""
+_TRAINING: Final = 1 << 30
+"""In place of the number of a repetition, so that no load repeats the training."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,11 +40,11 @@ class Site:
         for start in range(0, len(rows), MAX_ROWS):
             part = rows[start : start + MAX_ROWS]
             yield commands.observe_columns((part % self.users).tolist(), (part % self.items).tolist())
-        yield from islice(self.interactions(MAX_ROWS, seed=0), TRAINING_AN_ITEM * self.items // MAX_ROWS)
+        yield from islice(self.interactions(MAX_ROWS, _TRAINING), TRAINING_AN_ITEM * self.items // MAX_ROWS)
 
-    def interactions(self, batch: int, seed: int) -> Iterator[bytes]:
-        """Yield commands with `batch` interactions each, without end."""
-        rng = np.random.default_rng([1, seed])
+    def interactions(self, batch: int, repetition: int) -> Iterator[bytes]:
+        """Yield commands with `batch` interactions each, without end. Each load and repetition has other ones."""
+        rng = np.random.default_rng([batch, repetition])
         drawn = MAX_ROWS // batch * batch  # drawing many at once spares the client's CPU time
         while True:
             users, items = ((count * rng.random(drawn) ** SKEW).astype(np.int64).tolist() for count in (self.users, self.items))

@@ -162,7 +162,6 @@ class _Nodes:
 @contextmanager
 def _cluster(nodes: int, model: SavedModel, folder: Path) -> Iterator[_Nodes]:
     """Run nodes with the benchmark's model during `with`."""
-    folder.mkdir()
     with trained.running(model, nodes, folder) as (cluster, members):
         started = _Nodes(cluster, members)
         _wait_for_ports(OWN, list(started.ports.values()), cluster.servers, START_S)

@@ -34,10 +34,10 @@ SECTION: Final = "ridethrough bench learn"
     help="Interactions in a command. May be repeated.",
 )  # fmt: skip
 @click.option(
-    "--seconds", default=60.0, type=Finite(0.5, 3600), show_default=True,
-    help="How long each load runs at least. It goes on until every node has finished a snapshot and a digest.",
+    "--seconds", default=30.0, type=Finite(0.5, 3600), show_default=True,
+    help="How long each load runs at least. It goes on until every node has finished its next snapshot.",
 )  # fmt: skip
-@click.option("--repeat", default=3, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions.")
+@click.option("--repeat", default=4, type=click.IntRange(1, 100), show_default=True, help="Number of repetitions.")
 @click.option(
     "--page", "to", type=click.Path(path_type=Path), help="Write the results into a marked section of this Markdown page."
 )
@@ -52,7 +52,7 @@ def learn(
     """Measure how many interactions a second three nodes learn and make durable.
 
     The nodes and the client are interpreted, as pip installs them, even if there is a compiled build. The command takes about
-    a quarter of an hour, 5 GB of memory and 5 GB of disk space. The exit code is 1 if an interaction or a repetition failed, or
+    a quarter of an hour, 4 GB of memory and 5 GB of disk space. The exit code is 1 if an interaction or a repetition failed, or
     if all repetitions are void."""
     check_files(files, as_json)
     if to is not None:
@@ -88,6 +88,7 @@ def _measure(
     users: int, items: int, batches: tuple[int, ...], seconds: float, repeat: int, folder: Path | None, as_json: bool
 ) -> dict[str, Any]:
     """Returns the result as it is printed in JSON. Exits with 1 if the measurement is not possible."""
+    from node.io.client.types import ClientError
     from sim.bench.learn.measure import IN_FLIGHT, NODES, Plan, measure
     from sim.bench.learn.workload import Site
 
@@ -96,7 +97,7 @@ def _measure(
         with workers.machine_reserved(workers.LOCK, say):
             machine = describe_machine(folder)
             runs, problems = measure(plan, say)
-    except (BenchError, NoPorts, OSError) as error:
+    except (BenchError, ClientError, NoPorts, OSError) as error:
         fail(1, str(error), as_json)
     return {
         "format": FORMAT,

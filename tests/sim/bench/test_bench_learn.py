@@ -79,17 +79,27 @@ def test_the_span_ends_only_when_the_slowest_follower_has_applied_everything() -
     assert trio.run(wait, clock=MockClock(autojump_threshold=0)) == pytest.approx(5, abs=0.1)
 
 
-@pytest.mark.parametrize(("snapshot", "digest", "included"), [(11, 11, True), (10, 11, False), (11, 10, False)])
-def test_every_node_must_finish_a_snapshot_and_a_digest_of_the_timed_span(snapshot: int, digest: int, included: bool) -> None:
-    maintenance = Maintenance(["n1", "n2"], begin_index=10)
-    statuses: Any = [
-        {"node": "n1", "snapshot_index": 12, "digest_agreed_index": 12},
-        {"node": "n2", "snapshot_index": snapshot, "digest_agreed_index": digest},
+def statuses(*indexes: tuple[int, int]) -> Any:
+    """Returns a status for each pair of indexes: that of a node's snapshot, and that of its agreed digest."""
+    return [
+        {"node": f"n{number}", "snapshot_index": snapshot, "digest_agreed_index": digest}
+        for number, (snapshot, digest) in enumerate(indexes)
     ]
 
-    maintenance.note(statuses)
 
-    assert maintenance.was_included is included
+@pytest.mark.parametrize(("second", "may_end"), [((11, 11), True), ((10, 11), False), ((11, 10), False)])
+def test_a_span_may_end_only_if_every_node_has_finished_a_snapshot_and_a_digest(second: tuple[int, int], may_end: bool) -> None:
+    maintenance = Maintenance(statuses((10, 10), (10, 10)))
+
+    assert maintenance.note(statuses((12, 12), second)) is may_end
+
+
+def test_a_span_may_not_end_between_two_snapshots() -> None:
+    maintenance = Maintenance(statuses((10, 10)))
+
+    ends = [maintenance.note(statuses(indexes)) for indexes in ((20, 20), (20, 25), (30, 30))]
+
+    assert ends == [True, False, True]
 
 
 def test_the_command_forgoes_a_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +138,7 @@ def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
     assert (done.exit_code, "bench learn" in done.stderr) == (2, True)
 
 
-@pytest.mark.medium
+@pytest.mark.slow
 @pytest.mark.process
 def test_real_nodes_begin_with_the_model_and_take_snapshots_while_they_are_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
