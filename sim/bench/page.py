@@ -306,11 +306,17 @@ def plot(runs: Sequence[Run], path: Path, caption: str) -> None:
         axes[1][0].set_ylabel("latency, ms")
 
 
+def _colour(name: str, names: Sequence[str]) -> str:
+    """Returns the colour of a system. A competitor has the same one with and without batches, because there are few colours."""
+    plain = list(dict.fromkeys(one.replace(batches.BATCHED, "") for one in names))
+    return plots.colour(plain.index(name.replace(batches.BATCHED, "")))
+
+
 def _draw_throughput(axes: Any, shown: Sequence[Figure], names: Sequence[str]) -> None:
     """Draw a bar for each system, with its confidence interval."""
     for figure in shown:
         interval, place = figure.interval("per_s"), names.index(figure.name)
-        plots.bar(axes, place, interval.middle, interval.high, height=0.7, color=plots.colour(place))
+        plots.bar(axes, place, interval.middle, interval.high, height=0.7, color=_colour(figure.name, names))
     axes.set_yticks(range(len(names)), names)
     axes.set_ylim(len(names) - 0.5, -0.5)
     axes.set_xlim(left=0)
@@ -324,7 +330,8 @@ def _draw_latency(axes: Any, shown: Sequence[Figure], names: Sequence[str]) -> N
     places = range(len(_TAILS))
     for figure in shown:
         values = [figure.interval(name).middle for name in _TAILS]
-        axes.plot(places, values, color=plots.colour(names.index(figure.name)), marker="o", markersize=2)
+        line = "--" if batches.BATCHED in figure.name else "-"
+        axes.plot(places, values, color=_colour(figure.name, names), linestyle=line, marker="o", markersize=2)
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter("{x:g}")
     axes.set_xticks(places, [f"{share * 100:g}" for share in _TAILS.values()], fontsize=6)
