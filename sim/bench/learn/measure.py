@@ -9,6 +9,7 @@ snapshots. All spans use one cluster, because such a warm-up takes longer than a
 
 from __future__ import annotations
 
+import gc
 import os
 import time
 from collections import Counter
@@ -65,6 +66,7 @@ def measure(plan: Plan, say: Callable[[str], None]) -> tuple[list[Run], list[str
         say(f"training a model of {plan.site.users:,} users and {plan.site.items:,} items")
         model = SavedModel(folder / "model")
         model.save(trained.train(plan.site.settings, plan.site.training()))
+        gc.collect()  # the trained model has reference cycles, and the nodes need its memory
         say("starting the nodes")
         with trained.running(model, NODES, folder / "cluster") as (cluster, _):
             try:

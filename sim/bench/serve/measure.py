@@ -4,6 +4,7 @@ The nodes are no `LocalCluster`, whose relay would take as long for each request
 
 from __future__ import annotations
 
+import gc
 import importlib.util
 import json
 import os
@@ -90,6 +91,7 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
     say(f"{items:,} items: training the model, then the scoring loop alone")
     model = SavedModel(folder / "model")
     limit, scores = _prepare(model, items, plan.seconds)
+    gc.collect()  # the trained model has reference cycles, and the servers need its memory
     result.limits.append(limit)
     loads = [Load(rate=rate) for rate in plan.rates or [float(f"{share * limit.per_s:.2g}") for share in SHARES]]
     say(f"{items:,} items: starting the servers")
@@ -119,8 +121,7 @@ def _measure_size(items: int, plan: Plan, folder: Path, result: ServingResults, 
 
 
 def _prepare(model: SavedModel, items: int, seconds: float) -> tuple[Limit, list[int]]:
-    """Train and save the model. Returns the speed of the scoring loop, and the scores of user 0. This process then needs the
-    model no more, which leaves its memory to the servers."""
+    """Train and save the model. Returns the speed of the scoring loop, and the scores of user 0."""
     machine = workload.model(items)
     model.save(machine)
     # The first ranking builds an index of a large catalogue, so it must come before the timed ones.
