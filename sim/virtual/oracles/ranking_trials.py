@@ -44,9 +44,10 @@ IMPORTS: Final = 1100
 """More files than models 1 and 2 can count."""
 GENERATIONS: Final = 12
 """So many times, new items replace the last ones."""
-RESETS: Final = 200
-FRAMES: Final = 120
-"""The resets get only so much of Python's stack. So they exhaust it if each copy refers to the one before."""
+FRAMES: Final = 40
+"""The resets get only so much of Python's stack, about twice what they need."""
+RESETS: Final = FRAMES + 1
+"""So many exhaust that stack if each copy refers to the one before."""
 _ONE: Final = 1 << 16
 
 
