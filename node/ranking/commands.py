@@ -444,14 +444,18 @@ def _check(fields: list[Any]) -> None:
         _check_set(fields)
 
 
+_REQUIRED_SETTINGS: Final = tuple(ModelSettings().stored_table())
+_NAMES_IN_CONFIGURE: Final = [
+    [*_REQUIRED_SETTINGS, *expire, *rules] for expire in ((), (EXPIRE_KEY,)) for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))
+]
+
+
 def _check_configure(fields: list[Any]) -> None:
     _, model, names, values, expected = fields
     if model is not None and (type(model) is not int or model not in (2, 3)):
         raise CommandError(f"CONFIGURE: this release knows the settings of models 2 and 3, not of model {show(model)}")
-    required = [*ModelSettings().stored_table()]
-    allowed = [[*required, *expire, *rules] for expire in ((), (EXPIRE_KEY,)) for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))]
-    if names not in allowed or type(values) is not list or len(values) != len(names):
-        raise CommandError(f"CONFIGURE takes a value for each of: {', '.join(required)}, and perhaps expire and rules")
+    if names not in _NAMES_IN_CONFIGURE or type(values) is not list or len(values) != len(names):
+        raise CommandError(f"CONFIGURE takes a value for each of: {', '.join(_REQUIRED_SETTINGS)}, and perhaps expire and rules")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
     rules = {names[-1]: values.pop()} if names[-1] in (RULES_KEY, FIRST_RULES_KEY) else {}
     if rules and not 2 <= rules[names[-1]] <= RULES:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final
 
 from node.plain import make_fields_plain
@@ -174,12 +174,15 @@ class ModelSettings:
 
     def to_table(self) -> dict[str, int]:
         """Return name -> value of all settings."""
-        return asdict(self)
+        return {name: getattr(self, name) for name in _MODEL_FIELDS}
 
     def stored_table(self) -> dict[str, int]:
         """Return the settings as commands, snapshots and digests have them. Earlier releases do not know `expire`, so it is left
         out while it is 0."""
-        return {name: value for name, value in asdict(self).items() if value or name != EXPIRE_KEY}
+        table = self.to_table()
+        if not self.expire:
+            del table[EXPIRE_KEY]
+        return table
 
     def changed(self, changes: Mapping[str, Any]) -> ModelSettings:
         """Return these settings with some other values. Raises ValueError if a name is unknown or a value is out of range."""
@@ -187,6 +190,9 @@ class ModelSettings:
             if name not in _MODEL_BOUNDS:
                 raise ValueError(f"there is no model setting {reprlib.repr(name)}; there are: {', '.join(self.to_table())}")
         return replace(self, **changes)
+
+
+_MODEL_FIELDS: Final = tuple(field.name for field in fields(ModelSettings))
 
 
 def model_bounds(name: str) -> tuple[int, int]:
