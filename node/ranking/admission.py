@@ -170,8 +170,10 @@ class Admission:
     def too_large(self, more: int, *, can_expire: bool = False) -> bytes | None:
         """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None. `can_expire`: whether
         ids make room for these bytes if the setting `expire` is on."""
+        if more <= 0:
+            return None
         size = self._state.size()
-        if more <= 0 or size + more <= self._state.most_bytes:
+        if size + more <= self._state.most_bytes:
             return None
         if can_expire and self._expiry and self._expiry.can_free_bytes(more):
             return None

@@ -21,6 +21,8 @@ from node.ranking.versions import Version
 ANSWER_BYTES: Final = 256 << 10
 """An answer has about this many bytes, so that it does not delay the node's other work."""
 TABLES: Final = ("users", "items")
+_DENSE: Final = 4
+"""If at least one in so many rows is wanted, it is quicker to decode the texts of all than to look for each."""
 
 
 @dataclass(slots=True)
@@ -91,9 +93,12 @@ def _item_details(state: State, version: Version, slots: Int64s) -> tuple[bytes,
 
 def _texts_at(texts: Texts, slots: Int64s) -> list[str]:
     """Return the texts of some ascending slots."""
-    if len(slots) and slots[-1] - slots[0] == len(slots) - 1:
-        return texts.between(int(slots[0]), int(slots[-1]) + 1)
-    return [texts[slot] for slot in slots.tolist()]
+    rows = slots.tolist()
+    if not rows or rows[-1] - rows[0] >= _DENSE * len(rows):
+        return [texts[row] for row in rows]
+    first = rows[0]
+    stretch = texts.between(first, rows[-1] + 1)
+    return stretch if len(stretch) == len(rows) else [stretch[row - first] for row in rows]
 
 
 def decode_rows(answer: bytes) -> TableRows:

@@ -9,7 +9,6 @@ A row must be *touched* before it is changed (`node.ranking.store`)."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from copy import deepcopy
 from dataclasses import replace
 from typing import Any, Final
 
@@ -88,7 +87,7 @@ class Image:
         self.frozen = state.frozen
         self.serving = state.serving
         self.imports = list(state.imports.items())
-        self.extra = deepcopy(state.extra)
+        self.extra = _copy_of(state.extra)
         self.lists: dict[str, FrozenList] = {}
         """By their names in a snapshot."""
         if self.model > 2:
@@ -235,7 +234,8 @@ class State:
 
     def keep_settings(self, earlier: RankingSettings | ModelSettings | None = None) -> None:
         """With the rules 2, let each published version rank with its own settings. One that has none yet gets the `earlier` ones,
-        as far as they exist, or else the present ones. To be called when the versions or the settings have changed."""
+        as far as they exist, or else the present ones. To be called when the versions have changed, and with `earlier` when the
+        settings have."""
         present = self.settings
         if self.rules < 2 or not isinstance(present, ModelSettings):
             return
@@ -243,6 +243,8 @@ class State:
         kept = self.extra.get(_KEPT_SETTINGS, {})
         kept = self.extra[_KEPT_SETTINGS] = {name: kept.get(name, first.copy()) for name in self.versions}
         for name, version in self.versions.items():
+            if earlier is None and version.settings is not None:
+                continue  # only the versions have changed
             own = dict(zip(OF_A_VERSION, kept[name], strict=True))
             own["window"] = min(own["window"], present.history)  # a model without rows can get shorter histories
             version.settings = replace(present, **own)
@@ -324,7 +326,7 @@ class State:
         if self.rules >= 3:
             users, items = users - self.extra[VACANT[USERS]], items - self.extra[VACANT[ITEMS]]
         rows = users * self.user_bytes + items * self.item_bytes
-        return rows + self.size_of_texts() + sum(version.size() for version in self.versions.values())
+        return rows + self.size_of_texts() + sum([version.size() for version in self.versions.values()])
 
     def size_of_texts(self) -> int:
         """Return the part of `size` that is not in rows or versions: titles, ids and the counts of imports."""
@@ -411,6 +413,10 @@ class State:
 
     def _reserve(self, name: str, rows: int) -> None:
         self.tables[name].reserve(rows)
+        self._forget_arrays(name)
+
+    def _forget_arrays(self, name: str) -> None:
+        """Drop all references to the arrays of a table, because they may have been replaced."""
         self._live = None
         for column in self.tables[name].columns:
             self.__dict__.pop(column, None)
@@ -594,9 +600,10 @@ class State:
     def adopt(self, name: str, values: Values) -> None:
         """Replace a column by `values`, without copying them."""
         table = self.tables[BY_NAME[name].table]
-        self._copying = [other for other in self._copying if other is not table.columns.get(name)]
+        if (replaced := table.columns.get(name)) in self._copying:
+            self._copying.remove(replaced)
         table.put(name, values)
-        self._reserve(BY_NAME[name].table, table.rows)
+        self._forget_arrays(BY_NAME[name].table)
         if values.source is not None:
             self._copying.append(values)
 
@@ -627,7 +634,7 @@ class State:
             frozen |= table.freeze_as_sources([column for column in table.columns if column in live.columns])
         columns = {column: Values(zeros(frozen[column].shape, frozen[column].dtype), frozen[column]) for column in live.columns}
         self._copying += [columns[column] for column in dict.fromkeys([*_RANKED_WHOLE, *columns]) if column in columns]
-        extra = live.extra and {key: deepcopy(value) for key, value in live.extra.items() if key not in _ONLY_LIVE}
+        extra = live.extra and {key: _copy_of(value) for key, value in live.extra.items() if key not in _ONLY_LIVE}
         self.versions[name] = PublishedVersion(columns, live.user_count, live.item_count, live.learned, extra)
         self.keep_settings()
         if self.rules >= 3:
@@ -684,6 +691,15 @@ class State:
     def digest(self) -> bytes:
         """Return a 32-byte hash of the state."""
         return self.begin_digest()[1].finish()
+
+
+def _copy_of(value: Any) -> Any:
+    """Return a deep copy of `State.extra`, or of one of its values. `copy.deepcopy` takes several times as long."""
+    if type(value) is dict:
+        return {key: inner if type(inner) is int else _copy_of(inner) for key, inner in value.items()}
+    if type(value) is list:
+        return [inner if type(inner) is int else _copy_of(inner) for inner in value]
+    return value.copy() if type(value) is bytearray else value
 
 
 def _copy_and_hash(copying: list[Values], digest: Steps) -> Steps:

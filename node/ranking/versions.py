@@ -38,6 +38,7 @@ class Version:
         """With the rules 3, how many of its rows belong to none of its users, and to none of its items."""
         self.items_at_publish: int | None = None
         """With the rules 3, the `catalogue_size` of a published version. Its scores must not change when it loses items."""
+        self._bytes_of_rows: dict[str, int] | None = None
 
     def members(self, kind: str) -> int:
         """Return the number of its users or of its items. Before the rules 3, that includes removed ones."""
@@ -73,14 +74,17 @@ class Version:
 
     def size(self) -> int:
         """Return the size of the columns in bytes, without vacant rows."""
-        return sum(self.members(kind) * size for kind, size in self.bytes_of_rows().items())
+        sizes = self.bytes_of_rows()
+        return self.members(USERS) * sizes[USERS] + self.members(ITEMS) * sizes[ITEMS]
 
     def bytes_of_rows(self) -> dict[str, int]:
         """Return its bytes for each user, and for each item."""
-        sizes = dict.fromkeys(TABLES_OF, 0)
-        for name, values in self.columns.items():
-            sizes[kind_of(BY_NAME[name].table)] += row_bytes(values.raw)
-        return sizes
+        if self._bytes_of_rows is None:
+            sizes = dict.fromkeys(TABLES_OF, 0)
+            for name, values in self.columns.items():
+                sizes[kind_of(BY_NAME[name].table)] += row_bytes(values.raw)
+            self._bytes_of_rows = sizes
+        return self._bytes_of_rows
 
 
 class PublishedVersion(Version):
@@ -89,24 +93,29 @@ class PublishedVersion(Version):
     def __init__(
         self, columns: dict[str, Values], user_count: int, item_count: int, learned: int, extra: dict[str, Any] | None
     ) -> None:
-        super().__init__({}, user_count, item_count, learned, extra)
+        super().__init__(columns.copy(), user_count, item_count, learned, extra)
         self.tables: dict[str, Table] = {}
         self.root: list[bytes] = []
         """The hash of the content, as soon as a digest has computed it. The list is replaced when the content changes."""
         self.hashes: dict[str, BlockHashes] = {}
         for name, values in columns.items():
-            self.put(name, values)
+            self._table_of(name).columns[name] = values
+        for table in self.tables.values():
+            table.reserve(table.rows)
         self.forget_hashes()
         # Every command that adds a row asks for this. It stays true, because only columns without rows are ever replaced.
-        self._bytes_of_rows = super().bytes_of_rows()
+        self.bytes_of_rows()
 
-    def bytes_of_rows(self) -> dict[str, int]:
-        return self._bytes_of_rows
+    def _table_of(self, column: str) -> Table:
+        """Return the table of a column, which is created if need be."""
+        name = BY_NAME[column].table
+        if name not in self.tables:
+            self.tables[name] = Table()
+            self.tables[name].rows = self.rows(column)
+        return self.tables[name]
 
     def put(self, name: str, values: Values) -> None:
-        table = self.tables.setdefault(BY_NAME[name].table, Table())
-        table.rows = self.rows(name)
-        table.put(name, values)
+        self._table_of(name).put(name, values)
         self.columns[name] = values
         self.__dict__.pop(name, None)
 
