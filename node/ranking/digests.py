@@ -65,7 +65,7 @@ class FrozenTable:
     @property
     def block_bytes(self) -> int:
         """Bytes of a block, without its texts."""
-        return self.block * sum(column.row_bytes for column in self.columns.values())
+        return self.block * sum([column.row_bytes for column in self.columns.values()])
 
 
 class BlockHashes:
@@ -79,7 +79,7 @@ class BlockHashes:
     def update(self, table: FrozenTable, changed: Int64s) -> Steps:
         """Hash the `changed` blocks, and return the hash of the table."""
         self._blocks = grown(self._blocks, table.blocks)
-        whole = changed[: np.searchsorted(changed, table.rows // table.block)]
+        whole = changed[: changed.searchsorted(table.rows // table.block)]
         at_once = max(1, PORTION_BYTES // max(1, table.block_bytes))
         for start in range(0, len(whole), at_once):
             yield self._hash_blocks(table, whole[start : start + at_once], table.block)
@@ -90,7 +90,7 @@ class BlockHashes:
             return sha256(hashes.reshape(-1).data).digest()
         groups = -(-table.blocks // GROUP)
         self._groups = grown(self._groups, groups)
-        for group in np.flatnonzero(np.bincount(changed // GROUP)).tolist():
+        for group in np.bincount(changed // GROUP).nonzero()[0].tolist():
             self._groups[group] = np.frombuffer(sha256(hashes[group * GROUP : (group + 1) * GROUP].data).digest(), np.uint8)
             yield 32 * GROUP // PART_BYTES
         return sha256(self._groups[:groups].reshape(-1).data).digest()
@@ -101,7 +101,7 @@ class BlockHashes:
             sometimes("a digest of the model is overtaken by writes")
         starts = blocks * table.block
         rows = (starts[:, None] + np.arange(length)).reshape(-1)
-        joined = np.hstack([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()])
+        joined = np.concatenate([as_bytes(column.take(rows)).reshape(len(blocks), -1) for column in table.columns.values()], 1)
         # A snapshot's digest has no known hashes. Its thread should hold the interpreter lock as little as possible.
         seals = [sha256(block) for block in joined] if table.known is None else _begin_hashes(joined)
         size = joined.size

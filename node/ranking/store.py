@@ -15,6 +15,7 @@ to later rules or to `expire`."""
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import mmap
 import resource
 import sys
@@ -39,6 +40,8 @@ PORTION_BYTES: Final = 256 << 10
 """Bytes that are copied or hashed in one step."""
 MAX_DEPTH: Final = 4
 """Maximum length of a column's chain of sources. Each keeps a column and an undo log in memory, and every read passes it."""
+_LITTLE_ENDIAN: Final = "<|=" if sys.byteorder == "little" else "<|"
+_NO_FLAGS: Final = np.zeros(0, np.uint8)
 _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
 
@@ -85,13 +88,23 @@ def _release(array: Array, start: int, stop: int) -> None:
             memory.obj.madvise(mmap.MADV_DONTNEED, first, last - first)
 
 
+def address(array: Array) -> int:
+    """Return where a contiguous array begins in memory. `array.ctypes.data` takes three times as long."""
+    try:
+        return ctypes.addressof(ctypes.c_char.from_buffer(array))
+    except (TypeError, ValueError):  # the array is read-only or empty
+        return array.ctypes.data
+
+
 def row_bytes(array: Array) -> int:
     return array.itemsize * prod(array.shape[1:])
 
 
 def as_bytes(array: Array) -> Bytes:
     """Return the bytes of an array in little-endian order, on every machine."""
-    return np.ascontiguousarray(array, array.dtype.newbyteorder("<")).reshape(-1).view(np.uint8)
+    if array.dtype.byteorder not in _LITTLE_ENDIAN:
+        array = array.astype(array.dtype.newbyteorder("<"))
+    return array.ravel().view(np.uint8)
 
 
 class Values:
@@ -100,9 +113,10 @@ class Values:
     def __init__(self, raw: Array, source: FrozenColumn | None = None) -> None:
         self.raw = raw
         """Contains only those rows of the source that have been copied."""
+        self.row_bytes = row_bytes(raw)
         self.source = source if source is not None and source.rows else None
         """None as soon as all its rows have been copied."""
-        self.copied: Bytes = np.zeros(source.rows if source is not None else 0, np.uint8)
+        self.copied: Bytes = _NO_FLAGS if source is None else np.zeros(source.rows, np.uint8)
         self.may_differ = False
         """Whether rows of the source were erased here, or handed out to somebody who may have changed them."""
         self._reached = 0
@@ -119,8 +133,9 @@ class Values:
             wanted = np.asarray(rows, np.int64)
             wanted = wanted[wanted < self.source.rows]
             wanted = wanted[self.copied[wanted] == 0]
-            self.raw[wanted] = self.source.take(wanted)
-            self.copied[wanted] = 1
+            if len(wanted):
+                self.raw[wanted] = self.source.take(wanted)
+                self.copied[wanted] = 1
         return self.raw
 
     def erase(self, rows: Int64s) -> None:
@@ -128,6 +143,14 @@ class Values:
         self.raw[rows] = 0
         if self.source is not None:
             self.copied[rows[rows < self.source.rows]] = 1
+            self.may_differ = True
+
+    def erase_row(self, row: int) -> None:
+        """Like `erase`. numpy needs a quarter of the time for a number that it needs for an array of one."""
+        self.raw[row] = 0
+        if self.source is not None:
+            if row < self.source.rows:
+                self.copied[row] = 1
             self.may_differ = True
 
     def whole(self) -> Array:
@@ -144,24 +167,26 @@ class Values:
             sometimes("a column that is partly copied is overtaken by writes")
         stop = min(self.source.rows, self._reached + max(1, self.source.portion // share))
         rows = np.arange(self._reached, stop)
-        portion, present = self.source.take(rows), np.flatnonzero(self.copied[self._reached : stop])
-        portion[present] = self.raw[rows[present]]  # these may have changed since
+        portion, present = self.source.take(rows), self.copied[self._reached : stop].nonzero()[0]
+        if len(present):
+            portion[present] = self.raw[rows[present]]  # these may have changed since
         self.raw[self._reached : stop] = portion
         self.copied[self._reached : stop] = 1
         self._reached = stop
         if stop == self.source.rows:
-            self.source, self.copied = None, np.zeros(0, np.uint8)
+            self.source, self.copied = None, _NO_FLAGS
 
 
 class _UndoLog:
     """The old content of those rows that have changed since some columns of a table were frozen."""
 
-    def __init__(self, rows: int, columns: list[Array]) -> None:
-        sizes = [row_bytes(column) for column in columns]
+    def __init__(self, rows: int, values: list[Values]) -> None:
+        columns, sizes = [one.raw for one in values], [one.row_bytes for one in values]
         places, saved = zeros((rows,), np.int32), zeros((rows, sum(sizes)), np.uint8)
         self._addressed = (places, saved, columns)  # keeps in memory what the header points to
-        listed = [number for column, size in zip(columns, sizes, strict=True) for number in (column.ctypes.data, size)]
-        self.header: Int64s = np.array([rows, 0, places.ctypes.data, saved.ctypes.data, sum(sizes), *listed, 0], np.int64)
+        listed = [number for column, size in zip(columns, sizes, strict=True) for number in (address(column), size)]
+        self.header: Int64s = np.array([rows, 0, address(places), address(saved), sum(sizes), *listed, 0], np.int64)
+        self.address = address(self.header)
 
     @property
     def has_rows(self) -> bool:
@@ -185,11 +210,12 @@ class FrozenColumn:
         self.rows = rows
         self.shape = (rows, *values.raw.shape[1:])
         self.dtype = values.raw.dtype
-        self.row_bytes = row_bytes(values.raw)
+        self.row_bytes = values.row_bytes
         self.portion = max(1, PORTION_BYTES // max(8, self.row_bytes))
         """Number of rows in a portion."""
-        self.depth: int = values.depth
-        self._raw, self._source, self._copied = values.raw, values.source, values.copied.copy()
+        self._raw, self._source = values.raw, values.source
+        self.depth: int = 0 if values.source is None else values.depth
+        self._copied = _NO_FLAGS if values.source is None else values.copied.copy()
         self._lease, self._offset = lease, offset
 
     @property
@@ -201,11 +227,12 @@ class FrozenColumn:
         """Return a copy of some rows."""
         copies = self._raw.take(rows, axis=0)
         if self._lease is not None:
-            compiled.undo(self._lease.log.header, self._offset, self.row_bytes, rows, copies.ctypes.data)
+            compiled.undo(self._lease.log.header, self._offset, self.row_bytes, rows, address(copies))
         if self._source is not None:
-            missing = np.flatnonzero(rows < self._source.rows)
+            missing = (rows < self._source.rows).nonzero()[0]
             missing = missing[self._copied[rows[missing]] == 0]
-            copies[missing] = self._source.take(rows[missing])
+            if len(missing):
+                copies[missing] = self._source.take(rows[missing])
         return copies
 
     def read(self, start: int, stop: int) -> Bytes:
@@ -234,9 +261,10 @@ class Table:
         for name, values in self.columns.items():
             if len(values.raw) < rows:
                 self.columns[name] = Values(grown(values.whole(), rows))
-        self._marks = grown(self._marks, (rows >> MARK_SHIFT) + 1)
-        self.guard[layout.MARKS] = self._marks.ctypes.data
-        self.capacity = min([len(self._marks) << MARK_SHIFT, *(len(values.raw) for values in self.columns.values())])
+        if len(self._marks) <= rows >> MARK_SHIFT:
+            self._marks = grown(self._marks, (rows >> MARK_SHIFT) + 1)
+            self.guard[layout.MARKS] = address(self._marks)
+        self.capacity = min([len(self._marks) << MARK_SHIFT, *[len(values.raw) for values in self.columns.values()]])
 
     def put(self, name: str, values: Values) -> None:
         """Add a column, or replace it. What was frozen keeps the old one."""
@@ -263,6 +291,12 @@ class Table:
 
     def erase(self, rows: Int64s) -> None:
         """Set some rows to zero."""
+        if len(rows) == 1:  # as in a small model that is full
+            row = rows.item()
+            self.touch(row)
+            for values in self.columns.values():
+                values.erase_row(row)
+            return
         self.touch_each(rows)
         for values in self.columns.values():
             values.erase(rows)
@@ -287,14 +321,14 @@ class Table:
         used = self._marks[: len(changed)]
         np.bitwise_and(used, reader, out=changed[: len(used)])
         used &= CHANGED ^ reader
-        return np.flatnonzero(changed.view(f"u{marks}") != 0)
+        return changed.view(f"u{marks}").nonzero()[0]
 
     def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:
         """Return some columns, or all, as they are now."""
         columns = {name: self.columns[name] for name in (self.columns if names is None else names)}
         if not columns or not self.rows:
             return {name: FrozenColumn(values, 0) for name, values in columns.items()}
-        lease = _Lease(_UndoLog(self.rows, [values.raw for values in columns.values()]))
+        lease = _Lease(_UndoLog(self.rows, list(columns.values())))
         self._set_logs([*self._logs, (weakref.ref(lease), lease.log)])
         frozen, offset = {}, 0
         for name, values in columns.items():
@@ -323,5 +357,6 @@ class Table:
     def _set_logs(self, logs: list[tuple[weakref.ref[_Lease], _UndoLog]]) -> None:
         self._logs = [(lease, log) for lease, log in logs if lease() is not None]
         self.has_logs = bool(self._logs)
-        self._log_addresses = np.array([log.header.ctypes.data for _, log in self._logs], np.int64)
-        self.guard[layout.UNDO_COUNT], self.guard[layout.UNDO_LOGS] = len(self._logs), self._log_addresses.ctypes.data
+        self._log_addresses = np.array([log.address for _, log in self._logs], np.int64)
+        first = address(self._log_addresses) if self._logs else 0
+        self.guard[layout.UNDO_COUNT], self.guard[layout.UNDO_LOGS] = len(self._logs), first

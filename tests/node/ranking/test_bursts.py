@@ -152,7 +152,10 @@ def lines_of_a_full_entry(make: Make) -> int:
 @pytest.mark.medium
 @pytest.mark.parametrize("kind", SLOW)
 def test_an_entry_of_any_kind_is_no_more_work_than_one_of_interactions(kind: str) -> None:
-    assert lines_of_a_full_entry(SLOW[kind]) <= lines_of_a_full_entry(BETWEEN["new rows"])
+    # Dislikes by new users of new items are the costliest interactions, because each gets its rows by itself.
+    most = lines_of_a_full_entry(lambda number: commands.observe([(ROWS + number, ROWS + number, -1)]))
+
+    assert lines_of_a_full_entry(SLOW[kind]) <= most
 
 
 def test_erasing_in_published_versions_takes_no_steps_for_each_row() -> None:
