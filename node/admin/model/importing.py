@@ -119,8 +119,8 @@ class Importer:
         self._client = client
         self._source = source
         self._sent: deque[_CommandInFlight] = deque()
-        self._unsent: deque[tuple[int, Sequence[Interaction]]] = deque()
-        """(number of the first row, rows) of what follows `_sent`."""
+        self._unsent: deque[tuple[int, Sequence[Interaction], int]] = deque()
+        """(number of the first row, rows, how many of them are sent already) of what follows `_sent`."""
         self._window: float = MIN_WINDOW
         self._fastest_s = DEADLINE_S
         self._progress_at = trio.current_time()
@@ -148,7 +148,7 @@ class Importer:
         position = 0
         # Chunks are read in another thread, so that the client's connections stay served meanwhile.
         while chunk := await trio.to_thread.run_sync(next, chunks, ()):
-            self._unsent.append((position, chunk))
+            self._unsent.append((position, chunk, 0))
             position += len(chunk)
             await self._send_unsent()
         while self._sent:
@@ -162,23 +162,22 @@ class Importer:
             else:
                 await self._confirm()
 
-    def _send(self, first: int, rows: Sequence[Interaction]) -> None:
-        """Send one command with the first of these rows that are not recorded yet, and put the others back."""
-        known = max(0, self.recorded - first)
-        first, rows = first + known, rows[known:]
-        if not rows:
+    def _send(self, first: int, rows: Sequence[Interaction], done: int) -> None:
+        """Send one command with the first of these rows that are neither sent (`done`) nor recorded yet, and put the others
+        back."""
+        done = max(done, self.recorded - first)
+        if done >= len(rows):
             return
 
         def encode(start: int, stop: int) -> bytes:
-            users, items, values = zip(*rows[start:stop], strict=True)
-            return commands.import_rows(self._source, first + start, users, items, values)
+            users, items, values = zip(*rows[done + start : done + stop], strict=True)
+            return commands.import_rows(self._source, first + done + start, users, items, values)
 
-        stop, command = next(batches(len(rows), encode))
-        self._sent.append(
-            _CommandInFlight(first, rows[:stop], self._client.begin(command, deadline_s=DEADLINE_S), trio.current_time())
-        )
-        if stop < len(rows):
-            self._unsent.appendleft((first + stop, rows[stop:]))
+        count, command = next(batches(len(rows) - done, encode))
+        pending = self._client.begin(command, deadline_s=DEADLINE_S)
+        self._sent.append(_CommandInFlight(first + done, rows[done : done + count], pending, trio.current_time()))
+        if done + count < len(rows):
+            self._unsent.appendleft((first, rows, done + count))
 
     async def _confirm(self) -> None:
         """Wait for the outcome of the oldest command in flight."""
@@ -222,7 +221,7 @@ class Importer:
         if recorded <= self.recorded:
             await self._wait(problem)
         self._reached(recorded)
-        self._unsent.appendleft((first, rows))
+        self._unsent.appendleft((first, rows, 0))
 
     async def _ask(self, problem: str) -> int:
         """Return how many rows of the source are recorded. `problem`: why this is asked again, for the progress display; may be
