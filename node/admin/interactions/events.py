@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from decimal import Decimal
 from typing import Any, Final
 
 from node.admin.tables.cells import MISSING
+from node.admin.tables.column_reader import ColumnReader, ReadCells
 from node.admin.tables.source import UnreadableTable, listed
 
 Weights = Mapping[str, int]
@@ -111,7 +112,7 @@ def is_empty(cell: Any) -> bool:
     return type_of(cell) in (EMPTY, "(not set)")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class EventType:
     """The rows of one type, or with one label."""
 
@@ -140,19 +141,18 @@ class EventColumn:
         self._weights = {key_of(name): weight for name, weight in self._given.items()}
         self._usual_weight = event_weight if role == "event" else label_weight
         self._types: dict[str, EventType] = {}
-        self._by_cell: dict[Any, EventType] = {}
+        self._reader = ColumnReader(self.type_of)
 
-    def __call__(self, cell: Any) -> EventType:
-        """Count a row, and return its type. Raises UnreadableTable."""
-        # Other cells cannot be keys (lists), or would be mixed up (True and 1).
-        spelling = cell if type(cell) in (str, int, Decimal) else str(cell)
-        found = self._by_cell.get(spelling)
-        if found is None:
-            found = self._type(type_of(cell))
-            if len(self._by_cell) < MAX_TYPES:
-                self._by_cell[spelling] = found
-        found.rows += 1
-        return found
+    def type_of(self, cell: Any) -> EventType:
+        """Return the type of a row, without counting the row. Raises UnreadableTable."""
+        return self._type(type_of(cell))
+
+    def counted(self, cells: Sequence[Any]) -> ReadCells:
+        """Count rows, and return their types."""
+        types = self._reader(cells)
+        for one, rows in Counter(types.values).items():
+            one.rows += rows
+        return types
 
     def _type(self, name: str) -> EventType:
         key, usual = key_of(name), self._usual_weight(name)
@@ -240,30 +240,44 @@ class Weigher:
         self._unknown: dict[str, set[str]] = {}
         self._order: Any = None
         self._state_of_order: Any = None
+        self._empty_items = ColumnReader(is_empty)
 
-    def __call__(self, item: Any, cells: Sequence[Any]) -> list[EventType] | None:
-        """Return the types of a row, or None if it is left out. `cells`: one for each of `columns`, and perhaps the row's order.
-        Raises UnreadableTable."""
+    def __call__(self, items: Sequence[Any], cells: Sequence[Sequence[Any]]) -> ReadCells:
+        """Return for each row a tuple with its types, or None if it is left out. `cells`: a column for each of `columns`, and
+        perhaps one with the rows' orders."""
         if len(cells) > len(self.columns):
-            cells = self._with_state_of_order(cells)
-        types = [column(cell) for column, cell in zip(self.columns, cells, strict=False)]
+            cells = [list(map(self._state_of, cells[0], cells[-1])), *cells[1:-1]]
+        types: list[Sequence[EventType]] = []
+        failure, count = None, len(items)
+        for column, own in zip(self.columns, cells, strict=True):
+            read = column.counted(own[:count])
+            types.append(read.values)
+            failure, count = read.failure or failure, len(read.values)
+        lacking: Sequence[bool] = [False] * count
+        if any(one.weight != 0 and not one.needs_item for one in set(types[0])):
+            lacking = self._empty_items(items).values
+        cases = list(zip(lacking, *types, strict=False))
+        outcomes = {case: case[1:] if self.is_used(case[1:], lacks_item=case[0]) else None for case in dict.fromkeys(cases)}
+        return ReadCells(list(map(outcomes.__getitem__, cases)), failure=failure)
+
+    def is_used(self, types: Sequence[EventType], *, lacks_item: bool) -> bool:
+        """Whether a row with these types is learned. Unknown types are noted for `check`."""
         if any(one.weight == 0 for one in types):
-            return None
-        if not types[0].needs_item and is_empty(item):
-            return None  # such as the start of a session
+            return False
+        if lacks_item and not types[0].needs_item:
+            return False  # such as the start of a session
         is_known = True
         for column, one in zip(self.columns, types, strict=True):
             if one.weight is None:
                 self._unknown.setdefault(column.role, set()).add(one.name)
                 is_known = False
-        return types if is_known else None
+        return is_known
 
-    def _with_state_of_order(self, cells: Sequence[Any]) -> Sequence[Any]:
+    def _state_of(self, state: Any, order: Any) -> Any:
         """Shopify writes whether an order was paid or refunded only in its first line."""
-        state, *others, order = cells
         if order != self._order or not is_empty(state):
             self._order, self._state_of_order = order, state
-        return [self._state_of_order, *others]
+        return self._state_of_order
 
     def check(self) -> None:
         """Raise UnreadableTable if rows had types that need a weight."""

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import hashlib
-import heapq
 import operator
 import shlex
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby, islice
-from operator import itemgetter
+from itertools import islice
 from pathlib import Path
-from random import Random
-from typing import IO, Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -24,9 +22,12 @@ from node.admin.interactions.columns import Chosen, find_columns, joined_columns
 from node.admin.interactions.events import EventType, Weigher, Weights, is_empty
 from node.admin.interactions.joined_cells import joined_id, joined_time
 from node.admin.interactions.rivals import FEW_IDS, Judge
+from node.admin.interactions.time_order import Sorter, Ties, TimedRows, with_shuffled_ties
+from node.admin.tables.batch import Batch, selected
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
+from node.admin.tables.column_reader import REMEMBERED_CELLS, REMEMBERED_NAMES, ColumnReader
 from node.admin.tables.dates import ORDERS
-from node.admin.tables.readers import SAMPLE, Format, Row, open_table
+from node.admin.tables.readers import SAMPLE, Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
 from node.ranking.ids import Id
@@ -40,8 +41,6 @@ Step = Callable[[str], AbstractContextManager[Watch]]
 
 CHUNK: Final = 4096
 """Maximum number of interactions in a chunk."""
-SORTED_RUN: Final = 200_000
-"""Number of rows that are sorted in memory."""
 MAX_IDS: Final = 1 << 24
 """The highest limit on users or items that a model can have."""
 EXAMPLES: Final = 3
@@ -90,6 +89,17 @@ class Reason:
     count: int = 0
     first: list[int] = field(default_factory=list)
     """Numbers of the first such rows."""
+
+
+class _Skip(NamedTuple):
+    """An invalid row. The fields after the first are the arguments of `InteractionFile._skip`."""
+
+    position: int
+    """How many well-formed rows of its batch come before it."""
+    number: int
+    why: str
+    example: str
+    row: str
 
 
 class InteractionFile:
@@ -179,54 +189,70 @@ class InteractionFile:
         times = Times(where, sample, self.reading.time_format, texts, notes=self.table.notes)
         return lambda cells: times(joined_time(cells))
 
-    def _cells(self, roles: Sequence[str]) -> Iterator[Row]:
-        """Yield the rows with a cell for each role. That of joined columns is a tuple."""
-        parts = [self.parts(role) for role in roles]
-        rows = self.table.rows([place for places in parts for place in places])
-        if all(len(places) == 1 for places in parts):
-            return rows
+    def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched) -> Iterator[Sequence[Any]]:
+        """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
+        for batch in self.batches(readers, step):
+            yield from zip(*batch.values(), strict=True)
 
-        def grouped(cells: Iterator[Any]) -> list[Any]:
-            return [next(cells) if len(places) == 1 else tuple(islice(cells, len(places))) for places in parts]
-
-        return ((number, cells if isinstance(cells, str) else grouped(iter(cells))) for number, cells in rows)
-
-    def rows(
+    def batches(
         self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched, weigher: Weigher | None = None
-    ) -> Iterator[list[Any]]:
-        """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`. `weigher` sees a row
-        first, so that one which is left out needs no ids; its result is the last element of the others."""
+    ) -> Generator[dict[str, Sequence[Any]]]:
+        """Like `rows`, but yield role -> column for many rows at once. The functions must suit a `ColumnReader`. `weigher` sees a
+        row first, so that one which is left out needs no ids; its results are the column `types`."""
+        column_readers = {
+            role: ColumnReader(read, REMEMBERED_NAMES if role in ("user", "item", "title") else REMEMBERED_CELLS)
+            for role, read in readers.items()
+        }
+        roles = [*readers, *(role for role in ("event", "label", "order") if weigher and role in self.places)]
+        parts = [self.parts(role) for role in roles]
         with step("reading") as watch:
-            yield from self._rows(readers, watch, weigher)
+            for batch in self.table.batches([place for places in parts for place in places]):
+                watch(self.table.share_read)
+                rest = iter(batch.columns)
+                # The cell of joined columns is a tuple.
+                batch.columns = [
+                    next(rest) if len(places) == 1 else list(zip(*islice(rest, len(places)), strict=True)) for places in parts
+                ]
+                values, failure = self._understood(batch, column_readers, weigher)
+                yield values
+                if failure is not None:
+                    raise failure
 
-    def _rows(self, readers: dict[str, Callable[[Any], Any]], watch: Watch, weigher: Weigher | None) -> Iterator[list[Any]]:
-        table, functions = self.table, list(readers.values())
-        weighed = [role for role in ("event", "label", "order") if weigher and role in self.places]
-        has_joined_items = "item" in self.joined
-        for count, (number, cells) in enumerate(self._cells([*readers, *weighed])):
-            if not count % CHUNK:
-                watch(table.share_read)
-            if isinstance(cells, str):
-                self._skip(number, table.malformed, repr(cells[:60]), cells)
-                continue
-            if weigher is not None:
-                types = weigher(cells[1][-1] if has_joined_items else cells[1], cells[len(functions) :])
-                if types is None:
-                    continue
-            row = []
-            try:
-                for read, cell in zip(functions, cells):  # noqa: B905 - the check would cost a tenth of the time
-                    row.append(read(cell))  # its length tells which cell was refused
-            except BadCell as error:
-                cell, column, whole = cells[len(row)], self.column(list(readers)[len(row)]), ",".join(map(str, cells))
-                if cell is None or cell == "":
-                    self._skip(number, f"{column} is empty", "", whole)
-                else:
-                    self._skip(number, f"{column} {error}", repr(cell)[:40], whole)
-            else:
-                if weigher is not None:
-                    row.append(types)
-                yield row
+    def _understood(
+        self, batch: Batch, readers: dict[str, ColumnReader], weigher: Weigher | None
+    ) -> tuple[dict[str, Sequence[Any]], UnreadableTable | None]:
+        """Return the values of the valid rows before the first error, and that error, if any.
+
+        A column is read only in the rows that the columns before it have left. So each reader sees the same cells as if the table
+        were read row by row, and the last error that is found is the first in the file."""
+        skips = [_Skip(at, number, self.table.malformed, repr(text[:60]), text) for at, number, text in batch.malformed]
+        positions: Sequence[int] = range(len(batch.numbers))
+        cells, failure = batch.columns[: len(readers)], None
+        values: dict[str, Sequence[Any]] = {}
+        if weigher is not None:
+            items = [joined[-1] for joined in cells[1]] if "item" in self.joined else cells[1]
+            read = weigher(items, batch.columns[len(readers) :])
+            positions, values["types"], *cells = selected([positions, read.values, *cells], read.values)
+            failure = read.failure
+        for place, (role, reader) in enumerate(readers.items()):
+            read = reader(cells[place])
+            if read.refused or read.failure:
+                skips += [self._refusal(batch, positions[at], place, role, why) for at, why in read.refused.items()]
+                accepted, failure = read.accepted, read.failure or failure
+                positions, *cells = selected([positions, *cells], accepted)
+                values = _only(values, accepted)
+            values[role] = read.values
+        for skip in sorted(skips, key=lambda skip: skip.position):
+            self._skip(*skip[1:])
+        return values, failure
+
+    def _refusal(self, batch: Batch, position: int, place: int, role: str, why: str) -> _Skip:
+        """Describe the row at `position`, whose cell in the column at `place` was refused."""
+        cells = [column[position] for column in batch.columns]
+        cell, number, whole = cells[place], batch.numbers[position], ",".join(map(str, cells))
+        if cell is None or cell == "":
+            return _Skip(position, number, f"{self.column(role)} is empty", "", whole)
+        return _Skip(position, number, f"{self.column(role)} {why}", repr(cell)[:40], whole)
 
     def _skip(self, number: int, why: str, example: str, row: str) -> None:
         """`why`: what is wrong, and after a semicolon what to do. The example stands between the two."""
@@ -263,6 +289,11 @@ class InteractionFile:
         return [*self.table.notes, *(note for ids in self._ids for note in ids.notes.values()), *guesses]
 
 
+def _only(batch: dict[str, Sequence[Any]], wanted: Sequence[object]) -> dict[str, Sequence[Any]]:
+    """Return role -> column, with only the rows for which `wanted` is true."""
+    return dict(zip(batch, selected(batch.values(), wanted), strict=True))
+
+
 def title_of(cell: Any) -> str:
     """Return a title that a command accepts: a text, cut off at the maximum length."""
     if isinstance(cell, float):
@@ -289,69 +320,33 @@ class Rows:
     def __init__(self, rows: Iterable[Sequence[Any]], stack: ExitStack) -> None:
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         self.count = 0
-        digest, pack, rest = hashlib.sha256(), msgpack.Packer().pack, iter(rows)
+        self._digest = hashlib.sha256()
+        rest = iter(rows)
         while chunk := list(islice(rest, CHUNK)):
-            self.count += len(chunk)
-            digest.update(packed := b"".join(map(pack, chunk)))
-            self._file.write(packed)
-        self.source = f"rows/{digest.hexdigest()}"
+            self.add(chunk)
+
+    @property
+    def source(self) -> str:
+        return f"rows/{self._digest.hexdigest()}"
+
+    def add(self, rows: Sequence[Sequence[Any]]) -> None:
+        """Append rows. All must be added before the first is read."""
+        packer = msgpack.Packer()
+        # Behind its header, an array consists of its packed elements.
+        self.add_packed(packer.pack(rows)[len(packer.pack_array_header(len(rows))) :], len(rows))
+
+    def add_packed(self, packed: bytes, count: int) -> None:
+        """Like `add`, for `count` rows that were packed with msgpack one by one."""
+        self.count += count
+        self._digest.update(packed)
+        self._file.write(packed)
 
     def chunks(self) -> Iterator[list[Interaction]]:
         """Yield the interactions in order."""
-        rows = _unpacked(self._file)
+        self._file.seek(0)
+        rows = msgpack.Unpacker(self._file, use_list=False, read_size=16 << 10)
         while chunk := list(islice(rows, CHUNK)):
             yield chunk
-
-
-def _unpacked(file: IO[bytes]) -> Iterator[Any]:
-    file.seek(0)
-    return iter(msgpack.Unpacker(file, use_list=False, read_size=16 << 10))
-
-
-def _by_time(rows: Iterator[tuple[int, Interaction]], step: Step) -> Iterator[tuple[int, Interaction]]:
-    """Sort by merging runs on disk. Rows with the same time keep their order."""
-    with ExitStack() as stack:
-        runs, total, pack = [], 0, msgpack.Packer().pack
-        while run := sorted(islice(rows, SORTED_RUN), key=itemgetter(0)):
-            runs.append(stack.enter_context(tempfile.TemporaryFile()))
-            runs[-1].writelines(map(pack, run))
-            total += len(run)
-        watch = stack.enter_context(step("sorting"))
-        for count, row in enumerate(heapq.merge(*map(_unpacked, runs), key=itemgetter(0))):
-            if not count % CHUNK:
-                watch(count / total)
-            yield row
-
-
-class _Ties:
-    """Rows of one user with the same time. Exports often sort them by item, which a model of sequences would learn."""
-
-    def __init__(self) -> None:
-        self._pairs = self._rising = 0
-
-    def counted(self, rows: Iterator[tuple[int, Interaction]]) -> Iterator[tuple[int, Interaction]]:
-        """Yield the rows of the file, and note the order of such rows."""
-        last: tuple[Any, ...] = (None, None, None)
-        for row in rows:
-            time, (user, item, _) = row
-            if time == last[0] and user == last[1] and item != last[2] and type(item) is type(last[2]):
-                self._pairs += 1
-                self._rising += operator.lt(last[2], item)
-            last = time, user, item
-            yield row
-
-    @property
-    def by_item(self) -> bool:
-        return self._pairs >= 20 and not 0.05 < self._rising / self._pairs < 0.95
-
-    def shuffled(self, rows: Iterator[tuple[int, Interaction]]) -> Iterator[tuple[int, Interaction]]:
-        """Yield the sorted rows; those with the same time in a random order, if they are sorted by item."""
-        rng = Random(1)
-        for _, group in groupby(rows, itemgetter(0)):
-            if self.by_item:
-                yield from sorted(group, key=lambda row: rng.random())
-            else:
-                yield from group
 
 
 def _two_spellings_of_an_address(ids: Iterable[Id]) -> str:
@@ -365,9 +360,7 @@ def _two_spellings_of_an_address(ids: Iterable[Id]) -> str:
 
 
 def _weighed(value: int, types: Sequence[EventType]) -> int:
-    """Return the value times the weight of the row's type, and count the row as used."""
-    for one in types:
-        one.used += 1
+    """Return the value times the weight of the row's type."""
     weight = types[0].weight or 0
     size = min(abs(value * weight), MAX_VALUE)
     return -size if value < 0 or weight < 0 else size  # a refund of -1 pieces is no like
@@ -411,12 +404,9 @@ class Survey:
         self.weigher = self._weigher()
         """None: the file has no event types and no labels."""
         self._advise()
-        rows, ties = self._interactions(readers, step), _Ties()
-        if needed["time"]:
-            rows = ties.shuffled(_by_time(ties.counted(rows), step)) if wanted.for_prediction else _by_time(rows, step)
-        self.rows = Rows(map(itemgetter(1), rows), stack)
-        if ties.by_item:
-            self.warnings.append("rows with the same time are sorted by item, which gives the next item away; they are shuffled")
+        self._same_titles = self._other_titles = 0
+        self.rows = Rows((), stack)
+        self._read(readers, step)
         self.warnings[:0] = file.notes()
         self._check_rows()
 
@@ -512,50 +502,97 @@ class Survey:
             option = shlex.join(["--time", name])
             self.warnings.append(f"rows are learned in the order of the file, not of their times; {option} sorts them")
 
-    def _interactions(self, readers: dict[str, Callable[[Any], Any]], step: Step) -> Iterator[tuple[int, Interaction]]:
-        file, users, items, titles = self.file, self.users, self.items, self.titles
-        value, rating, time, title = (
-            self.roles.index(role) if role in readers else 0 for role in ("value", "rating", "time", "title")
-        )
-        if value:
+    def _read(self, readers: dict[str, Callable[[Any], Any]], step: Step) -> None:
+        """Fill `rows`."""
+        if "value" in readers:
             readers["value"] = partial(self._value_of_event if "event" in self.roles else self._value, readers["value"])
-        min_rating, limits = file.reading.min_rating, file.reading
-        same_titles = other_titles = 0
-        is_weighed = self.weigher is not None
-        for row in file.rows(readers, step, self.weigher):
-            user, item = row[0], row[1]
-            if value and row[value] is None:
-                self.below_least += 1
-            elif rating and row[rating] < min_rating:
-                self.below_rating += 1
-            else:
-                users.add(user)
-                items.add(item)
-                if len(users) > limits.max_users or len(items) > limits.max_items:
-                    role, limit = ("user", limits.max_users) if len(users) > limits.max_users else ("item", limits.max_items)
-                    raise UnreadableTable(
-                        f"{file.table.name}: {file.column(role)} has more than {limit:,} different {role}s, the model's limit. "
-                        f"Nothing was imported. Check --{role}, or raise max_{role}s with `ridethrough model configure`"
-                    )
-                if title and row[title]:
-                    if item not in titles:
-                        titles[item] = row[title]
-                    elif titles[item] == row[title]:
-                        same_titles += 1
-                    else:
-                        other_titles += 1
-                timestamp = row[time] if time else 0
-                weight = row[value] if value else 1
-                if is_weighed:
-                    weight = _weighed(weight, row[-1])
-                self.dislikes += weight < 0
-                yield timestamp, (user, item, weight)
-        if other_titles > same_titles + 2 and file.reading.columns.get("title") is None:
+        with ExitStack() as stack:
+            sorter, ties, pack = Sorter(stack), Ties(), msgpack.Packer().pack
+            # If a limit stops the reading, the progress display must end before the error is shown.
+            for batch in stack.enter_context(closing(self.file.batches(readers, step, self.weigher))):
+                batch = self._without_low_rows(batch)
+                users, items = batch["user"], batch["item"]
+                self._add_ids(users, items)
+                if "title" in batch:
+                    self._add_titles(items, batch["title"])
+                rows = zip(users, items, self._weights(batch), strict=True)
+                if "time" not in batch:
+                    self.rows.add(list(rows))
+                    continue
+                sorter.add(TimedRows(list(batch["time"]), list(map(pack, rows))))
+                if self.file.reading.for_prediction:
+                    ties.add(batch["time"], users, items)
+            self._check_titles()
+            if "time" in readers:
+                self._add_sorted(sorter, ties, step)
+
+    def _add_sorted(self, sorter: Sorter, ties: Ties, step: Step) -> None:
+        with step("sorting") as watch:
+            in_order = sorter.merged(watch)
+            for some in with_shuffled_ties(in_order) if ties.by_item else in_order:
+                self.rows.add_packed(b"".join(some.rows), len(some.rows))
+        if ties.by_item:
+            self.warnings.append("rows with the same time are sorted by item, which gives the next item away; they are shuffled")
+
+    def _without_low_rows(self, batch: dict[str, Sequence[Any]]) -> dict[str, Sequence[Any]]:
+        """Leave out the rows whose value or rating is below the minimum, and count them."""
+        if "value" in batch and None in batch["value"]:
+            self.below_least += batch["value"].count(None)
+            batch = _only(batch, [value is not None for value in batch["value"]])
+        if "rating" in batch:
+            min_rating = self.file.reading.min_rating
+            wanted = [not rating < min_rating for rating in batch["rating"]]
+            self.below_rating += wanted.count(False)
+            batch = _only(batch, wanted)
+        return batch
+
+    def _add_ids(self, users: Sequence[Id], items: Sequence[Id]) -> None:
+        """Raises UnreadableTable if the model cannot take so many."""
+        file, limits = self.file, self.file.reading
+        if len(self.users) + len(users) <= limits.max_users and len(self.items) + len(items) <= limits.max_items:
+            self.users.update(users)
+            self.items.update(items)
+            return
+        for user, item in zip(users, items, strict=True):  # the message names the limit that is passed first
+            self.users.add(user)
+            self.items.add(item)
+            if len(self.users) > limits.max_users or len(self.items) > limits.max_items:
+                role, limit = ("user", limits.max_users) if len(self.users) > limits.max_users else ("item", limits.max_items)
+                raise UnreadableTable(
+                    f"{file.table.name}: {file.column(role)} has more than {limit:,} different {role}s, the model's limit. "
+                    f"Nothing was imported. Check --{role}, or raise max_{role}s with `ridethrough model configure`"
+                )
+
+    def _add_titles(self, items: Sequence[Id], titles: Sequence[str]) -> None:
+        """Give each item the first of its titles, and count how many later ones agree with it."""
+        items, titles = selected([items, titles], titles)
+        known = len(self.titles)
+        agreeing = sum(map(operator.eq, map(self.titles.setdefault, items, titles), titles))
+        self._same_titles += agreeing - (len(self.titles) - known)
+        self._other_titles += len(titles) - agreeing
+
+    def _check_titles(self) -> None:
+        file = self.file
+        if self._other_titles > self._same_titles + 2 and file.reading.columns.get("title") is None:
             self.warnings.append(f"{file.column('title')} differs among the rows of an item, so it is not used; --title uses it")
             self.roles.remove("title")
-            titles.clear()
-        elif other_titles:
+            self.titles.clear()
+        elif self._other_titles:
             self.warnings.append(f"{file.column('title')} differs among the rows of some items; each gets its first one")
+
+    def _weights(self, batch: dict[str, Sequence[Any]]) -> Sequence[int]:
+        """Return what the model learns from each row, and count the rows as used."""
+        weights = batch["value"] if "value" in batch else [1] * len(batch["user"])
+        if "types" in batch:
+            cases, weighed = list(zip(weights, batch["types"], strict=True)), {}
+            for (value, types), rows in Counter(cases).items():
+                weighed[value, types] = _weighed(value, types)
+                for one in types:
+                    one.used += rows
+            weights = list(map(weighed.__getitem__, cases))
+        if min(set(weights), default=0) < 0:
+            self.dislikes += sum(weight < 0 for weight in weights)
+        return weights
 
     def _value_of_event(self, number: Callable[[Any], float], cell: Any) -> int | None:
         if is_empty(cell):

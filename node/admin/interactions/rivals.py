@@ -18,6 +18,7 @@ from node.admin.interactions import columns, events
 from node.admin.interactions.columns import Chosen
 from node.admin.interactions.statuses import StatusColumn
 from node.admin.tables.cells import BadCell
+from node.admin.tables.column_reader import ColumnReader
 from node.admin.tables.readers import SAMPLE, Table
 from node.admin.tables.source import UnreadableTable, listed
 
@@ -31,7 +32,6 @@ MAX_CODES: Final = 12
 """The same for a column whose name says nothing, or whose values are numbers."""
 FEW_IDS: Final = 5
 """A column with no more different values than this looks like a category."""
-_WATCHED_ROWS: Final = 4096
 _YEAR_1980_US: Final = 315_532_800_000_000
 
 
@@ -138,11 +138,14 @@ class Judge:
         self._trusting = trusting
 
     def _rows(self, places: Sequence[int]) -> Iterator[Sequence[Any]]:
-        for count, (_, cells) in enumerate(self._table.rows([self._places["user"], *places])):
-            if not count % _WATCHED_ROWS:
-                self._watch(self._table.share_read)
-            if not isinstance(cells, str):
-                yield cells[1:]
+        for batch in self._batches(places):
+            yield from zip(*batch, strict=True)
+
+    def _batches(self, places: Sequence[int]) -> Iterator[list[Sequence[Any]]]:
+        """Yield the well-formed rows by columns."""
+        for batch in self._table.batches([self._places["user"], *places]):
+            self._watch(self._table.share_read)
+            yield batch.columns[1:]
 
     def _free(self, places: Sequence[int]) -> list[int]:
         return [place for place in self._readable(places) if place not in self._places.values()]
@@ -486,11 +489,17 @@ class Judge:
 
     def _values(self, places: Sequence[int]) -> dict[int, _Values]:
         found: dict[int, dict[str, bool]] = {place: {} for place in places}  # value -> whether it occurs beside an item
-        for item, *cells in self._rows([self._places["item"], *places]) if places else ():
-            for names, cell in zip(found.values(), cells, strict=True):
-                if len(names) <= events.MAX_TYPES + 1 and not (type(cell) is str and names.get(cell)):
-                    name = events.type_of(cell)
-                    names[name] = names.get(name) or not events.is_empty(item)
+        name_of, is_empty = ColumnReader(events.type_of), ColumnReader(events.is_empty)
+        for items, *cells in self._batches([self._places["item"], *places]) if places else ():
+            for names, column in zip(found.values(), cells, strict=True):
+                if len(names) > events.MAX_TYPES + 1:
+                    continue
+                read = name_of(column).values
+                if all(map(names.get, read)):
+                    continue  # all were seen beside an item before
+                for name, lacks_item in dict.fromkeys(zip(read, is_empty(items).values, strict=True)):
+                    if len(names) <= events.MAX_TYPES + 1:
+                        names[name] = names.get(name) or not lacks_item
         return {
             place: _Values([name for name in names if name != events.EMPTY], [name for name in names if names[name]])
             for place, names in found.items()

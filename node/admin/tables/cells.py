@@ -6,16 +6,17 @@ title among titles. With `earlier`, a reader gives what it gave in release 31bbd
 
 from __future__ import annotations
 
+import json
 import math
+import operator
 import re
 import uuid
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
+from itertools import repeat
 from typing import Any, Final
-
-from dateutil import parser
 
 from node.admin.tables.dates import (
     DAY_FIRST,
@@ -24,6 +25,7 @@ from node.admin.tables.dates import (
     SHORT_DATE,
     DateOrder,
     ShortDate,
+    all_since_1970_us,
     compact_us,
     since_1970_us,
     split_date,
@@ -108,6 +110,23 @@ class Ids:
             self._examine(found)
         return found
 
+    def all_plain(self, cells: Sequence[Any]) -> Sequence[Id] | None:
+        """Return the ids if all cells are the commonest ones, which `__call__` takes without examining them. Otherwise return
+        None. The cells must be of one type."""
+        if type(cells[0]) is int and not self._padded:
+            return cells if min(cells) > 0 and max(cells) < 1_000_000 else None
+        numbers = _plain_integers(cells)
+        if numbers is None or min(numbers) < 10 ** (self._fewest_digits - 1) or max(numbers) >= 1_000_000:
+            return None
+        return numbers
+
+    def must_see_again(self, cell: Any, found: Id) -> bool:
+        """Whether reading a cell a second time can change the notes. That on leading zeros names the latest id that has some, and
+        small integers are examined only once there is such an id."""
+        if type(found) is str:
+            return found.startswith(("0", "-0")) and found.removeprefix("-").isdigit()
+        return type(cell) is int and cell < 1_000_000
+
     def _examine(self, found: Id) -> None:
         """Refuse a mark for a missing value, and note what looks like one or looks damaged."""
         text = str(found)
@@ -188,6 +207,20 @@ class Ids:
     def _note(self, text: str, example: object) -> None:
         if text not in self.notes:
             self.notes[text] = f"{self._column}: ids {text.format(repr(example)[:40])}"
+
+
+def _plain_integers(cells: Sequence[Any]) -> list[int] | None:
+    """Return the numbers if all cells are integers from 0 in their shortest decimal form. The cells must be of one type."""
+    if type(cells[0]) is not str or not cells[0].isdigit():
+        return None
+    text = ",".join(cells)
+    if not text.isascii() or text.encode().translate(None, b"0123456789") != b"," * (len(cells) - 1):
+        return None
+    try:
+        numbers: list[int] = json.loads(f"[{text}]")  # twice as fast as `int`, and refuses leading zeros
+    except ValueError:
+        return None
+    return numbers
 
 
 def _is_a_float(number: int) -> bool:
@@ -283,6 +316,7 @@ class Numbers:
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
+_YEAR_1972_US: Final = 2 * 365 * 86_400_000_000
 _YEAR_LAST: Final = re.compile(r"[0-3]?\d[0-3]\d(19[89]|20[0-4])\d", re.ASCII)
 _CLOCK: Final = re.compile(r"(\d\d?):(\d\d)(?::(\d\d))?", re.ASCII)
 _ZONES: Final = {
@@ -369,6 +403,23 @@ class Times:
             advice = f"as {self._pattern}" if self._pattern else "with year, month and day; --time-format gives a pattern"
             raise BadCell(f"is not a time {advice}") from None
 
+    def all_plain(self, cells: Sequence[Any]) -> Sequence[int] | None:
+        """Return the times if all cells have one of the commonest forms, and `__call__` would note nothing about them. Otherwise
+        return None. The cells must be of one type."""
+        if self._pattern is not None or self._earlier or not self._has_points:
+            return None
+        if numbers := cells if type(cells[0]) is int else _plain_integers(cells):
+            return all_since_1970_us(numbers)
+        try:
+            if type(cells[0]) is datetime:
+                return _after_1971_us(cells)
+            if type(cells[0]) is str and all(map(operator.contains, cells, repeat(":"))):
+                moments = list(map(datetime.fromisoformat, map(str.strip, cells, repeat(_BLANKS))))
+                return _after_1971_us(moments) if (moments[0].tzinfo is None) in self._zoned else None
+        except (ValueError, TypeError):  # a cell is not in ISO 8601, or only some have a zone
+            pass
+        return None
+
     def _of_number(self, number: float) -> int:
         point_us = since_1970_us(number)
         if not self._has_points:
@@ -435,6 +486,13 @@ class Times:
         return written.read(order) if order else self._dates.read(written)
 
 
+def _after_1971_us(moments: Sequence[datetime]) -> list[int] | None:
+    """Return the times, or None if one may stand for a missing time. Raises TypeError if only some have a zone."""
+    epoch = _EPOCH if moments[0].tzinfo else _EPOCH.replace(tzinfo=None)
+    times = list(map(operator.floordiv, map(operator.sub, moments, repeat(epoch)), repeat(_MICROSECOND)))
+    return times if min(times) >= _YEAR_1972_US else None
+
+
 def _first_shown_order(cells: Iterable[Any]) -> str | None:
     """How release 31bbd3b0 chose the order: by the first date that shows it."""
     for cell in cells:
@@ -449,6 +507,8 @@ def _first_shown_order(cells: Iterable[Any]) -> str | None:
 @lru_cache(maxsize=1 << 14)
 def _written(text: str) -> datetime:
     """Read a date with the name of its month, or in another rare form. Raises ValueError."""
+    from dateutil import parser  # slow to import, and seldom needed
+
     if len(text) > 80:
         raise ValueError(text)
     # dateutil takes what is missing from a default, and reads GMT+1 as POSIX does, an hour behind.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -30,6 +30,15 @@ def since_1970_us(number: float) -> int | None:
     for unit_us in (1_000_000.0, 1000.0, 1.0, 0.001):
         if _FIRST_S * 1e6 <= number * unit_us <= _LAST_S * 1e6:
             return round(number * unit_us)
+    return None
+
+
+def all_since_1970_us(numbers: Sequence[int]) -> list[int] | None:
+    """Like `since_1970_us` for each of the integers, if all are seconds, all milliseconds or all microseconds. Otherwise None."""
+    least, greatest = min(numbers), max(numbers)
+    for unit_us in (1_000_000, 1000, 1):
+        if least * unit_us >= _FIRST_S * 1e6 and greatest * unit_us <= _LAST_S * 1e6:
+            return [number * unit_us for number in numbers]  # below 2**53, so floats give the same
     return None
 
 

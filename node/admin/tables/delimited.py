@@ -9,8 +9,6 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-import charset_normalizer
-
 from node.admin.tables.source import Source, UnreadableTable, unicode_encoding
 
 MAX_LINE: Final = 1 << 20
@@ -57,6 +55,8 @@ def _legacy_encoding(name: str, block: bytes) -> str:
     runs = re.findall(r"[^\0-\x7f]+", b"\n".join(lines).decode("cp1252", "replace"))
     if sum(_WESTERN.fullmatch(run) is not None for run in runs) >= 0.8 * len(runs):
         return "cp1252"
+    import charset_normalizer  # slow to import, and seldom needed
+
     guesses = [match.encoding for match in charset_normalizer.from_bytes(b"\n".join(lines))][:3]
     raise UnreadableTable(
         f"{name}: the text is neither UTF-8 nor Windows-1252, as in {lines[0][:60]!r}",
@@ -93,21 +93,24 @@ class Splitter:
     def __init__(self, name: str, separator: str, quote: str = '"') -> None:
         self._name = name
         self.separator = separator
-        self._quote = quote
+        self.quote = quote
         self.width = 0
         """Number of fields that a row should have; 0 if unknown. It decides between the ways to read a line."""
         self.joined: tuple[int, int] | None = None
         """The first and last line of the first row that a quotation mark has made of lines which each look like a row."""
         self._next: list[str] = []
         self._reader = csv.reader(self._feed(), delimiter=separator[0], quotechar=quote, skipinitialspace=True, strict=True)
+        self.dialect = self._reader.dialect
         self._padding = re.compile(rf"{quote} +(?={re.escape(separator)}|\r?$)")
         csv.field_size_limit(max(csv.field_size_limit(), MAX_LINE))
 
-    def records(self, lines: Iterable[str]) -> Iterator[Record]:
-        """Raises UnreadableTable."""
+    def records(self, lines: Iterable[str], first: int = 1, following: Iterator[str] | None = None) -> Iterator[Record]:
+        """`first`: the number of the first line. `following`: where to take further lines of a row from, if `lines` may end
+        within one. Raises UnreadableTable."""
         separator = None if self.separator == SPACES else self.separator
-        quote = self._quote if len(self.separator) == 1 else "\n\n"  # with `::`, nothing is quoted
-        source, ahead, number = iter(lines), "", 0
+        quote = self.quote if len(self.separator) == 1 else "\n\n"  # with `::`, nothing is quoted
+        source, ahead, number = iter(lines), "", first - 1
+        following = following or source
         while line := ahead or next(source, ""):
             ahead, number = "", number + 1
             if quote not in line:
@@ -115,11 +118,11 @@ class Splitter:
                 continue
             fields = self._one_line(line)
             if fields is None:
-                ahead = next(source, "")
+                ahead = next(following, "")
                 if self._is_unquoted(line, ahead):
                     fields = self._plain(line)
                 else:
-                    fields, count = self._several_lines(number, line, ahead, source)
+                    fields, count = self._several_lines(number, line, ahead, following)
                     yield number, fields
                     ahead, number = "", number + count - 1
                     continue
@@ -141,7 +144,7 @@ class Splitter:
         is_open = False
         for text in (line, None):
             try:
-                fields = self._strict(text or self._padding.sub(self._quote, line))
+                fields = self._strict(text or self._padding.sub(self.quote, line))
             except EOFError:
                 is_open = True
             except csv.Error:
@@ -150,8 +153,8 @@ class Splitter:
                 if self.width in (0, len(fields)) or len(self._plain(line)) != self.width:
                     return fields
             break
-        if "\\" + self._quote in line:
-            escaped = csv.reader([line], self._reader.dialect, escapechar="\\")
+        if "\\" + self.quote in line:
+            escaped = csv.reader([line], self.dialect, escapechar="\\")
             try:
                 if self.width in (0, len(fields := next(escaped))):
                     return fields
@@ -179,7 +182,7 @@ class Splitter:
                 line = next(rest, "")
 
         try:
-            fields = next(csv.reader(lines(), self._reader.dialect))
+            fields = next(csv.reader(lines(), self.dialect))
         except csv.Error:
             raise UnreadableTable(
                 f"{self._name}, line {number}: a quotation mark is not closed in {first.rstrip()[:60]!r}; close or double it"

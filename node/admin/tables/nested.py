@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from itertools import islice
 from typing import Any, Final
 
+from node.admin.tables.batch import Batch
 from node.admin.tables.cells import RoundedFloat
 from node.admin.tables.delimited import read_lines
 from node.admin.tables.source import Source, UnreadableTable
@@ -195,16 +196,29 @@ class Parquet(Table):
         return self._read / max(1, int(self._file.metadata.num_rows))
 
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        self._read = 0
         paths = [self._paths[column] for column in columns]
+        for cells, lengths in self._decoded(paths):
+            if lengths is None:
+                yield from enumerate(zip(*cells, strict=True), self._read + 1)
+            else:
+                yield from self._elements(lengths, paths, cells)
+
+    def batches(self, columns: Sequence[int]) -> Iterator[Batch]:
+        paths = [self._paths[column] for column in columns]
+        if _common_list(self, paths):
+            yield from super().batches(columns)
+            return
+        for cells, _ in self._decoded(paths):
+            yield Batch(range(self._read + 1, self._read + 1 + len(cells[0])), [*cells])
+
+    def _decoded(self, paths: Sequence[FieldPath]) -> Iterator[tuple[list[list[Any]], list[int | None] | None]]:
+        """Yield the cells of some rows for each path, and the length of each row's list if a path goes through one."""
+        self._read = 0
         list_path = _common_list(self, paths)
         try:
             for batch in self._file.iter_batches(BATCH, columns=list(dict.fromkeys(path[0] for path in paths))):
                 cells = [self._values(_array(batch, path)) for path in paths]
-                if list_path:
-                    yield from self._elements(_array(batch, list_path).value_lengths().to_pylist(), paths, cells)
-                else:
-                    yield from enumerate(zip(*cells, strict=True), self._read + 1)
+                yield cells, _array(batch, list_path).value_lengths().to_pylist() if list_path else None
                 self._read += batch.num_rows
         except self._errors as error:
             raise UnreadableTable(f"{self.name}: cannot be read after row {self._read}: {error}") from None

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
+from node.admin.tables.batch import Batch
 from node.admin.tables.source import STANDARD_INPUT, EmptyFile, UnreadableTable, listed
 from node.admin.tables.table import Format, Row, Table, column_keys
 from node.io.durable_file import belongs_to_volume
@@ -122,6 +123,8 @@ class _Part:
     """Where the file has each of its columns."""
     partitions: dict[_Key, str | None]
     has_rows: bool = False
+    last: int = 0
+    """The number within the file of the latest row that was read."""
 
 
 class Parts(Table):
@@ -232,34 +235,57 @@ class Parts(Table):
 
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:
         keys = [self._keys[column] for column in columns]
-        last = 0
+        for part, table, start in self._opened_parts():
+            for number, cells in _cells(part, table, keys):
+                part.has_rows, part.last = True, number
+                yield start + number, cells
+
+    def batches(self, columns: Sequence[int]) -> Iterator[Batch]:
+        keys = [self._keys[column] for column in columns]
+        for part, table, start in self._opened_parts():
+            for batch in table.batches(_requested(part, keys)):
+                last = max([*batch.numbers[-1:], *(row.number for row in batch.malformed[-1:])], default=0)
+                if last:
+                    part.has_rows, part.last = True, last
+                own, count = iter(batch.columns), len(batch.numbers)
+                yield Batch(
+                    [start + number for number in batch.numbers],
+                    [next(own) if key in part.places else [part.partitions.get(key)] * count for key in keys],
+                    [row._replace(number=start + row.number) for row in batch.malformed],
+                )
+
+    def _opened_parts(self) -> Iterator[tuple[_Part, Table, int]]:
+        """Yield each file while it is open, with the number of the last row before it. The caller sets `_Part.last`."""
+        start = 0
         for count, part in enumerate(self._parts):
-            start = last
             if count == len(self._starts):
                 self._starts.append(start)
             with ExitStack() as stack:
                 table = part.table or self._open_file(part.path, part.form, stack)
-                self._current = count, table
+                self._current, part.last = (count, table), 0
                 try:
-                    for number, cells in _cells(part, table, keys):
-                        last = start + number
-                        yield last, cells
+                    yield part, table, start
                 finally:
                     self._current = None
-                    part.has_rows |= last > start
                 self._add_notes(table)
+            start += part.last
+
+
+def _requested(part: _Part, keys: Sequence[_Key]) -> list[int]:
+    """Return where a file has those of the columns that it has, filled up to the two that a table yields at least."""
+    places = [part.places[key] for key in keys if key in part.places]
+    return places if len(places) > 1 else (places or [0]) * 2
 
 
 def _cells(part: _Part, table: Table, keys: Sequence[_Key]) -> Iterator[Row]:
     """Yield the rows of one file, with the values of its folders, and None for columns that it lacks."""
     slots = [slot for slot, key in enumerate(keys) if key in part.places]
-    places = [part.places[keys[slot]] for slot in slots]
+    rows = table.rows(_requested(part, keys))
     if len(slots) == len(keys):
-        yield from table.rows(places)
+        yield from rows
         return
     constants = [part.partitions.get(key) for key in keys]
-    at_least_two = places if len(places) > 1 else (places or [0]) * 2
-    for number, cells in table.rows(at_least_two):
+    for number, cells in rows:
         if isinstance(cells, str):
             yield number, cells
             continue

@@ -9,15 +9,18 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from itertools import islice
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.tables.batch import Batch, gathered
 from node.admin.tables.delimited import SEPARATORS, SPACES, Splitter, find_encoding, read_lines
 from node.admin.tables.nested import JsonLines, Parquet
 from node.admin.tables.parts import Parts, is_in_parts
 from node.admin.tables.source import EmptyFile, Source, UnreadableTable, listed
+from node.admin.tables.stretches import Stretch, read_stretches
 from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Format, KnowsHeader, Row, Table, column_keys
 
 __all__ = ["SAMPLE", "Format", "Row", "Table", "open_table"]
@@ -77,6 +80,16 @@ def _is_empty(cells: Sequence[object]) -> bool:
     return not text.strip("\x1a\0`") or ("---" in text and not text.strip("-+:| "))
 
 
+@dataclass(slots=True)
+class _Layout:
+    """How the rows look at some point of a reading. That changes below the header of a file that was appended."""
+
+    places: Sequence[int]
+    """Where the requested columns are."""
+    header: Sequence[Any] | None
+    widths: set[int]
+
+
 class _Grid(Table):
     """Cells in lines, of which any may be the header."""
 
@@ -121,16 +134,21 @@ class _Grid(Table):
                 names = ["", *names]  # R numbers the rows, and writes no name above the numbers
                 self._widths = {width}
         self.columns = names
+        self._names = {name.casefold() for name in names if name and self._header is not None}
         self.malformed = f"the row does not have {len(names)} fields like the {'first row' if self._header is None else 'header'}"
         if place:
             above = f"{place} {self.row_name}{'s' if place > 1 else ''} above the table"
             self.notes.append(f"left out: {above}, the first is {(self.separator or ',').join(filter(None, texts[0]))[:60]!r}")
 
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:
-        values, widths, first, header, key = itemgetter(*columns), self._widths, self._first, self._header, columns[0]
+        return self._rows(self._records(), columns, _Layout(columns, self._header, self._widths))
+
+    def _rows(self, records: Iterator[tuple[int, Sequence[Any]]], columns: Sequence[int], layout: _Layout) -> Iterator[Row]:
+        """Yield those of the records that are rows of data. A header among them changes `layout`."""
+        values, key, header, widths = itemgetter(*layout.places), layout.places[0], layout.header, layout.widths
+        first, names = self._first, self._names
         follows_headers = not self._form.earlier and self._form.header is not False
-        names = {name.casefold() for name in self.columns if name and header is not None}
-        for number, cells in self._records():
+        for number, cells in records:
             if number < first:
                 continue
             fits = len(cells) in widths
@@ -144,6 +162,7 @@ class _Grid(Table):
                 places = self._places_below(number, cells, columns)
                 values, key, header = itemgetter(*places), places[0], cells
                 widths = self._widths if len(cells) == len(self._header or ()) else {len(cells)}
+                layout.places, layout.header, layout.widths = places, header, widths
             elif not fits:
                 if not _is_empty(cells):
                     yield number, self.separator.join(map(str, cells))
@@ -249,6 +268,33 @@ class _DelimitedGrid(_Grid):
 
     def _records(self) -> Iterator[tuple[int, Sequence[Any]]]:
         yield from self._splitter.records(read_lines(self._source, self._encoding))
+        self._note_joined_lines()
+
+    def batches(self, columns: Sequence[int]) -> Iterator[Batch]:
+        layout = _Layout(columns, self._header, self._widths)
+        for part in read_stretches(self._source, self._encoding, self._splitter):
+            if isinstance(part, Stretch) and self._has_only_data(part, layout):
+                yield Batch(part.numbers, [part.column(place) for place in layout.places])
+            else:
+                records = part.records() if isinstance(part, Stretch) else part
+                yield from gathered(self._rows(records, columns, layout), len(columns), self.notes)
+        self._note_joined_lines()
+
+    def _has_only_data(self, stretch: Stretch, layout: _Layout) -> bool:
+        """Whether `_rows` would surely yield each of these lines. A row with a number or a time is neither empty nor the header
+        of another file, and nor is a row whose first requested cell has a digit and is no name of a column."""
+        if stretch.numbers[0] < self._first or stretch.width not in layout.widths:
+            return False
+        if layout.header is not None and (len(layout.header) < 2 or layout.header[1] in stretch.column(1)):
+            return False
+        keys = stretch.column(layout.places[0])
+        if all(keys) and "".join(keys).isdecimal():
+            return True
+        if all(map(_DIGIT.search, keys)) and self._names.isdisjoint(map(str.casefold, keys)):
+            return True
+        return any(all(map(_DATA.fullmatch, stretch.column(place))) for place in range(stretch.width))
+
+    def _note_joined_lines(self) -> None:
         if joined := self._splitter.joined:
             note = f"lines {joined[0]} to {joined[1]} are one row, because of a quotation mark; if they are several, double it"
             self.notes += [note] * (note not in self.notes)

@@ -11,12 +11,13 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.tables.batch import Batch, gathered
+from node.admin.tables.batch import Row as Row
+
 SAMPLE: Final = 200
 """Number of rows from which separator and header are found."""
 MAX_COLUMNS: Final = 16_384
 
-Row = tuple[int, Sequence[Any] | str]
-"""The number of a line or row, from 1, and the values of the requested columns. A malformed row has its text instead."""
 KnowsHeader = Callable[[Sequence[str]], bool]
 """Says whether these cells are the names of columns that the caller looks for."""
 
@@ -71,6 +72,10 @@ class Table(ABC):
     @abstractmethod
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:
         """Yield the rows from the first on, with two or more columns. Empty rows are left out. Raises UnreadableTable."""
+
+    def batches(self, columns: Sequence[int]) -> Iterator[Batch]:
+        """Yield the same as `rows`, by columns. Raises UnreadableTable."""
+        return gathered(self.rows(columns), len(columns), self.notes)
 
     def sample(self, columns: Sequence[int]) -> list[Sequence[Any]]:
         """Return the values of the first rows that are well-formed."""

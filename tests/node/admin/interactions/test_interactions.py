@@ -21,7 +21,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 
-from node.admin.interactions import reader as interactions
+from node.admin.interactions import time_order
 from node.admin.interactions.earlier_imports import earlier_rows
 from node.admin.interactions.reader import InteractionFile, ReadOptions, Survey
 from node.admin.tables.cells import MISSING
@@ -213,7 +213,7 @@ def test_zones_and_typed_times_count(read):
 
 
 def test_sorting_on_disk_is_stable(read, monkeypatch):
-    monkeypatch.setattr(interactions, "SORTED_RUN", 7)
+    monkeypatch.setattr(time_order, "SORTED_RUN", 7)
     rows = read("user,item,time\n" + "".join(f"1,{item},{item * 7 % 5}\n" for item in range(50)), time="time")[1]
     assert [item for _, item, _ in rows] == sorted(range(50), key=lambda item: item * 7 % 5)
 
@@ -369,7 +369,7 @@ def test_an_earlier_releases_reading_has_the_hash_that_it_gave(read, tmp_path):
 
 @pytest.mark.slow
 def test_memory_does_not_grow_with_the_rows(tmp_path, monkeypatch):
-    monkeypatch.setattr(interactions, "SORTED_RUN", 10_000)
+    monkeypatch.setattr(time_order, "SORTED_RUN", 10_000)
     peaks = []
     for count in (100_000, 200_000):
         (tmp_path / "f").write_text(
