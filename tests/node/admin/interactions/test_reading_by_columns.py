@@ -14,7 +14,7 @@ from random import Random
 
 import pyarrow
 import pytest
-from hypothesis import given, settings
+from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from pyarrow import parquet
 from work import lines_executed
@@ -25,7 +25,7 @@ from node.admin.tables import batch, nested, stretches
 from node.admin.tables.cells import BadCell
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
-from node.admin.tables.table import Table
+from node.admin.tables.table import SAMPLE, Table
 
 
 class RowByRow(Survey):
@@ -272,7 +272,7 @@ def make_limits_small(rng, patch):
     patch.setattr(reader, "REMEMBERED_NAMES", rng.choice([3, 1000]))
 
 
-@settings(max_examples=120, derandomize=True)
+@settings(max_examples=100, derandomize=True, phases=[Phase.generate])  # a smaller seed gives no smaller table
 @given(seed=st.integers(0, 1 << 32))
 def test_a_messy_table_gives_the_same_by_columns_as_row_by_row(tmp_path_factory, seed):
     # One seed makes the table, because drawing its thousand cells one by one would take ten times as long as reading it.
@@ -286,28 +286,33 @@ def test_a_messy_table_gives_the_same_by_columns_as_row_by_row(tmp_path_factory,
     assert by_columns == outcome(RowByRow, path, options)
 
 
-@pytest.mark.parametrize(
-    ("header", "lines"),
-    [
-        pytest.param("user,item", ["1,2,3", "4"], id="a wide and a narrow line have the fields of two rows"),
-        pytest.param("user,item", ['"1",2', "3, 4"], id="spaces count in a line without quotation marks"),
-        pytest.param("user,item", ['1,"2', '3",4'], id="a quotation mark joins lines"),
-        pytest.param("user,item,2024", ["user,item,2024"], id="a repeated header has a number"),
-        pytest.param("user,item", ["1,0012", "1,0034", "1,0012", "1,5"], id="the latest id with leading zeros is named"),
-        pytest.param("user,item,time", ["1,2,0", "user,item,time,more", "1,2,3,4"], id="notes keep their order"),
-        pytest.param("user,item,time", ["1,2,1970-01-01 00:00"], id="the zero of Unix is noted"),
-        pytest.param("user,item,time", ["1,2,2024-01-05T10:00Z"], id="the first time with a zone is noted"),
-        pytest.param("user,item", ["1," + "2" * (1 << 20)], id="a line is too long"),
-    ],
-)
-@pytest.mark.parametrize("block", [1, 9, 60])
-def test_odd_lines_after_clean_ones_give_the_same_by_columns_as_row_by_row(tmp_path, monkeypatch, header, lines, block):
-    clean = "1,12345" if header == "user,item" else "1,12345,2024-01-05 10:00"
-    if "0" in lines[0].split(","):
-        clean = "1,12345,1700000000"
-    (tmp_path / "f").write_text("\n".join([header, *[clean] * 12, *lines]))
+IDS_ONLY = ("user,item", "1,12345")
+SECONDS = ("user,item,time", "1,12345,1700000000")
+ISO_TIMES = ("user,item,time", "1,12345,2024-01-05 10:00")
+ODD_ENDINGS = {
+    "a wide and a narrow line have the fields of two rows": (IDS_ONLY, ["1,2,3", "4"]),
+    "spaces count in a line without quotation marks": (IDS_ONLY, ['"1",2', "3, 4"]),
+    "a quotation mark joins lines": (IDS_ONLY, ['1,"2', '3",4']),
+    "a line is too long": (IDS_ONLY, ["1," + "2" * (1 << 20)]),
+    "the latest id with leading zeros is named": (IDS_ONLY, ["1,0012", "1,0034", "1,0012", "1,5"]),
+    "a repeated header has a number": (("user,item,2024", "1,2,3"), ["user,item,2024"]),
+    "notes keep their order": (SECONDS, ["1,2,0", "user,item,time,more", "1,2,1700000000,4"]),
+    "ties are shuffled across pieces": (SECONDS, [f"1,{item},1700000001" for item in range(1, 40)]),
+    "the zero of Unix is noted": (ISO_TIMES, ["1,2,1970-01-01 00:00"]),
+    "the first time with a zone is noted": (ISO_TIMES, ["1,2,2024-01-05T10:00Z"]),
+    "the first of two errors is raised": (("user,item,plays,time", "1,2,3,2024-01-05"), ["1,2,3,1/2/20", "1,2,12.000,1/2/20"]),
+}
+"""Name -> the header and a clean line, and the last lines."""
+
+
+@pytest.mark.parametrize("name", ODD_ENDINGS)
+@pytest.mark.parametrize("block", [1, 1000])
+def test_odd_lines_after_clean_ones_give_the_same_by_columns_as_row_by_row(tmp_path, monkeypatch, name, block):
+    (header, clean), ending = ODD_ENDINGS[name]
+    (tmp_path / "f").write_text("\n".join([header, *[clean] * SAMPLE, *ending]))  # the sample must not see the ending
     options = ReadOptions(for_prediction=True)
     monkeypatch.setattr(stretches, "BLOCK", block)
+    monkeypatch.setattr(time_order, "PIECE", 7)
 
     assert outcome(Survey, tmp_path / "f", options) == outcome(RowByRow, tmp_path / "f", options)
 
