@@ -91,7 +91,7 @@ def _release(array: Array, start: int, stop: int) -> None:
 def address(array: Array) -> int:
     """Return where a contiguous array begins in memory. `array.ctypes.data` takes three times as long."""
     try:
-        return ctypes.addressof(ctypes.c_char.from_buffer(array))
+        return ctypes.addressof(ctypes.c_char.from_buffer(array.data))
     except (TypeError, ValueError):  # the array is read-only or empty
         return array.ctypes.data
 
