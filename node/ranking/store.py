@@ -15,7 +15,6 @@ to later rules or to `expire`."""
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import mmap
 import resource
 import sys
@@ -86,14 +85,6 @@ def _release(array: Array, start: int, stop: int) -> None:
     if isinstance(memory, memoryview) and isinstance(memory.obj, mmap.mmap) and first < last:
         with contextlib.suppress(AttributeError, OSError):
             memory.obj.madvise(mmap.MADV_DONTNEED, first, last - first)
-
-
-def address(array: Array) -> int:
-    """Return where a contiguous array begins in memory. `array.ctypes.data` takes three times as long."""
-    try:
-        return ctypes.addressof(ctypes.c_char.from_buffer(array.data))
-    except (TypeError, ValueError):  # the array is read-only or empty
-        return array.ctypes.data
 
 
 def row_bytes(array: Array) -> int:
@@ -184,9 +175,9 @@ class _UndoLog:
         columns, sizes = [one.raw for one in values], [one.row_bytes for one in values]
         places, saved = zeros((rows,), np.int32), zeros((rows, sum(sizes)), np.uint8)
         self._addressed = (places, saved, columns)  # keeps in memory what the header points to
-        listed = [number for column, size in zip(columns, sizes, strict=True) for number in (address(column), size)]
-        self.header: Int64s = np.array([rows, 0, address(places), address(saved), sum(sizes), *listed, 0], np.int64)
-        self.address = address(self.header)
+        listed = [number for column, size in zip(columns, sizes, strict=True) for number in (column.ctypes.data, size)]
+        self.header: Int64s = np.array([rows, 0, places.ctypes.data, saved.ctypes.data, sum(sizes), *listed, 0], np.int64)
+        self.address = self.header.ctypes.data
 
     @property
     def has_rows(self) -> bool:
@@ -227,7 +218,7 @@ class FrozenColumn:
         """Return a copy of some rows."""
         copies = self._raw.take(rows, axis=0)
         if self._lease is not None:
-            compiled.undo(self._lease.log.header, self._offset, self.row_bytes, rows, address(copies))
+            compiled.undo(self._lease.log.header, self._offset, self.row_bytes, rows, copies.ctypes.data)
         if self._source is not None:
             missing = (rows < self._source.rows).nonzero()[0]
             missing = missing[self._copied[rows[missing]] == 0]
@@ -263,7 +254,7 @@ class Table:
                 self.columns[name] = Values(grown(values.whole(), rows))
         if len(self._marks) <= rows >> MARK_SHIFT:
             self._marks = grown(self._marks, (rows >> MARK_SHIFT) + 1)
-            self.guard[layout.MARKS] = address(self._marks)
+            self.guard[layout.MARKS] = self._marks.ctypes.data
         self.capacity = min([len(self._marks) << MARK_SHIFT, *[len(values.raw) for values in self.columns.values()]])
 
     def put(self, name: str, values: Values) -> None:
@@ -358,5 +349,5 @@ class Table:
         self._logs = [(lease, log) for lease, log in logs if lease() is not None]
         self.has_logs = bool(self._logs)
         self._log_addresses = np.array([log.address for _, log in self._logs], np.int64)
-        first = address(self._log_addresses) if self._logs else 0
+        first = self._log_addresses.ctypes.data if self._logs else 0
         self.guard[layout.UNDO_COUNT], self.guard[layout.UNDO_LOGS] = len(self._logs), first
