@@ -164,7 +164,7 @@ class FadesVotes(Protocol):
         """Return how many votes this process has taken away from such users, and of how many, for the node's status."""
 
 
-@dataclass(slots=True, frozen=True, kw_only=True)
+@dataclass(slots=True, frozen=True)
 class Usage:
     """How much of one of its limits a machine uses."""
 
