@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final
 
 from node.ranking.commands import Kind, decode
@@ -39,6 +40,9 @@ _VERSION: Final = 256
 _COPIED_A_UNIT: Final = 1024
 """So many bytes of a version are copied in a unit."""
 
+_decode: Final = lru_cache(maxsize=16)(decode)
+"""A node asks for the work of a command up to four times, and checking its fields takes longer than the estimate."""
+
 
 def are_imports(commands: Sequence[bytes]) -> bool:
     """Return whether these commands import rows."""
@@ -55,7 +59,7 @@ def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> in
             continue
         # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
         with suppress(Exception):
-            fields = decode(command)
+            fields = _decode(command)
             extra += min(_work(fields, state) + _sweeping(fields, state), block_bytes)
     return extra
 
