@@ -17,7 +17,7 @@ def clean(as_json: bool) -> None:
 
     Runs that are still going on are not touched, and neither are the folders of runs and clusters. Mounts, loop devices and
     disk images need no cleaning, because they end with their run. The exit code is 2 if something could not be removed."""
-    from sim.local import janitor
+    from sim.foreign import janitor
     from sim.local.network import namespaces
     from sim.local.network.links import LinksError
 

@@ -18,8 +18,8 @@ from sim.cli.system_option import system_option
 from sim.crash import run as crash
 from sim.crash.report.result import CrashTestInterrupted
 from sim.crash.subjects.subject import CrashTestError
-from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS
-from sim.local.recorded_disk.recording import LOSSES
+from sim.foreign.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS
+from sim.foreign.recorded_disk.recording import LOSSES
 
 TOOL: Final = "crash-test"
 BAD_INPUT: Final = 2

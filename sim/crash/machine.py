@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from sim.local import system_calls as calls
-from sim.local.recorded_disk.device import Unsupported
+from sim import system_calls as calls
+from sim.foreign.recorded_disk.device import Unsupported
 
 HARDWARE_ADDRESS: Final = bytes.fromhex("025254000001")
 _ADDRESS: Final = "192.0.2.1"

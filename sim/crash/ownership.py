@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 
 from sim.crash.recording.recorded_run import WRITE_BACK
-from sim.local import sandbox
+from sim.foreign import sandbox
 
 
 class Handover:

@@ -27,10 +27,10 @@ from sim.crash.subjects.system import INSTALL_S, SystemSubject
 from sim.crash.trials import try_advice
 from sim.crash.workers import CLIENT_OUTPUT, Workers
 from sim.engine import cores
+from sim.foreign.recorded_disk.device import Unsupported, mkfs
+from sim.foreign.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
+from sim.foreign.recorded_disk.recording import LOSSES
 from sim.linux import require_linux
-from sim.local.recorded_disk.device import Unsupported, mkfs
-from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
-from sim.local.recorded_disk.recording import LOSSES
 from sim.systems import lookup
 from sim.systems.system import System, SystemUnavailable
 

@@ -23,7 +23,7 @@ from sim.crash.report.verdict import MAX_HANGS, Evidence, TriedRun
 from sim.crash.subjects.shell import ShellSubject
 from sim.crash.subjects.subject import CrashTestError, Subject
 from sim.crash.workers import Workers
-from sim.local.recorded_disk.recording import Log
+from sim.foreign.recorded_disk.recording import Log
 
 
 @dataclass(slots=True, kw_only=True)

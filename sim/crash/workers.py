@@ -23,12 +23,12 @@ from typing import Any, Final
 
 import cloudpickle
 
+from sim import system_calls as calls
 from sim.crash import machine
 from sim.crash.subjects.subject import PLACE, CrashTestError, with_output
+from sim.foreign.recorded_disk.device import Unsupported
 from sim.installation import module_command
-from sim.local import system_calls as calls
 from sim.local.process import tail
-from sim.local.recorded_disk.device import Unsupported
 
 CLIENT_OUTPUT: Final = "client.log"
 

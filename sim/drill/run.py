@@ -34,11 +34,11 @@ from sim.drill.systems.judge import judge as judge_system
 from sim.drill.systems.plan import Subject, fit, subject_of
 from sim.drill.systems.world import SystemWorld
 from sim.exception_groups import leaves
+from sim.foreign.isolation import in_isolation
 from sim.linux import require_linux
 from sim.local.cluster import attached, started
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
 from sim.local.folder.layout import load as load_cluster
-from sim.local.isolation import in_isolation
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.report.html import render

@@ -18,9 +18,9 @@ from node.io.documents import parse_toml
 from sim.drill.run import SCENARIO_FILE as SCENARIO_FILE
 from sim.drill.run import DrillOptions, PreparedDrill, prepare
 from sim.drill.systems.plan import TIME_LIMITS
+from sim.foreign.isolation import in_isolation
 from sim.grid.axes import PLACEMENT, REPEATED, Axis, is_required, label_of, text_of
 from sim.grid.effects import OF_VERDICT, why_ignored, why_without_effect
-from sim.local.isolation import in_isolation
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.scenario.writing import to_toml, values_of

@@ -18,11 +18,11 @@ from sim.check.reasons import in_words
 from sim.check.run.decision import decision_of
 from sim.drill.run import DrillOptions, prepare
 from sim.drill.untested import made_in, untested_in
+from sim.foreign.isolation import in_isolation
 from sim.grid.cells import SCENARIO_FILE, Cell
 from sim.grid.limits import describe_missed, limits_of
 from sim.grid.phases import DURING, LOAD, Phase, read_phases
 from sim.grid.results import ERROR, GridRun
-from sim.local.isolation import in_isolation
 from sim.local.network.links import LinksError
 from sim.report.run_folder import RunFolderError, read_verdict
 from sim.scenario import scenario as scenarios

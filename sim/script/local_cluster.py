@@ -28,8 +28,9 @@ from node.io.client.types import Settings
 from node.io.config import config
 from node.io.config.config import BFT, RAFT
 from sim.drill.world import World
+from sim.foreign import janitor
 from sim.linux import require_linux
-from sim.local import blocking, janitor, leadership, members, operate, results
+from sim.local import blocking, leadership, members, operate, results
 from sim.local.cluster import DrillCluster
 from sim.local.folder import access, layout
 from sim.local.folder.layout import Cluster

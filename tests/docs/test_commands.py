@@ -19,9 +19,9 @@ from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, sav
 
 from sim.check.reasons import BUSY_MACHINE
 from sim.check.verdict import VOID
+from sim.foreign.recorded_disk.device import Unsupported, mke2fs
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
-from sim.local.recorded_disk.device import Unsupported, mke2fs
 
 STEPS: Final = {page: list(steps(page)) for page in PAGES}
 COMMANDS: Final = {page: [command for step in STEPS[page] for command in step.commands] for page in PAGES if STEPS[page]}

@@ -19,7 +19,7 @@ from installing import ROOT, attempt, copy_sources, environment, install, run
 from real_drills import assert_passed_or_machine_busy
 
 from sim.check.verdict import PASSED, VOID
-from sim.local import sandbox
+from sim.foreign import sandbox
 from sim.local.folder.ports import find_row
 
 pytestmark = pytest.mark.slow

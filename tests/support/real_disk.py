@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from sim.local.recorded_disk.device import Unsupported, mkfs
-from sim.local.recorded_disk.file_systems import FILE_SYSTEMS
+from sim.foreign.recorded_disk.device import Unsupported, mkfs
+from sim.foreign.recorded_disk.file_systems import FILE_SYSTEMS
 
 
 def require_real_disk(*file_systems: str) -> None:

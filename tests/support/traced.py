@@ -15,10 +15,10 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from sim import system_calls
 from sim.crash.record import ptrace, tracer
 from sim.crash.recording.trace import Call, Trace, load_trace
 from sim.installation import ROOT
-from sim.local import system_calls
 
 SYNC_DELAY_S = 0.01
 """Each sync is held back for this long, so that an answer that does not wait for it arrives first, even on a fast disk."""

@@ -31,9 +31,9 @@ from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.world import SystemWorld
 from sim.drill.view import ObserverView
 from sim.drill.world import Cluster
+from sim.foreign.isolation import Isolation, in_isolation
 from sim.local.cluster import started
 from sim.local.folder.layout import NAMESPACES, RELAY
-from sim.local.isolation import Isolation, in_isolation
 from sim.report.run_folder import iterate_metrics, read_facts
 from sim.scenario.tables import nodes_named
 from sim.systems.etcd import Etcd

@@ -18,7 +18,7 @@ from sim.cli.partition.output import fail, say
 from sim.crash import run as crash
 from sim.engine import cores, why_died
 from sim.explore.summary import EXIT_CRASH
-from sim.local.recorded_disk.device import Unsupported
+from sim.foreign.recorded_disk.device import Unsupported
 from sim.selfcheck.real_disk.experiment import CutResults, run
 from sim.selfcheck.real_disk.losses import Loss
 

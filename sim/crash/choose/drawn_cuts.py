@@ -9,7 +9,7 @@ from random import Random
 from typing import Final
 
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
-from sim.local.recorded_disk.recording import Cut, Log
+from sim.foreign.recorded_disk.recording import Cut, Log
 
 _WEIGHTS: Final = {"everything": 4, "sectors": 2, "blocks": 2, "writes": 1, "nothing": 1}
 """How often each loss is drawn. To lose everything is the surest way to find a missing sync."""

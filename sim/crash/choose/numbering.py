@@ -14,7 +14,7 @@ from sim.crash.choose.states import crash_states
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
 from sim.crash.recording.trace import Trace
 from sim.crash.subjects.subject import CrashTestError
-from sim.local.recorded_disk.recording import LOSSES, Log
+from sim.foreign.recorded_disk.recording import LOSSES, Log
 
 MAX_DRAWN: Final = 100_000
 """In a recording of format 1 or 2, the numbers up to this one are of drawn cuts. Its crash states have the numbers above."""

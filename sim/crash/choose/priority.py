@@ -21,7 +21,7 @@ from sim.crash.record.added_syncs import covers_step
 from sim.crash.recording.hazards import ADDING, Hazard, Step, find_hazards, occurrences, overtaken_by_sync
 from sim.crash.recording.recorded_run import Provocation, Provoked, RecordedRun
 from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, Trace
-from sim.local.recorded_disk.recording import Log
+from sim.foreign.recorded_disk.recording import Log
 
 _LIKELY, _POSSIBLE, _UNUSUAL, _ORDINARY = 16, 6, 2, 1
 """The first worth of a feature, by how often programs fail in such states."""

@@ -16,8 +16,8 @@ from random import Random
 from typing import Final
 
 from sim.crash.recording.recorded_run import RecordedRun
-from sim.local.recorded_disk.files import journal_name
-from sim.local.recorded_disk.recording import Cut, Log
+from sim.foreign.recorded_disk.files import journal_name
+from sim.foreign.recorded_disk.recording import Cut, Log
 
 _TEARS_PER_RUN, _MAX_TEARS = 32, 8
 """Each write is torn once for each size of parts. A run with few writes gets up to `_MAX_TEARS` different tears of each."""

@@ -18,8 +18,8 @@ from sim.crash.recording.hazards import Hazard, Place
 from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
 from sim.crash.wording import count, listed
-from sim.local.recorded_disk.images import data_ranges
-from sim.local.system_calls import file_identity
+from sim.foreign.recorded_disk.images import data_ranges
+from sim.system_calls import file_identity
 
 QUICK_LOOK: Final = 128
 """After each cut, only so many of the latest names and files are compared, and of each file as many of its writes."""

@@ -15,7 +15,7 @@ from sim.crash.cut.second_cut import RecoveryRecorder
 from sim.crash.recording.hazards import Place
 from sim.crash.recording.recorded_run import NumberedCut
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
-from sim.local.recorded_disk.recording import Cut
+from sim.foreign.recorded_disk.recording import Cut
 
 
 @dataclass(slots=True, frozen=True)

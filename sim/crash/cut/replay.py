@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from sim import system_calls as calls
 from sim.crash import machine
 from sim.crash.cut import second_cut
 from sim.crash.recording import recorded_run
@@ -15,12 +16,11 @@ from sim.crash.recording.recorded_run import NumberedCut, RecordedRun, copy_conf
 from sim.crash.recording.trace import load_trace
 from sim.crash.recording.view import History, View
 from sim.crash.subjects.subject import CONFIG, DATA, MOUNT, OUTPUT, PLACE, Finding
-from sim.local import sandbox
-from sim.local import system_calls as calls
-from sim.local.recorded_disk.device import wait_for_release
-from sim.local.recorded_disk.file_systems import has_given_up
-from sim.local.recorded_disk.images import Images, copy_sparse
-from sim.local.recorded_disk.recording import Cut
+from sim.foreign import sandbox
+from sim.foreign.recorded_disk.device import wait_for_release
+from sim.foreign.recorded_disk.file_systems import has_given_up
+from sim.foreign.recorded_disk.images import Images, copy_sparse
+from sim.foreign.recorded_disk.recording import Cut
 
 Step = Callable[[RecordedRun, int], Finding | None]
 """What a subject does with the folder of a cut at a position."""

@@ -15,10 +15,10 @@ from typing import Final
 
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
 from sim.crash.subjects.subject import MOUNT, PLACE, Finding
-from sim.local.recorded_disk.device import Device, device
-from sim.local.recorded_disk.images import Images, copy_sparse
-from sim.local.recorded_disk.recording import Cut, Log
-from sim.local.system_calls import memory_file
+from sim.foreign.recorded_disk.device import Device, device
+from sim.foreign.recorded_disk.images import Images, copy_sparse
+from sim.foreign.recorded_disk.recording import Cut, Log
+from sim.system_calls import memory_file
 
 EVERY: Final = 5
 """The recovery is cut if the number of the first cut is a multiple of this."""

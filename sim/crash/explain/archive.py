@@ -24,9 +24,9 @@ from sim.crash.explain.repair import repair
 from sim.crash.recording.recorded_run import NumberedCut, copy_config, special_files
 from sim.crash.subjects.subject import CONFIG, DATA, PLACE, PackedCheck, Subject
 from sim.crash.wording import cut_in_words
-from sim.local import sandbox
-from sim.local.recorded_disk.images import copy_sparse, data_ranges
-from sim.local.recorded_disk.recording import Cut
+from sim.foreign import sandbox
+from sim.foreign.recorded_disk.images import copy_sparse, data_ranges
+from sim.foreign.recorded_disk.recording import Cut
 
 MAX_BYTES: Final = 256 << 20
 """Holes do not count."""

@@ -19,7 +19,7 @@ from sim.crash.subjects import archived_check
 from sim.crash.subjects.own_files import SYSTEM_FOLDERS, USERS_FOLDERS, is_installed, is_interpreter, words_in
 from sim.crash.subjects.subject import OUTPUT, PLACE, TAIL_LINES, Finding, Kind, PackedCheck
 from sim.crash.wording import listed
-from sim.local import sandbox
+from sim.foreign import sandbox
 
 SCRIPT: Final = "check.sh"
 _SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin:/usr/local/sbin:/usr/sbin:/sbin"

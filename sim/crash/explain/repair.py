@@ -11,7 +11,7 @@ from pathlib import Path
 from sim.crash.cut.differences import identity_at
 from sim.crash.recording.trace import TOP, FileType, Op
 from sim.crash.recording.view import File, Piece, View
-from sim.local import sandbox
+from sim.foreign import sandbox
 
 
 def repair(view: View, folder: Path, names: Iterable[str]) -> None:

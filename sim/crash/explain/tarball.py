@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from sim.local.recorded_disk.images import data_ranges
+from sim.foreign.recorded_disk.images import data_ranges
 
 README: Final = "README.txt"
 _CHUNK_BYTES: Final = 1 << 20

@@ -10,7 +10,7 @@ from typing import Final
 
 from sim.crash.recording.recorded_run import NumberedCut, RecordedRun
 from sim.crash.recording.trace import Op, Trace
-from sim.local.recorded_disk.recording import Entry, Log
+from sim.foreign.recorded_disk.recording import Entry, Log
 
 BEFORE, AFTER = 10, 5
 """Lines on each side of the cut."""

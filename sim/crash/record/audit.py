@@ -10,8 +10,8 @@ from typing import Final
 
 from sim.crash.recording.trace import NAMING, FileType, Op
 from sim.crash.recording.view import File, History, Piece, View
-from sim.local.recorded_disk.images import data_ranges
-from sim.local.system_calls import file_identity
+from sim.foreign.recorded_disk.images import data_ranges
+from sim.system_calls import file_identity
 
 _CHUNK_BYTES: Final = 1 << 20
 

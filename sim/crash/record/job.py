@@ -19,12 +19,12 @@ from sim.crash.recording.trace import CHANGING, WRITTEN, Op, Trace, load_trace
 from sim.crash.recording.view import History
 from sim.crash.subjects.subject import CONFIG, DATA, PLACE, CrashTestError, Session, Subject
 from sim.crash.wording import listed
-from sim.local import sandbox
-from sim.local.recorded_disk.device import Device, device
-from sim.local.recorded_disk.file_systems import FileSystem
-from sim.local.recorded_disk.files import extents
-from sim.local.recorded_disk.images import copy_sparse
-from sim.local.recorded_disk.recording import Log
+from sim.foreign import sandbox
+from sim.foreign.recorded_disk.device import Device, device
+from sim.foreign.recorded_disk.file_systems import FileSystem
+from sim.foreign.recorded_disk.files import extents
+from sim.foreign.recorded_disk.images import copy_sparse
+from sim.foreign.recorded_disk.recording import Log
 
 FLUSH_S: Final = 0.01
 """How long a flush takes while a run is recorded, as on a hard disk. A program that acknowledges while its sync is still under

@@ -30,9 +30,9 @@ from sim.crash.record.tracer import Tracer
 from sim.crash.recording.recorded_run import DirtyFiles, KernelActivity
 from sim.crash.recording.trace import CHANGING, Call, Printed, Trace
 from sim.crash.subjects.subject import DATA, CrashTestError
+from sim.foreign.recorded_disk import page_cache
+from sim.foreign.recorded_disk.device import Device
 from sim.local.process import die_with
-from sim.local.recorded_disk import page_cache
-from sim.local.recorded_disk.device import Device
 
 _STEP_S, _QUIET_STEP_S = 0.001, 0.004
 _IDLE_WRITE_BACKS: Final = 8

@@ -26,9 +26,9 @@ from sim.crash.recording.hazards import LATEST, OVERWRITING, Hazard, Part, Place
 from sim.crash.recording.recorded_run import KernelActivity, Provocation, Provoked
 from sim.crash.recording.trace import CHANGING, Call, Op
 from sim.crash.subjects.subject import DATA
-from sim.local.recorded_disk import page_cache
-from sim.local.recorded_disk.device import Device
-from sim.local.recorded_disk.page_cache import PAGE
+from sim.foreign.recorded_disk import page_cache
+from sim.foreign.recorded_disk.device import Device
+from sim.foreign.recorded_disk.page_cache import PAGE
 
 _FIRST_TIMES: Final = 3
 """So often, each kind of call is provoked in any case."""

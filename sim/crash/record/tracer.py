@@ -15,8 +15,8 @@ from sim.crash.record import requests, tracee
 from sim.crash.record.ptrace import AfterCall
 from sim.crash.recording.attributes import Attributes, extended_attributes
 from sim.crash.recording.trace import TOP, Call, FileType, Op, Printed, Trace, now_us
-from sim.local.recorded_disk.images import data_ranges
-from sim.local.system_calls import file_identity
+from sim.foreign.recorded_disk.images import data_ranges
+from sim.system_calls import file_identity
 
 MAX_CALLS: Final = 200_000
 MAX_WRITTEN_BYTES: Final = 512 << 20

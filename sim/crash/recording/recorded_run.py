@@ -14,9 +14,9 @@ from random import Random
 from typing import Final, NamedTuple
 
 from sim.crash.machine import Identity
-from sim.local.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
-from sim.local.recorded_disk.files import Extent, journal_name
-from sim.local.recorded_disk.recording import Cut, Entry, Log
+from sim.foreign.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
+from sim.foreign.recorded_disk.files import Extent, journal_name
+from sim.foreign.recorded_disk.recording import Cut, Entry, Log
 
 RUN, BEFORE, LOG, CONFIG = "run.json", "before.img", "disk.log", "config"
 """The files of a recording: the `RecordedRun`, the disk at its beginning, the disk's log, and the node's configuration."""

@@ -18,9 +18,9 @@ from sim.crash.recording.trace import load_trace
 from sim.crash.report.causes import causes_of, inquiry_for
 from sim.crash.report.result import CrashCause, CrashFailure
 from sim.crash.report.verdict import Evidence, TriedRun
-from sim.local.recorded_disk.images import Images, copy_sparse
-from sim.local.recorded_disk.recording import Log
-from sim.local.system_calls import memory_file
+from sim.foreign.recorded_disk.images import Images, copy_sparse
+from sim.foreign.recorded_disk.recording import Log
+from sim.system_calls import memory_file
 
 _DIFFERENCES: Final = 6
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from sim.check.assertable import Assertable
 from sim.crash.subjects.subject import Kind
 from sim.crash.wording import NOT_CHECKED, count, listed, moment_in_words
-from sim.local.recorded_disk.file_systems import DEFAULT
+from sim.foreign.recorded_disk.file_systems import DEFAULT
 
 RESULT: Final = "result.json"
 INTERRUPTED: Final = 130

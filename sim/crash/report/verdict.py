@@ -18,7 +18,7 @@ from sim.crash.report import validity
 from sim.crash.report.result import RESULT, CrashCause, CrashFailure, CrashResult
 from sim.crash.subjects.subject import Finding, Kind
 from sim.crash.wording import NOT_CHECKED, call_in_words, count, step_in_words
-from sim.local.recorded_disk.file_systems import FileSystem
+from sim.foreign.recorded_disk.file_systems import FileSystem
 
 MAX_HANGS: Final = 2
 """The test ends when so many cuts have taken the whole timeout."""

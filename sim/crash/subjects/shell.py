@@ -36,7 +36,7 @@ from sim.crash.subjects.subject import (
     with_output,
 )
 from sim.crash.wording import NOT_CHECKED, listed
-from sim.local import sandbox
+from sim.foreign import sandbox
 
 EXIT_CODES: Final = {10: Kind.LOST, 11: Kind.NO_START, 12: Kind.WRONG}
 """How a check can say what it saw."""

@@ -10,10 +10,10 @@ from pathlib import Path
 from random import Random
 from typing import Final, Protocol
 
+from sim import system_calls as calls
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.recording.trace import Printed
-from sim.local import sandbox
-from sim.local import system_calls as calls
+from sim.foreign import sandbox
 
 PLACE: Final = Path("/dev/shm/ridethrough-crash-test")
 """Exists only in a worker's own mount namespace. It is the same path in each, because programs store paths in their files."""

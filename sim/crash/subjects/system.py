@@ -38,7 +38,7 @@ from sim.crash.subjects.subject import (
 )
 from sim.crash.subjects.system_client import NODE, SETTLE_S, SHORT_SETTLE_S, NoAnswer, SystemClient, describe_error, in_child
 from sim.crash.wording import NOT_CHECKED, listed
-from sim.local import sandbox
+from sim.foreign import sandbox
 from sim.systems.system import System
 
 INSTALL_S: Final = 120

@@ -23,7 +23,7 @@ from sim.crash.recording.trace import now_us
 from sim.crash.subjects.allowed_values import compare
 from sim.crash.subjects.load import SHORT_BYTES, WRITERS, LoadSize, WriteSource, after_recovery
 from sim.crash.subjects.subject import CONFIG, DATA, MAX_LOG_BYTES, POLL_S, CrashTestError, Finding, Session
-from sim.local import sandbox
+from sim.foreign import sandbox
 from sim.local.process import die_with
 from sim.systems.system import PORTS, TIMEOUT_S, Node, Refused, System
 

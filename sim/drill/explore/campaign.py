@@ -22,7 +22,7 @@ from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
 from sim.drill.run import MAX_SEED, DrillOptions
 from sim.drill.systems.plan import knows_leader
-from sim.local.isolation import in_isolation
+from sim.foreign.isolation import in_isolation
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
 from sim.systems import lookup

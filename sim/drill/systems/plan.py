@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sim.local.cut_disk import no_slow_disks
-from sim.local.isolation import isolate
+from sim.foreign.cut_disk import no_slow_disks
+from sim.foreign.isolation import isolate
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, Scenario, ScenarioError, ScenarioFault
 from sim.scenario.tables import ON_SYNCS

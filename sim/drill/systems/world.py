@@ -19,20 +19,21 @@ import trio
 
 from node import escape
 from node.admin.errors import ClusterError
+from sim import system_calls
 from sim.check.records import FailoverRecord, WorldRecord
 from sim.check.verdict import SystemJson
 from sim.drill.systems.file_damage import damage_file
 from sim.drill.systems.plan import Subject
 from sim.faults.effects import CutEffects, LinkEffects
 from sim.faults.throttle import Throttle
-from sim.local import sandbox, system_calls
-from sim.local.cut_disk import CutDisk, cut_power
+from sim.foreign import sandbox
+from sim.foreign.cut_disk import CutDisk, cut_power
+from sim.foreign.sandbox import Program
 from sim.local.folder import ports
 from sim.local.folder.layout import NAMESPACES
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair, total
 from sim.local.process import now_us
-from sim.local.sandbox import Program
 from sim.scenario.scenario import ALL, Scenario, ScenarioError
 from sim.scenario.tables import ON_SYNCS
 from sim.systems.system import PORTS, Command, Node, declares_own_copy, offers

@@ -9,7 +9,7 @@ Blocking one direction drops all packets that travel in it, including the acknow
 stops TCP traffic in both directions. A connection that survives the fault continues afterwards, when TCP retransmits. Delays are
 not supported, because they would need the kernel's netem. A rate limit drops the packets above it, like a policer.
 
-Needs root or `sim.local.isolation`, and `ip` (iproute2), `nft` (nftables) and `nsenter` (util-linux).
+Needs root or `sim.foreign.isolation`, and `ip` (iproute2), `nft` (nftables) and `nsenter` (util-linux).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ import trio
 from sim.faults.shaping import check_loss
 from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, total
 from sim.local.process import now_us, stat_fields
-from sim.local.system_calls import enter
+from sim.system_calls import enter
 
 FOLDER: Final = Path("/run/netns")
 HUB: Final = "hub"

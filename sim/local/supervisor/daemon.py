@@ -49,8 +49,8 @@ from sim.local.network.relay import Relay
 from sim.local.process import gone, is_alive
 from sim.local.supervisor.node_processes import Command
 from sim.local.supervisor.supervisor import Supervisor
-from sim.local.system_calls import adopt_orphans
 from sim.native import node_program
+from sim.system_calls import adopt_orphans
 
 STATE_FILE: Final = "supervisor.json"
 LOCK_FILE: Final = "supervisor.lock"

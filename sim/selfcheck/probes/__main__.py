@@ -12,9 +12,9 @@ import sys
 import trio
 
 from sim.installation import module_command
-from sim.local.system_calls import adopt_orphans
 from sim.selfcheck.probes.catalogue import PROBES, find
 from sim.selfcheck.probes.probe import ProbeError, carry_out
+from sim.system_calls import adopt_orphans
 
 NO_PROBLEM, PROBLEM, COULD_NOT_RUN = 0, 1, 2
 

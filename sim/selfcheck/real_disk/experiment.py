@@ -17,13 +17,13 @@ from node.io.disk.file_disk import FileDisk
 from node.storage.journal import segment_numbers
 from node.storage.snapshot import snapshot_indexes
 from sim.engine import processes
-from sim.local.recorded_disk.device import Device, device
-from sim.local.recorded_disk.recording import Cut, Recording
-from sim.local.sandbox import scratch
-from sim.local.system_calls import end_with_parent
+from sim.foreign.recorded_disk.device import Device, device
+from sim.foreign.recorded_disk.recording import Cut, Recording
+from sim.foreign.sandbox import scratch
 from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Files, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.neighbours import Neighbour, RandomFiles
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
+from sim.system_calls import end_with_parent
 
 NODE, RANDOM = "node", "random"
 """The folders on the disk: one for the files of the node, one for those of `RandomFiles`."""

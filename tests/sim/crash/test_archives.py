@@ -12,7 +12,7 @@ import pytest
 from sim.crash import run_crash_test
 from sim.crash.explain import archive
 from sim.crash.ownership import Handover
-from sim.local import sandbox
+from sim.foreign import sandbox
 from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 
 from sim.crash import CrashTestError, run_crash_test
 from sim.crash.recording import recorded_run
-from sim.local import sandbox
+from sim.foreign import sandbox
 from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 from tests.sim.crash.test_recoveries import crash
 

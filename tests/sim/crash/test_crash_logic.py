@@ -16,10 +16,10 @@ from sim.crash.recording import recorded_run
 from sim.crash.recording.recorded_run import DirtyFiles, KernelActivity, NumberedCut, RecordedRun, Write
 from sim.crash.report.verdict import Evidence, TriedRun, verdict
 from sim.crash.subjects.allowed_values import compare
-from sim.local.recorded_disk.file_systems import Xfs
-from sim.local.recorded_disk.files import Extent
-from sim.local.recorded_disk.images import Images
-from sim.local.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
+from sim.foreign.recorded_disk.file_systems import Xfs
+from sim.foreign.recorded_disk.files import Extent
+from sim.foreign.recorded_disk.images import Images
+from sim.foreign.recorded_disk.recording import FLUSH, LOSSES, Cut, Log, Recording, write_head
 
 HISTORY = [
     Write("k", "first", 0, 10),

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from sim.crash import CrashTestError, run_crash_test
-from sim.local.recorded_disk.device import Unsupported, mke2fs
+from sim.foreign.recorded_disk.device import Unsupported, mke2fs
 from sim.systems.sqlite import Sqlite
 
 pytestmark = pytest.mark.slow

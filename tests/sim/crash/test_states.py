@@ -10,8 +10,8 @@ from sim.crash.choose.numbering import MAX_DRAWN, Chooser
 from sim.crash.choose.states import crash_states
 from sim.crash.recording.recorded_run import KernelActivity, Provocation, Provoked, RecordedRun, Write
 from sim.crash.recording.trace import Call, Op, Patterns, Trace, pattern
-from sim.local.recorded_disk.files import Extent
-from sim.local.recorded_disk.recording import LOSSES, Log, Recording
+from sim.foreign.recorded_disk.files import Extent
+from sim.foreign.recorded_disk.recording import LOSSES, Log, Recording
 from tests.sim.crash.test_crash_logic import log_of
 
 SIZE = 1 << 16

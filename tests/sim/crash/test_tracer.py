@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from sim import system_calls
 from sim.crash.record import tracer
 from sim.crash.record.audit import mismatches
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.recording.trace import WRITTEN, Op, Trace
 from sim.crash.recording.view import History
-from sim.local import system_calls
 from tests.sim.crash.test_crash_test import real_disk  # noqa: F401 - a fixture
 from tests.sim.crash.tracing import follow, in_own_process
 

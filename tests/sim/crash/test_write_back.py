@@ -62,7 +62,7 @@ def test_a_mount_option_that_the_kernel_refuses_is_named():
 
 
 IN_A_CONTAINER = """
-from sim.local import system_calls as calls
+from sim import system_calls as calls
 REMOUNT_WITHOUT_DEVICES = 32 | 4096 | 4
 open("image", "wb").truncate(1 << 20)
 calls.private_mounts()

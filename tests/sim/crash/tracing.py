@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from sim.crash.record import ptrace
-from sim.local import sandbox
+from sim.foreign import sandbox
 
 
 class _Follower:

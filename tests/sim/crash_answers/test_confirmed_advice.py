@@ -19,7 +19,7 @@ LOST_RENAME = {**MISTAKES["folder of a rename"].options(), "cuts": 3, "write_bac
 AS_BEFORE_LINUX_6_5 = """
 import errno, json, struct, sys
 from sim.crash import run_crash_test
-from sim.local.system_calls import filter_system_calls
+from sim.system_calls import filter_system_calls
 LOAD_NUMBER, IF_CACHESTAT = (0x20, 0, 0, 0), (0x15, 0, 1, 451)
 REFUSE, ALLOW = (0x06, 0, 0, 0x50000 | errno.ENOSYS), (0x06, 0, 0, 0x7FFF0000)
 filter_system_calls(b"".join(struct.pack("HBBI", *step) for step in (LOAD_NUMBER, IF_CACHESTAT, REFUSE, ALLOW)))

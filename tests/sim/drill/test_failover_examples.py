@@ -12,7 +12,7 @@ from sim.drill.run import DrillResult, run_drill
 from sim.examples.mongodb import WriteMajority, WriteOne
 from sim.examples.sentinel import Sentinel
 from sim.examples.standbys import AsyncStandbys
-from sim.local.isolation import in_isolation
+from sim.foreign.isolation import in_isolation
 from sim.systems.system import System, SystemUnavailable
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import redis
 
-from sim.local import sandbox
+from sim.foreign import sandbox
 from sim.local.folder.ports import HOST, find_row
 from sim.systems import lookup
 from sim.systems.system import PORTS, Node, Refused, System, SystemUnavailable, offers

@@ -18,8 +18,8 @@ from node.io.client.client import OutcomeUnknown, open_client
 from node.io.disk.file_disk import FileDisk
 from node.kv import get, put
 from node.protocol import Consistency
-from sim.local.recorded_disk.device import Unsupported, mke2fs
-from sim.local.system_calls import loop_device, mount, unmount
+from sim.foreign.recorded_disk.device import Unsupported, mke2fs
+from sim.system_calls import loop_device, mount, unmount
 
 pytestmark = pytest.mark.slow
 

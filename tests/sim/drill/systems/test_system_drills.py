@@ -13,7 +13,7 @@ from node.admin.errors import ClusterError
 from sim.bench.system_table import Row, fill
 from sim.check.verdict import FAILED, VOID, exit_code
 from sim.drill.run import DrillResult, run_drill
-from sim.local.isolation import in_isolation
+from sim.foreign.isolation import in_isolation
 from sim.report.difference import compare
 from sim.report.run_tables import export
 from sim.systems.system import System

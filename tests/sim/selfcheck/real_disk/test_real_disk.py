@@ -20,9 +20,9 @@ from typing import Any
 import pytest
 
 from node.disk import Append, Create, Op, Remove, Rename, Sync, SyncDirectory, Truncate
-from sim.local import system_calls
-from sim.local.recorded_disk import device
-from sim.local.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, Recording, write_head
+from sim import system_calls
+from sim.foreign.recorded_disk import device
+from sim.foreign.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, Recording, write_head
 from sim.selfcheck.real_disk.experiment import Experiment, Life
 from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise

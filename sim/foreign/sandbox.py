@@ -20,8 +20,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Protocol, Self
 
+from sim.foreign import janitor
 from sim.installation import ROOT
-from sim.local import janitor
 from sim.local.process import TAIL_LINES, tail
 
 NOBODY: Final = 65534
@@ -158,7 +158,7 @@ class Program:
             with theirs, log.open("a+b") as output:
                 self._log_start = output.tell()
                 self._keeper = subprocess.Popen(
-                    [*janitor.bare_python("sim.local.keeper"), str(theirs.fileno()), str(os.getpid())],
+                    [*janitor.bare_python("sim.foreign.keeper"), str(theirs.fileno()), str(os.getpid())],
                     stdin=subprocess.PIPE, stdout=subprocess.PIPE if pipe else subprocess.DEVNULL, stderr=output,
                     pass_fds=[theirs.fileno()], start_new_session=True,
                 )  # fmt: skip

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from random import Random
 
-from sim.local.recorded_disk.recording import Cut, Entry, Log
+from sim.foreign.recorded_disk.recording import Cut, Entry, Log
 
 
 def copy_sparse(source: int, target: int) -> None:

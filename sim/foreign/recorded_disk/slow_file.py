@@ -17,9 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Final
 
-from sim.local.janitor import bare_python
-from sim.local.recorded_disk.recorder import Recorder, mount_file
-from sim.local.system_calls import leave_private_mounts, memory_file, unmount
+from sim.foreign.janitor import bare_python
+from sim.foreign.recorded_disk.recorder import Recorder, mount_file
+from sim.system_calls import leave_private_mounts, memory_file, unmount
 
 _DELAY: Final = struct.Struct("d")
 _POLL_SECONDS: Final = 0.02

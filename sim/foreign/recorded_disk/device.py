@@ -13,11 +13,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from sim.foreign.recorded_disk.file_systems import DEFAULT, FileSystem, why_refused
+from sim.foreign.recorded_disk.images import punch_zeros
+from sim.foreign.recorded_disk.recorder import DELAY_NEXT_WRITE
 from sim.installation import module_command
-from sim.local.recorded_disk.file_systems import DEFAULT, FileSystem, why_refused
-from sim.local.recorded_disk.images import punch_zeros
-from sim.local.recorded_disk.recorder import DELAY_NEXT_WRITE
-from sim.local.system_calls import Loop, loop_device, memory_file, private_mounts, unmount
+from sim.system_calls import Loop, loop_device, memory_file, private_mounts, unmount
 
 SIZE: Final = 16 << 20
 """Default size of the disk in bytes. ext4 needs about 8 MiB to have a journal."""
@@ -130,7 +130,7 @@ def device(folder: Path, size: int = SIZE, flush_s: float = 0, *, file_system: F
         os.ftruncate(image, size)
         _format(program, file_system, image)
         arguments = [image, log, disk, flush_s]
-        command = [*module_command("sim.local.recorded_disk.recorder"), *map(str, arguments)]
+        command = [*module_command("sim.foreign.recorded_disk.recorder"), *map(str, arguments)]
         recorder = subprocess.Popen(command, pass_fds=[image, log])
         stack.callback(recorder.wait)
         while disk.stat().st_size != size:

@@ -1,4 +1,4 @@
-"""A block device that records every write and flush. It is a program of its own: `python -m sim.local.recorded_disk.recorder`.
+"""A block device that records every write and flush. It is a program of its own: `python -m sim.foreign.recorded_disk.recorder`.
 
 The program mounts a FUSE file system that consists of a single file. The worker, which is the process that runs the experiment,
 attaches a loop device to that file and mounts a file system on it, such as ext4. So the file receives exactly what ext4 sends to
@@ -22,8 +22,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from sim.local.recorded_disk.recording import FLUSH, write_head
-from sim.local.system_calls import mount, private_mounts, unmount
+from sim.foreign.recorded_disk.recording import FLUSH, write_head
+from sim.system_calls import mount, private_mounts, unmount
 
 _GETATTR, _OPEN, _READ, _WRITE, _RELEASE, _FSYNC, _FLUSH, _INIT = 3, 14, 15, 16, 18, 20, 25, 26
 _FORGET, _INTERRUPT, _BATCH_FORGET = 2, 36, 42

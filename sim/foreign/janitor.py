@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from sim.local.system_calls import leave_private_mounts
+from sim.system_calls import leave_private_mounts
 
 _PREFIX: Final = "ridethrough-"
 _MARK: Final = ".ridethrough-temporary"
@@ -44,7 +44,7 @@ os.register_at_fork(after_in_child=_forget_in_child)
 def bare_python(module: str) -> list[str]:
     """Return the command line that calls `main` of one of our modules that needs only the standard library. It starts quickly."""
     code = ["import sys"]
-    for name, folder in zip(("sim.local", "sim"), Path(__file__).parents, strict=False):  # without running their `__init__.py`
+    for name, folder in zip(("sim.foreign", "sim"), Path(__file__).parents, strict=False):  # without running their `__init__.py`
         code.append(f"package = sys.modules[{name!r}] = type(sys)({name!r}); package.__path__ = [{str(folder)!r}]")
     return [sys.executable, "-I", "-S", "-c", "; ".join([*code, f"from {module} import main; main()"])]
 

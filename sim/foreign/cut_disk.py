@@ -22,10 +22,10 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Self
 
-from sim.local import system_calls as calls
-from sim.local.recorded_disk.device import Unsupported, mke2fs
-from sim.local.recorded_disk.slow_file import slow_file
-from sim.local.sandbox import Program, give, kill_together
+from sim import system_calls as calls
+from sim.foreign.recorded_disk.device import Unsupported, mke2fs
+from sim.foreign.recorded_disk.slow_file import slow_file
+from sim.foreign.sandbox import Program, give, kill_together
 
 SIZE: Final = 4 << 30
 _SHUTDOWN: Final = 0x8004587D

@@ -14,13 +14,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NoReturn, TypeVar
 
+from sim import system_calls as calls
+from sim.foreign.recorded_disk.device import Unsupported, mke2fs
+from sim.foreign.sandbox import SBIN
 from sim.linux import require_linux
-from sim.local import system_calls as calls
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.process import die_with
-from sim.local.recorded_disk.device import Unsupported, mke2fs
-from sim.local.sandbox import SBIN
 
 T = TypeVar("T")
 

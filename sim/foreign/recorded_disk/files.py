@@ -9,7 +9,7 @@ import struct
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sim.local.recorded_disk.file_systems import FileSystem
+from sim.foreign.recorded_disk.file_systems import FileSystem
 
 _FIEMAP, _FIEMAP_SYNC, _MAX_EXTENTS = 0xC020660B, 1, 512
 _MAP: Final = struct.Struct("=QQIIII")

@@ -17,12 +17,12 @@ import pytest
 from click.testing import CliRunner
 
 from sim.cli.launch import ridethrough
-from sim.local import janitor, keeper, sandbox
-from sim.local.cut_disk import CutDisk, cut_power, no_slow_disks
-from sim.local.isolation import Isolation, in_isolation
+from sim.foreign import janitor, keeper, sandbox
+from sim.foreign.cut_disk import CutDisk, cut_power, no_slow_disks
+from sim.foreign.isolation import Isolation, in_isolation
+from sim.foreign.sandbox import Program, give, run_to_end, scratch
 from sim.local.network import namespaces
 from sim.local.process import is_alive, is_stopped, stat_fields
-from sim.local.sandbox import Program, give, run_to_end, scratch
 
 pytestmark = pytest.mark.process
 FAMILY = ["sh", "-c", "setsid sh -c 'echo up; exec sleep 600' & wait"]
@@ -239,10 +239,10 @@ def test_the_harness_can_start_a_process_while_a_disk_hangs(log: Path) -> None:
 
 PARTITION = """
 import socket, sys
-from sim.local.isolation import isolate
+from sim.foreign.isolation import isolate
 from sim.local.network.links import OUTSIDE
 from sim.local.network.namespaces import NamespaceLinks, address, entered
-from sim.local.sandbox import Program, scratch
+from sim.foreign.sandbox import Program, scratch
 
 if reason := isolate().no_network:
     sys.exit(f"skip: {reason}")
@@ -275,9 +275,9 @@ def test_an_ordinary_user_can_cut_a_node_off(log: Path) -> None:
 
 VICTIM = """
 import contextlib, os, sys, time
-from sim.local.cut_disk import CutDisk
-from sim.local.isolation import isolate
-from sim.local.sandbox import Program, scratch
+from sim.foreign.cut_disk import CutDisk
+from sim.foreign.isolation import isolate
+from sim.foreign.sandbox import Program, scratch
 
 with scratch() as folder, contextlib.ExitStack() as stack:
     if sys.argv[1] == "disk":

@@ -1,4 +1,4 @@
-"""The processes between the harness and a foreign program: see `sim.local.sandbox.Program`.
+"""The processes between the harness and a foreign program: see `sim.foreign.sandbox.Program`.
 
 The outer process makes the namespaces, and watches the harness. Its child, the keeper, is process 1 in them. It starts the
 program, reaps orphans, copies the output to the log, and sends signals to all processes. A crash test starts hundreds of keepers,
@@ -20,7 +20,7 @@ import stat
 import sys
 from typing import Any, Final, NoReturn
 
-from sim.local import system_calls as calls
+from sim import system_calls as calls
 
 MAX_LOG_BYTES: Final = 32 << 20
 """Of a program that prints more than this, the middle of the output is left out."""
