@@ -97,3 +97,17 @@ class Committee:
         """Return the number of distinct members in `nodes`."""
         distinct = set(nodes)
         return sum(member in distinct for member in self.members)
+
+
+def committee_counts(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
+    """Returns how many nodes of a BFT cluster may fail, and how many of those may be Byzantine. Without
+    `stop`, (nodes - 1) / 3 may fail, rounded down. Without `lie`, all of those may be Byzantine, but at most (nodes - 1) / 3.
+    Raises CommitteeError if no node would be left."""
+    most = (nodes - 1) // 3
+    stop = most if stop is None else stop
+    if stop >= nodes:
+        raise CommitteeError(
+            f"{stop} of {nodes} nodes may stop: none would be left to order the log. Of {nodes}, {most} may fail if all "
+            f"of those may be Byzantine, and {(nodes - 1) // 2} if none may"
+        )
+    return stop, min(most, stop) if lie is None else lie

@@ -1,1 +1,1 @@
-"""What an operator does with a cluster: deploy it, back it up, and move tables into and out of its model."""
+"""What an operator does with a cluster: deploy it, back it up, change its members, and move tables into and out of its model."""

@@ -1,4 +1,4 @@
-"""Writes what the folder of every cluster has, wherever its nodes run (`node.admin.deployment.files`, `sim.local.folder.layout`).
+"""Writes what the folder of every cluster has, wherever its nodes run.
 
 - `ca/`: the certificate authority
 - `nodes/n1/` and so on: `config.toml`, `cert.pem`, `key.pem`, and `data/` with an empty journal; with BFT also `signing.pem`

@@ -17,6 +17,9 @@ from typing import Any, Final
 
 import trio
 
+from node.admin.access import Access
+from node.admin.connection import connected
+from node.admin.deployed_status import UNREADABLE, is_readable
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
@@ -27,12 +30,10 @@ from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
 from sim.dashboard.recording import Follower, nodes_of
 from sim.json_lines import NewLines
-from sim.local.deployed_status import UNREADABLE, is_readable
-from sim.local.folder import access, layout
-from sim.local.folder.access import Access
+from sim.local import access
+from sim.local.folder import layout
 from sim.local.folder.layout import RELAY, Cluster, Place, running_drill
 from sim.local.folder.ports import HOST
-from sim.local.operate import connected
 from sim.local.process import now_us
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.daemon import EVENTS_FILE
@@ -152,7 +153,7 @@ class LiveCluster:
         """Poll the supervisor and the nodes until the cluster stops, a node is added or removed, or a drill begins. Raises
         ClusterError if the cluster is not running."""
         counts = RequestCounts()
-        async with connected(cluster) as client, trio.open_nursery() as nursery:
+        async with connected(access.of_local(cluster)) as client, trio.open_nursery() as nursery:
             self._session = nursery, client
             for place in cluster.nodes:
                 nursery.start_soon(self._poll, client, place, counts)

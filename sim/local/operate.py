@@ -1,49 +1,38 @@
-"""Operations on a cluster's folder that need a client or the nodes' files. They take and return plain data; `LocalCluster` gives
-them types. Those that need only a client also work on a deployed cluster (`sim.local.folder.access`). Errors are raised as
-ClusterError."""
+"""Starts a local cluster, and reads its status, its logs and its disks. Errors are raised as ClusterError. `node.admin` has the
+operations that also work on a deployed cluster."""
 
 from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TextIO
 
 import trio
 
-from consensus.bft.committee import Committee
-from consensus.quorum import has_majority, is_quorum
-from consensus.raft.membership import read_texts
+from consensus.quorum import has_majority
 from node import ranking
+from node.admin import blocking, connection, proofs
 from node.admin.deployment import files as deployment
-from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
-from node.admin.folder import DEFAULT_CLIENT
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.statuses import ask_statuses, lags, leader_among
 from node.formats import NewerFormat
-from node.io.client.client import Client, open_client
+from node.io.client.client import Client
 from node.io.client.file import ClusterAddress
-from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
+from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import plugins
-from node.io.config.abilities import abilities_of
-from node.io.config.config import EPOCH, RAFT
 from node.io.disk.frozen_disk import FrozenDisk
-from node.io.documents import UnreadableFile, read_text
-from node.io.net import host_names
-from node.io.security import keys
-from node.io.security.certificates import CertificateError
 from node.protocol import Consistency
-from node.ranking import commands, queries, switching
-from node.ranking.batches import observe_batches
-from node.ranking.ids import LARGEST_ID, Id
-from node.replica import finality
+from node.ranking import queries
 from node.replica.finality import ProofResult
 from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.local import blocking, process
-from sim.local.folder import access, layout
-from sim.local.folder.access import Access
+from sim.local import access, process
+from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
 from sim.local.network.links import OUTSIDE
 from sim.local.results import NodeReport, StatusReport
@@ -59,68 +48,17 @@ UP_SECONDS: Final = 30.0
 """How long `up` waits for a leader by default."""
 STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
-LOOKUP_SECONDS: Final = 30.0
-"""How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
-CONNECT_SECONDS: Final = 5.0
-"""How long a command tries to reach any node of a deployed cluster."""
-_ONLY_IN_PODS: Final = (
-    ". The names of pods are known only in their namespace, so run the command in a pod there, with a copy of clients/default"
-)
-_NEEDS_RANKING: Final = "this command needs the state machine 'ranking'"
 _FIRST_COMMAND_SECONDS: Final = 2.0
 
 
-@contextlib.asynccontextmanager
-async def connected(cluster: Cluster | Access) -> AsyncIterator[Client]:
-    """Open a client of a running cluster, local or deployed. Raises ClusterError if it does not run, or if no node can be
-    reached. Errors of the client inside the `async with` block become ClusterError, too."""
-    where = cluster if isinstance(cluster, Access) else access.of_local(cluster)
-    _require_supervisor(where)
-    try:
-        async with connected_to(where.address) as client:
-            if not where.local:
-                await _await_any_node(client, where)
-            yield client
-    except ClusterError:
-        _require_supervisor(where)
-        raise
-
-
-def _require_supervisor(where: Access) -> None:
-    if where.local and not (supervisor := Control(where.folder)).running:
-        raise supervisor.not_running() from None
-
-
-async def _await_any_node(client: Client, where: Access) -> None:
-    """Raises ClusterError unless a node accepts a connection. Without this, an import would wait for minutes, and a write would
-    not say why the nodes cannot be reached."""
-    try:
-        await client.wait_connected(1, timeout_s=CONNECT_SECONDS)
-    except NodeUnavailable as error:
-        advice = _ONLY_IN_PODS if where.in_kubernetes else ""
-        raise ClusterError(f"no node answers: {error}{advice}", NOT_RUNNING) from None
+def connected(cluster: Cluster) -> AbstractAsyncContextManager[Client]:
+    """Open a client of a running local cluster (`node.admin.connection.connected`)."""
+    return connection.connected(access.of_local(cluster))
 
 
 def address_of(cluster: Cluster) -> ClusterAddress:
     """Return what a client needs to know about a cluster."""
     return access.of_local(cluster).address
-
-
-@contextlib.asynccontextmanager
-async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
-    """Like `connected`, but does not check that the cluster runs."""
-    await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
-    try:
-        async with open_client(
-            where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=where.signing
-        ) as client:
-            yield client
-    except (BadCommand, BadQuery) as error:
-        raise ClusterError(switching.explained(str(error)), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None
-    except ClientError as error:
-        raise ClusterError(str(error), NOT_RUNNING) from None
-    except CertificateError as error:
-        raise ClusterError(str(error), FAILED) from None
 
 
 # Starting a cluster and its status
@@ -295,38 +233,6 @@ def _around_faults(cluster: Cluster, state: ClusterState) -> Cluster:
     return replace(cluster, nodes=tuple(places))
 
 
-async def ask_statuses(client: Client, names: Callable[[], Collection[str]], timeout_s: float) -> dict[str, StatusFields | str]:
-    """Ask nodes for their status, all at once. Returns node -> its status, or why it has not answered. `names` returns the nodes
-    to ask. It is called again after each answer, because the client may have learned of other members meanwhile."""
-    answers: dict[str, StatusFields | str] = {}
-    asked: set[str] = set()
-
-    def ask_the_rest() -> None:
-        for name in names():
-            if name not in asked:
-                asked.add(name)
-                nursery.start_soon(ask, name)
-        if answers.keys() >= set(names()):
-            nursery.cancel_scope.cancel()  # do not wait for a node that has turned out to be no member
-
-    async def ask(name: str) -> None:
-        try:
-            answers[name] = await client.status(name, timeout_s=timeout_s)
-        except NodeUnavailable as error:
-            answers[name] = str(error)
-        ask_the_rest()
-
-    async with trio.open_nursery() as nursery:
-        ask_the_rest()
-    return answers
-
-
-def lags(statuses: Mapping[str, StatusFields]) -> dict[str, int]:
-    """Return node -> the number of entries between the highest known commit index and its applied index."""
-    committed = max((status["commit_index"] for status in statuses.values()), default=0)
-    return {name: committed - status["applied_index"] for name, status in statuses.items()}
-
-
 def leader_in(status: StatusReport, protocol: str, stop: int = 0, *, in_turn: bool = False) -> str | None:
     """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
     nodes."""
@@ -340,155 +246,6 @@ def leader_in(status: StatusReport, protocol: str, stop: int = 0, *, in_turn: bo
         blocked={frozenset(pair) for fault in partitions for pair in fault["pairs"]},
         byzantine=[name for name, node in nodes.items() if node["lies"]],
     )
-
-
-def leader_among(
-    answers: Mapping[str, StatusFields], protocol: str, *, in_turn: bool = False, needed: int = 0,
-    blocked: Collection[frozenset[str]] = (), byzantine: Collection[str] = (),
-) -> str | None:  # fmt: skip
-    """Return the leader, if it is among the nodes that have answered. `blocked`: pairs of nodes that are known to be partitioned.
-
-    A Raft leader that is cut off goes on calling itself the leader for a while. So it counts only if a quorum follows it and is
-    not partitioned from it. If the members lead `in_turn`, as with BFT, this is the leader of the highest round that a node is in
-    that is not known to be `byzantine`, if it reaches `needed` nodes."""
-
-    def reached_by(name: str) -> list[str]:
-        return [other for other in answers if frozenset((name, other)) not in blocked]
-
-    if in_turn:
-        honest = [answer for name, answer in answers.items() if name not in byzantine]
-        named: str = max(honest, key=lambda answer: answer["term"]).get("facts", {}).get("leader", "") if honest else ""
-        return named if named in answers and len(reached_by(named)) >= needed else None
-    for name, own in sorted(answers.items(), key=lambda item: -item[1]["term"]):
-        if own["role"] != "leader":
-            continue
-        followers = [one for one in reached_by(name) if (answers[one]["leader"], answers[one]["term"]) == (name, own["term"])]
-        if protocol != RAFT or is_quorum(read_texts(own["members"]).quorums, followers):
-            return name
-    return None
-
-
-# The model
-
-
-def parse_consistency(text: str) -> tuple[Consistency, int]:
-    """Parse `any`, `linearizable` or `bounded:MILLISECONDS`. Returns the consistency and, for `bounded`, the maximum age
-    of the state that answers, in milliseconds (otherwise 0)."""
-    if text == "any":
-        return Consistency.ANY, 0
-    if text == "linearizable":
-        return Consistency.LINEARIZABLE, 0
-    kind, _, age = text.partition(":")
-    if kind == "bounded" and age.isascii() and age.isdigit() and int(age) > 0:
-        return Consistency.BOUNDED, int(age)
-    raise ClusterError(f"consistency {text!r}: write any, linearizable or bounded:MILLISECONDS (for example bounded:500)")
-
-
-def parse_interaction(text: str) -> tuple[int, int, int]:
-    """Parse `USER:ITEM` or `USER:ITEM:VALUE`, all integers. USER and ITEM are at least 0. VALUE is not 0; by default 1."""
-    parts = text.split(":")
-    dislike = len(parts) == 3 and parts[2].startswith("-")
-    if dislike:
-        parts[2] = parts[2][1:]
-    if len(parts) not in (2, 3) or not all(part.isascii() and part.isdigit() for part in parts):
-        raise ClusterError(
-            f"{text!r} is not an interaction; write USER:ITEM or USER:ITEM:VALUE with non-negative integers, for example 42:7. "
-            "For ids that are texts, use --user and --item"
-        )
-    # int() fails for thousands of digits. The first 20 are enough to see that a number is too large.
-    user, item, value = (int(part.lstrip("0")[:20] or "0") for part in (*parts, "1")[:3])
-    if max(user, item) > LARGEST_ID or not 1 <= value <= commands.MAX_VALUE:
-        raise ClusterError(
-            f"{text if len(text) < 80 else text[:76] + '...'}: users and items go from 0 to {LARGEST_ID}, values from 1 to "
-            f"{commands.MAX_VALUE}, or from -1 to -{commands.MAX_VALUE} for a dislike"
-        )
-    return user, item, -value if dislike else value
-
-
-def load_ranking(folder: Path) -> Access:
-    """Read the folder of a cluster or of a client. Raises ClusterError if it says that the state machine is not the ranking
-    model."""
-    found = access.load(folder)
-    if found.machine not in (None, "ranking"):
-        raise ClusterError(f"{folder}: {_NEEDS_RANKING}, and this cluster has {found.machine!r}")
-    return found
-
-
-@contextlib.asynccontextmanager
-async def connected_to_model(where: Access) -> AsyncIterator[Client]:
-    """Like `connected`, for a result of `load_ranking`. If the folder does not name the state machine, the cluster is asked:
-    another machine could take a command for the model as one of its own."""
-    async with connected(where) as client:
-        if where.machine is None and not await _has_model(client):
-            raise ClusterError(f"{where.folder}: {_NEEDS_RANKING}, and this cluster has another one")
-        yield client
-
-
-async def _has_model(client: Client) -> bool:
-    try:
-        answer = await client.query(queries.stats(), patience_ms=round(CONNECT_SECONDS * 1000))
-        return "users" in queries.decode_stats(answer.result)
-    except (BadQuery, ValueError, TypeError):
-        return False
-
-
-def rank(
-    folder: Path, user: Id | None, k: int = 10, consistency: str = "any", patience_ms: int = 2000, *, session: Sequence[Id] = (),
-    exclude: Sequence[Id] = (), exclude_seen: bool = False, similar_to: Id | None = None, version: str = commands.SERVING,
-) -> dict[str, Any]:  # fmt: skip
-    """Ask the model for the best `k` items for a user. `consistency`: see `parse_consistency`. `patience_ms`: how long to wait
-    for an answer. `similar_to`: ask for the items that are most like this one instead. For the others, see `Feed.rank`."""
-    wanted, max_age = parse_consistency(consistency)
-    connection = connected_to_model(load_ranking(folder))
-    if similar_to is None:
-        query = queries.rank(user, k, session=session, exclude=exclude, exclude_seen=exclude_seen, version=version)
-    else:
-        query = queries.similar(similar_to, k, exclude=exclude, version=version)
-
-    async def ask() -> dict[str, Any]:
-        async with connection as client:
-            answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
-        found = queries.decode_ranking(answer.result)
-        return {
-            "user": user,
-            "items": found.items,
-            "scores": found.scores,
-            "source": found.source,
-            "version": found.version,
-            "node": answer.node,
-            "tier": answer.tier,
-            "age_us": answer.age_us,
-            "index": answer.index,
-            "chain": answer.chain.hex(),
-            "consistency": answer.consistency.name.lower(),
-        }
-
-    return blocking.run(ask)
-
-
-def observe(folder: Path, interactions: Sequence[tuple[Id, Id, int]], deadline_s: float = 3.0) -> dict[str, Any]:
-    """Train the model with interactions (user, item, value), in order and exactly once. Waits until they are durable on a
-    quorum. Returns how many were recorded (`observed`), how many the model learned from, and the log index of the last."""
-    if not interactions:
-        raise ClusterError("no interaction was given; write USER:ITEM, or --user and --item")
-    connection = connected_to_model(load_ranking(folder))
-    rows = observe_batches(interactions)
-
-    async def submit() -> dict[str, Any]:
-        async with connection as client:
-            results = await client.submit_many(rows, deadline_s=deadline_s)
-        done = [commands.decode_result(result.result) for result in results]
-        for result in done:
-            if not result.ok:
-                raise ClusterError(f"the model refused: {result.text}", FAILED)
-        return {
-            "observed": sum(result.fields[0] for result in done),
-            "learned": sum(result.fields[1] for result in done),
-            "index": results[-1].index,
-            "chain": results[-1].chain.hex(),
-        }
-
-    return blocking.run(submit)
 
 
 # Logs and verification
@@ -569,39 +326,14 @@ def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
         raise ClusterError(f"{cluster.folder}: {error}") from None
 
 
-MAX_PROOF_BYTES: Final = 64 << 20
-
-
 def verify_proof(folder: Path, proof: Path) -> ProofResult:
     """Check a proof that an entry of a BFT cluster's log is final. The committee (the members and how many may fail) and the
-    public keys are read from the cluster's folder. Contacts no node."""
-    committee, public_keys = _committee_in(folder)
-    keyring = keys.MemberKeyring(keys.SigningKey(), public_keys)
-    try:
-        return finality.verify(finality.from_json(read_text(proof, MAX_PROOF_BYTES, pipe=True)), committee, keyring)
-    except UnreadableFile as error:
-        raise ClusterError(f"{proof}: {error}") from None
-    except finality.NoProof as error:
-        raise ClusterError(f"{proof}: {error}", FAILED) from None
-
-
-def _committee_in(folder: Path) -> tuple[Committee, dict[str, bytes]]:
-    """Return the committee of a local or a deployed BFT cluster, and the public keys of its members."""
+    public keys are read from the folder of a local or a deployed cluster. Contacts no node."""
     if (deployed := deployment.load(folder)) is not None:
-        _require_proofs(folder, deployed.protocol)
-        public_keys = {member.id: member.key for member in deployed.members}
-        return Committee(deployed.cluster, EPOCH, tuple(sorted(public_keys)), deployed.stop, deployed.lie), public_keys
+        return proofs.verify_for_deployed(proof, deployed)
     try:
         cluster = layout.load(folder)
     except layout.NotLocal:
         raise ClusterError(f"{folder}: a client's folder lacks the members' public keys; give the operator's folder") from None
-    _require_proofs(folder, cluster.protocol)
-    return cluster.committee(), cluster.public_keys()
-
-
-def _require_proofs(folder: Path, protocol: str) -> None:
-    if not abilities_of(protocol).has_finality_proofs:
-        raise ClusterError(
-            f"{folder}: the protocol of this cluster is {protocol}, and only bft makes finality proofs; to compare the logs of "
-            "the nodes, run `verify` without a file"
-        )
+    proofs.require_proofs(folder, cluster.protocol)
+    return proofs.verify(proof, cluster.committee(), cluster.public_keys())

@@ -12,33 +12,15 @@ from pathlib import Path
 from typing import Any, Self
 
 from consensus.raft.membership import read_texts
-from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL, raised_by
-from node.replica.status import StatusFields, UsageFields, is_rejoining, known_usage
+from node.admin.results import JsonResult as JsonResult
+from node.admin.results import LeaderMoved as LeaderMoved
+from node.admin.results import ModelUsage
+from node.io.monitoring.alarms import raised_by
+from node.replica.status import StatusFields, is_rejoining
 from sim.local.process import Exit, ended
 from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
 from sim.local.supervisor.node_processes import Phase
 from sim.virtual.disk.unsynced_bytes import PowerLoss
-
-
-class JsonResult:
-    """Base of all results."""
-
-    def as_json(self) -> dict[str, Any]:
-        """Return the result as plain data."""
-        return {name: _plain(value) for name, value in vars(self).items()}
-
-
-def _plain(value: object) -> object:
-    if isinstance(value, JsonResult):
-        return value.as_json()
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return dataclasses.asdict(value)
-    if isinstance(value, dict):
-        return {key: _plain(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_plain(item) for item in value]
-    return str(value) if isinstance(value, Path) else value
-
 
 # Starting and stopping
 
@@ -247,15 +229,6 @@ class NodeStarted(JsonResult):
 
 
 @dataclass(frozen=True)
-class LeaderMoved(JsonResult):
-    """The leader that an operator has chosen."""
-
-    leader: str
-    term: int
-    """The choice holds until this term ends."""
-
-
-@dataclass(frozen=True)
 class Members(JsonResult):
     """The members of a Raft cluster."""
 
@@ -447,27 +420,6 @@ class LinkFault(JsonResult):
     kind: str
     """`partition`, `delay`, `rate` or `loss`."""
     pairs: list[tuple[str, str]]
-
-
-@dataclass(frozen=True, kw_only=True)
-class ModelUsage(JsonResult):
-    """How much of its limits the ranking model uses."""
-
-    node: str
-    """The node that has reported this."""
-    usage: dict[str, UsageFields]
-    """`users`, `items` and `bytes` -> how many there are, and their limit."""
-    near_limits: list[str]
-    """The names of the limits that raise an alarm, such as `max_users`."""
-
-    @classmethod
-    def newest(cls, statuses: Mapping[str, StatusFields | None]) -> Self | None:
-        """Return the report of the node that has applied the most entries. None if no node with a sound state reports one."""
-        reporting = {name: one for name, one in statuses.items() if one and known_usage(one) and not one["quarantined"]}
-        if not reporting:
-            return None
-        node = max(reporting, key=lambda name: reporting[name]["applied_index"])
-        return cls(node=node, usage=known_usage(reporting[node]), near_limits=BY_NAME[NEARLY_FULL].limits(reporting[node]))
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ import re
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from consensus.bft.committee import committee_counts
 from node.formats import take_version
 from node.io.documents import read_text, read_toml
 from node.io.schema import Reader, shown, suggest
@@ -54,7 +55,6 @@ from sim.scenario.tables import (
     ServiceThreshold,
     Workload,
     WriteLoad,
-    committee_counts,
     deal,
     plugin_of,
     read_placement,

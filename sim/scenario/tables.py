@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from numbers import Integral
 from typing import Annotated, Any, Final
 
-from consensus.bft.committee import Committee, CommitteeError
+from consensus.bft.committee import Committee, committee_counts
 from consensus.quorum import majority
 from node import escape
 from node.io.config import config, plugins
@@ -473,20 +473,6 @@ def nodes_named(text: str, domain_of: Mapping[str, str]) -> list[str]:
 def group_size(text: str, members: int) -> int:
     """Returns how many nodes a target takes that is chosen during the run: the largest minority, the smallest majority, or 1."""
     return {"minority": max(1, (members - 1) // 2), "majority": members // 2 + 1}.get(text, 1)
-
-
-def committee_counts(nodes: int, stop: int | None, lie: int | None) -> tuple[int, int]:
-    """Returns how many nodes of a BFT cluster may fail, and how many of those may be Byzantine. Without
-    `stop`, (nodes - 1) / 3 may fail, rounded down. Without `lie`, all of those may be Byzantine, but at most (nodes - 1) / 3.
-    Raises CommitteeError if no node would be left."""
-    most = (nodes - 1) // 3
-    stop = most if stop is None else stop
-    if stop >= nodes:
-        raise CommitteeError(
-            f"{stop} of {nodes} nodes may stop: none would be left to order the log. Of {nodes}, {most} may fail if all "
-            f"of those may be Byzantine, and {(nodes - 1) // 2} if none may"
-        )
-    return stop, min(most, stop) if lie is None else lie
 
 
 def serving_of(scenario: Scenario) -> dict[str, int | bool]:

@@ -18,7 +18,11 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 import trio
 
+from node.admin import blocking, connection
 from node.admin.errors import NOT_RUNNING, ClusterError
+from node.admin.members import leadership
+from node.admin.members.changes import WAIT_SECONDS as CHANGE_SECONDS
+from node.admin.members.member_changes import Progress
 from node.io import fork
 from node.io.client.client import Client, open_client
 from node.io.client.feed import Feed, SyncFeed
@@ -30,12 +34,10 @@ from node.io.config.config import BFT, RAFT
 from sim.drill.world import World
 from sim.foreign import janitor
 from sim.linux import require_linux
-from sim.local import blocking, leadership, members, operate, results
+from sim.local import access, members, operate, results
 from sim.local.cluster import DrillCluster
-from sim.local.folder import access, layout
+from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
-from sim.local.member_changes import Progress
-from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
 from sim.local.process import now_us
 from sim.local.results import ClusterStatus
 from sim.local.supervisor.answers import StatusAnswer
@@ -502,10 +504,11 @@ class LocalCluster(ScriptedCluster):
     ) -> Self:
         """Create a new cluster in `folder` with the state of a backup. It is not started yet. `trust`: for BFT, the fingerprint
         that `backup` has returned, or the old cluster's folder."""
+        from node.admin.backup import surveying
         from sim.local import disaster
 
-        if not (Path(backup) / disaster.BACKUP_FILE).is_file():
-            raise ClusterError(f"{backup}: not a backup, because it has no {disaster.BACKUP_FILE}")
+        if not (Path(backup) / surveying.BACKUP_FILE).is_file():
+            raise ClusterError(f"{backup}: not a backup, because it has no {surveying.BACKUP_FILE}")
         layout.require_unused(Path(folder))
         found = disaster.survey(Path(backup), trust=trust if isinstance(trust, str | None) else Path(trust))
         nodes = len(found.committee.members) if found.committee else None
@@ -544,7 +547,7 @@ class LocalCluster(ScriptedCluster):
         battery."""
         require_seconds("wait", wait)
         cluster = access.load(self.folder)
-        return blocking.run(leadership.move, operate.connected(cluster), cluster.protocol, str(node), wait)
+        return blocking.run(leadership.move, connection.connected(cluster), cluster.protocol, str(node), wait)
 
     def promote(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.Members:
         """Let a learner vote."""

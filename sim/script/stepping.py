@@ -16,10 +16,10 @@ from typing import Any, Final, TypeVar, cast
 
 import trio
 
+from node.admin.blocking import result_of
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io import fork
 from sim.exception_groups import first
-from sim.local.blocking import result_of
 from sim.virtual.clients.trio_clock import TaskOrder, WorldClock
 from sim.virtual.environment import Verdict
 

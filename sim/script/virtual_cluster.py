@@ -14,6 +14,9 @@ from typing import Final, NoReturn, Self, TypeVar
 import trio
 
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.members import leadership
+from node.admin.members.changes import WAIT_SECONDS as CHANGE_SECONDS
+from node.admin.members.member_changes import Progress
 from node.io.client.feed import SyncFeed
 from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
@@ -22,10 +25,8 @@ from sim.check.audit.sources import source_of
 from sim.check.history import HistoryWriter
 from sim.check.verdict import Check
 from sim.drill.drawing import draw_messages
-from sim.local import leadership, operate, results
+from sim.local import operate, results
 from sim.local.folder.layout import CLUSTER_FILE
-from sim.local.member_changes import Progress
-from sim.local.members import WAIT_SECONDS as CHANGE_SECONDS
 from sim.local.results import ClusterStatus
 from sim.local.supervisor.answers import DomainState, StatusAnswer
 from sim.scenario.tables import ALL

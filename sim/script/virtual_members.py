@@ -1,5 +1,5 @@
-"""Changes the members of a `VirtualCluster`, with the steps that real clusters use (`sim.local.member_changes`). The functions
-return the fields of `sim.local.results.Members` and its subclasses, and raise ClusterError."""
+"""Changes the members of a `VirtualCluster`, with the steps that real clusters use (`node.admin.members.member_changes`).
+The functions return the fields of `sim.local.results.Members` and its subclasses, and raise ClusterError."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import trio
 
 from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.members import member_changes, rejoining
+from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io.client.types import NodeUnavailable
 from node.io.config import config
 from node.io.config.abilities import abilities_of
 from node.io.config.addresses import contact
 from node.io.config.plugins import is_plugin
 from node.replica.status import is_rejoining
-from sim.local import member_changes, rejoining
-from sim.local.member_changes import ChangeRefused, Progress, Wanted
 from sim.scenario.scenario import ScenarioError, read_as
 from sim.script.virtual_world import ScriptWorld
 from sim.virtual.clients.dialling import ADDRESS

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.core import CoreView, Record
+from node.admin import statuses
 from node.admin.errors import ClusterError
 from node.admin.folder import with_hash, with_model
 from node.io.client.client import Client
@@ -326,7 +327,7 @@ class ScriptWorld(VirtualDrillCluster):
         """Return what `sim.local.operate.status` does for real processes. It takes no virtual time, and changes nothing."""
         state = self.state()
         nodes = {node.id: self._node_report(node, state) for node in self.nodes}
-        for name, lag in operate.lags({name: node["status"] for name, node in nodes.items() if node["status"]}).items():
+        for name, lag in statuses.lags({name: node["status"] for name, node in nodes.items() if node["status"]}).items():
             nodes[name]["lag"] = lag
         common: ClusterState = state
         report: StatusReport = {**common, "nodes": nodes, "folder": str(self._folder), "leader": None}

@@ -14,8 +14,9 @@ import trio
 from cluster_cli import ROOT, Cli
 from exported_tables import EXPORTS
 
+from node.admin.model import requests
 from node.admin.model.importing import model_stats
-from sim.local import LocalCluster, operate
+from sim.local import LocalCluster, access
 
 pytestmark = pytest.mark.process
 
@@ -80,7 +81,7 @@ def imported(cluster, file: Path | str, *options: str, code: int = 0):
     """Returns the result of an import, and by how many interactions the model has grown."""
 
     async def recorded():
-        async with operate.connected(operate.load_ranking(cluster.folder)) as client:
+        async with requests.connected_to_model(requests.require_model(access.load(cluster.folder))) as client:
             return (await model_stats(client))["recorded"]
 
     before = trio.run(recorded)

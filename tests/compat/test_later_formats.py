@@ -15,6 +15,7 @@ from script_inside import ROOT, run_inside
 
 from consensus import wire
 from consensus.bft.block import PROBATION_VERSION
+from node.admin.backup import surveying
 from node.admin.deployment import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
@@ -22,6 +23,7 @@ from node.io.config import file as config_file
 from node.io.config.config import ConfigError
 from node.io.disk import durability_marks
 from node.io.disk.file_disk import FileDisk
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.server import applied_log
 from node.kv import snapshots as kv_snapshots
 from node.methods import values as method_values
@@ -32,10 +34,8 @@ from node.state import state
 from node.storage import segment, snapshot
 from node.storage.journal import Identity
 from sim.bench import results
-from sim.check.audit.folders import ReadOnlyDisk
 from sim.crash.recording import recorded_run
 from sim.drill.explore import runs as explored_runs
-from sim.local import disaster
 from sim.local.folder import layout
 from sim.report import run_folder
 from sim.scenario import scenario
@@ -187,7 +187,7 @@ def test_the_reference_page_has_the_present_versions():
         "ranking snapshot": ranking_snapshots.FORMAT, "key-value snapshot": kv_snapshots.FORMAT,
         "ranking commands": commands.FORMAT, "wire messages": wire.VERSION, "finality proof": finality.VERSION,
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
-        "backup": disaster.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
+        "backup": surveying.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
         "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": PROBATION_VERSION,
         "an operator's `member.toml`, and the committee's file": operators.FORMAT,

@@ -13,11 +13,11 @@ from script_inside import run_inside
 
 from node.io.config import file as config_file
 from node.io.disk.durability_marks import Cut, Extent, MarkState, read_marks
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.kv import KvMachine
 from node.state.state import ReplicatedState
 from node.storage import segment, snapshot
 from node.storage.journal import Identity
-from sim.check.audit.folders import ReadOnlyDisk
 from sim.dashboard.recording import play_back
 from sim.local import LocalCluster
 from sim.local.folder import layout

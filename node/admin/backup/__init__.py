@@ -1,1 +1,4 @@
-"""Fetches the state of a running cluster over the network, and verifies the history of a BFT cluster."""
+"""Backups of a cluster, and recovery after nodes are lost for good.
+
+`saving.py` writes a backup. `surveying.py` reads one, or the disks that are left, and `recovery.py` makes a new cluster of that.
+"""

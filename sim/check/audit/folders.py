@@ -3,12 +3,13 @@ as archives."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from consensus.core import Record
-from node.disk import Disk, DiskError, Op
+from node.disk import Disk
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.storage import forgetting
 from node.storage.journal import read_segments
 
@@ -27,42 +28,6 @@ class Damage:
 Item = tuple[str, Record] | Damage
 Source = Callable[[Path], Iterator[Item]]
 """Reads a node's folder. Yields the journal's records as (name of the segment, record), oldest first, and any damage."""
-
-
-class ReadOnlyDisk:
-    """A read-only `node.disk.Disk` for the folder of a stopped node."""
-
-    def __init__(self, folder: Path) -> None:
-        """Raises NotADirectoryError if the folder does not exist."""
-        if not folder.is_dir():
-            raise NotADirectoryError(f"{folder} is not a folder; give a node's data folder")
-        self._folder = folder
-
-    def names(self) -> list[str]:
-        """Return the names of the regular files in the folder, sorted."""
-        return sorted(path.name for path in self._folder.iterdir() if path.is_file())
-
-    def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
-        """Read part of a file. Raises FileNotFoundError or another OSError."""
-        with (self._folder / name).open("rb") as file:
-            file.seek(offset)
-            return file.read(size)
-
-    def perform(self, ops: Sequence[Op]) -> None:
-        """Always raises DiskError."""
-        raise DiskError(f"{self._folder} is open for reading only")
-
-    def size(self, name: str) -> int:
-        """Return the size of a file in bytes; 0 if it does not exist."""
-        path = self._folder / name
-        return path.stat().st_size if path.is_file() else 0
-
-    def free(self) -> int:
-        """Return 0: nothing can be written."""
-        return 0
-
-    def close(self) -> None:
-        """Do nothing: no file stays open between calls."""
 
 
 class _SetAside(ReadOnlyDisk):

@@ -11,11 +11,13 @@ import click
 from click.core import ParameterSource
 
 from node.admin import progress
+from node.admin.backup import recovery, surveying
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, operators, review, systemd
 from node.admin.deployment.files import HTTP_PORT, PORT, README, Deployment, Platform
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder
+from node.admin.renewing import CertificateEntry, Renewal, Revocation
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from node.version import VERSION
@@ -280,7 +282,7 @@ def certificates(folder: Path) -> dict[str, Any] | None:
     "--cluster-domain", help="With Kubernetes: add to the certificates the names that the pods have in this DNS domain."
 )
 @common
-def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> renewing.Renewal:
+def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | None, folder: Path) -> Renewal:
     """Renew the named certificates, or all of them.
 
     They keep their names and keys, so the sessions of clients continue. Only a revoked node or client gets a new key. The
@@ -296,7 +298,7 @@ def renew(names: tuple[str, ...], namespace: str | None, cluster_domain: str | N
 @certificates.command()
 @click.argument("name", metavar="NODE|CLIENT", help="The node or client whose certificates to revoke.")
 @common
-def revoke(name: str, folder: Path) -> renewing.Revocation:
+def revoke(name: str, folder: Path) -> Revocation:
     """Revoke all certificates of a node or client. Its connections are closed."""
     result = renewing.revoke(folder, name)
     hint(f"{result['name']} is revoked; `certificates renew {result['name']}` gives it a new key and certificate")
@@ -304,7 +306,7 @@ def revoke(name: str, folder: Path) -> renewing.Revocation:
     return result
 
 
-def _certificate_table(found: list[renewing.CertificateEntry]) -> Grid:
+def _certificate_table(found: list[CertificateEntry]) -> Grid:
     """Return a table of the certificates and when they expire."""
     rows = [
         (
@@ -318,7 +320,7 @@ def _certificate_table(found: list[renewing.CertificateEntry]) -> Grid:
     return Grid("certificates", ("name", "days left", "ends", ""), rows, right=frozenset({"days left"}))
 
 
-def _remind(result: renewing.Renewal | renewing.Revocation) -> None:
+def _remind(result: Renewal | Revocation) -> None:
     if result["elsewhere"]:
         say("The nodes of this cluster run on other machines. Copy the changed files to them, as README.txt in the folder says.")
 
@@ -407,12 +409,12 @@ def recover(
         _ask_for_consent(found, bool(disks), unsafe, yes)
     made: ClusterFolder
     if shared is not None:
-        made, warnings = disaster.recover_own_member(found, place, *shared, http_port or HTTP_PORT)
+        made, warnings = recovery.recover_own_member(found, place, *shared, http_port or HTTP_PORT)
         domain_count = len({member.domain for member in shared[0].members})
         next_step = f"Next steps: {place / README}"
     elif members:
-        made, warnings = disaster.recover_deployment(found, place, members, http_port or HTTP_PORT)
-        warnings += disaster.lost_tolerance(found, len(members))
+        made, warnings = recovery.recover_deployment(found, place, members, http_port or HTTP_PORT)
+        warnings += recovery.lost_tolerance(found, len(members))
         domain_count = len({member.domain for member in members})
         next_step = f"Next steps: {place / README}"
     else:
@@ -420,9 +422,9 @@ def recover(
             nodes = len(found.committee.members)
         node_count, domain_count = shape_of(nodes, domains, BFT if found.committee else RAFT)
         made = local = disaster.recover(found, place, node_count, domain_count)
-        warnings = [*layout.warnings(local), *disaster.lost_tolerance(found, node_count)]
+        warnings = [*layout.warnings(local), *recovery.lost_tolerance(found, node_count)]
         next_step = "Start it with `up`"
-    _, not_kept = disaster.settings_for(found, domain_count)
+    _, not_kept = recovery.settings_for(found, domain_count)
     entry = found.index
     hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
     of_committee = _report_committee(shared[0]) if shared else {}
@@ -458,7 +460,7 @@ def _check_platform(
         raise ClusterError(_GIVE_HOSTS)
 
 
-def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> disaster.Survey:
+def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> surveying.Survey:
     """Read SOURCE, and print what is left of it. Raises ClusterError."""
     running = Control(source).running
     down = f"`down --folder {shlex.quote(str(source))}`"
@@ -473,7 +475,7 @@ def _survey(source: Path, disks: dict[str, Path | None], trust: str | None) -> d
     return found
 
 
-def _ask_for_consent(found: disaster.Survey, chosen: bool, unsafe: bool, yes: bool) -> None:
+def _ask_for_consent(found: surveying.Survey, chosen: bool, unsafe: bool, yes: bool) -> None:
     """Raises ClusterError unless the user accepts that writes may be lost. `chosen`: --disk has named the disks."""
     newest = f"that of {found.source}, up to entry {found.index}"
     enough = "quorum" if found.committee else "majority"

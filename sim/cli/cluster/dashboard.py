@@ -16,6 +16,7 @@ from rich.console import Group
 from rich.live import Live
 from rich.text import Text
 
+from node.admin import connection
 from node.admin.console import Console
 from node.admin.errors import NOT_RUNNING, ClusterError
 from node.io.terminal import echo
@@ -26,8 +27,8 @@ from sim.dashboard.board import KINDS, NO_ANSWER, STEP_US, rates
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import CONNECTING, LiveCluster
 from sim.dashboard.recording import play_back
-from sim.local import operate
-from sim.local.folder import access, layout
+from sim.local import access
+from sim.local.folder import layout
 from sim.local.folder.layout import CLUSTER_FILE, running_drill
 from sim.local.folder.ports import HOST
 from sim.local.process import now_us
@@ -122,7 +123,7 @@ async def _watch(folder: Path, feed: Feed) -> None:
     """Watch the cluster until there is enough for a snapshot."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(LiveCluster(folder, feed, runnable).run)
-        with trio.move_on_after(operate.LOOKUP_SECONDS + operate.CONNECT_SECONDS):
+        with trio.move_on_after(connection.LOOKUP_SECONDS + connection.CONNECT_SECONDS):
             while feed.info.get("problem", CONNECTING) == CONNECTING:
                 await trio.sleep(STEP_US / 1e6 / 5)
         with trio.move_on_after(ANSWERS_S):

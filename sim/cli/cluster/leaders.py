@@ -6,9 +6,10 @@ from pathlib import Path
 
 import click
 
+from node.admin.members import leadership
 from sim.cli.cluster.options import common, say
 from sim.cli.command_line import TimeLimit
-from sim.local import leadership, results
+from sim.local import results
 from sim.script import leaders
 from sim.script.local_cluster import LocalCluster
 

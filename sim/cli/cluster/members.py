@@ -10,6 +10,9 @@ import click
 from consensus.raft.membership import MAX_VOTES
 from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
+from node.admin.members.changes import WAIT_SECONDS
+from node.admin.members.deployed import Invitation, invite
+from node.admin.members.rejoining import Instructions, instructions
 from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import TimeLimit
 from sim.local import members as changes
@@ -17,7 +20,7 @@ from sim.local import rejoining, results
 from sim.script.local_cluster import LocalCluster
 
 _WAIT = click.option(
-    "--wait", type=TimeLimit(0), default=changes.WAIT_SECONDS, show_default=True, help="Maximum number of seconds for each step."
+    "--wait", type=TimeLimit(0), default=WAIT_SECONDS, show_default=True, help="Maximum number of seconds for each step."
 )
 _DOMAIN = click.option("--domain", help="Power domain of the new node.  [default: the one with the fewest nodes]")
 _HOST = click.option(
@@ -53,7 +56,7 @@ def members(folder: Path) -> results.Members:
 @common
 def add(
     folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
-) -> results.MemberAdded | changes.Invitation:
+) -> results.MemberAdded | Invitation:
     """Add a new node to the running cluster. It votes once it has caught up.
 
     If the command was interrupted, repeating it finishes it, and adds no second node."""
@@ -86,7 +89,7 @@ def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
 @common
 def replace(
     folder: Path, node: str, domain: str | None, host: str | None, wait: float
-) -> results.MemberReplaced | changes.Invitation | rejoining.Instructions:
+) -> results.MemberReplaced | Invitation | Instructions:
     """Replace NODE, whose disk or machine is lost, by a new node with another name.
 
     In a BFT cluster, NODE keeps its name and key instead. It sets its old files aside, and fetches the state from the other
@@ -113,9 +116,7 @@ def promote(folder: Path, node: str, wait: float) -> results.Members:
     return result
 
 
-def _rejoin(
-    folder: Path, node: str, domain: str | None, host: str | None, wait: float
-) -> results.MemberReplaced | rejoining.Instructions:
+def _rejoin(folder: Path, node: str, domain: str | None, host: str | None, wait: float) -> results.MemberReplaced | Instructions:
     if host is not None or domain is not None:
         raise ClusterError("a BFT member rejoins under its own name, at its own address; leave out --host and --domain")
     deployed = deployment.load(folder)
@@ -123,7 +124,7 @@ def _rejoin(
         result = LocalCluster(folder).replace(node, wait=wait, progress=hint)
         say(f"{node} has rejoined, and signs again.")
         return result
-    steps = rejoining.instructions(deployed, node)
+    steps = instructions(deployed, node)
     say(f"The other members can let {node} rejoin. Nothing has changed yet. Run {steps['where']}:")
     for command in steps["commands"]:
         say(f"  {command}")
@@ -131,11 +132,11 @@ def _rejoin(
     return steps
 
 
-def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> changes.Invitation:
-    return changes.invite(folder, host, replaced, learner, votes, lambda result: _announce(folder, replaced, result))
+def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> Invitation:
+    return invite(folder, host, replaced, learner, votes, lambda result: _announce(folder, replaced, result))
 
 
-def _announce(folder: Path, replaced: str | None, result: changes.Invitation) -> None:
+def _announce(folder: Path, replaced: str | None, result: Invitation) -> None:
     node = result["node"]
     if result["joined"]:
         say(f"{node} runs, and has joined already.")

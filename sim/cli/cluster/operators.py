@@ -8,7 +8,8 @@ from typing import Any
 
 import click
 
-from consensus.bft.committee import CommitteeError
+from consensus.bft.committee import CommitteeError, committee_counts
+from node.admin.backup import recovery, surveying
 from node.admin.deployment import files as deployment
 from node.admin.deployment import operators, review
 from node.admin.deployment.files import PORT
@@ -19,7 +20,6 @@ from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import given_options, hint, say, show, warn, without_cluster
 from sim.cli.tables import Grid
 from sim.local import disaster
-from sim.scenario.scenario import committee_counts
 
 stop_option = click.option(
     "--stop",
@@ -142,12 +142,12 @@ def committee(
     else:
         found = _old_state(backup, disks, trust)
         made = _for_recovery(public, found, stop, lie)
-        warnings = disaster.review_committee(found, made)
+        warnings = recovery.review_committee(found, made)
     operators.write_committee(file, made)
     return _report(made, warnings)
 
 
-def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> disaster.Survey:
+def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> surveying.Survey:
     """Read a backup or copies of disks, as `recover` will, and print how far they go. Raises ClusterError."""
     if given := given_options("machine", "assignments"):
         raise ClusterError(f"{given}: the {'old cluster' if disks else 'backup'} decides this, so leave it out")
@@ -173,7 +173,7 @@ def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> 
     return found
 
 
-def show_disks(found: disaster.Survey) -> None:
+def show_disks(found: surveying.Survey) -> None:
     """Print how far each disk goes, or why it cannot be used."""
     for node, index in found.found.items():
         say(f"{node}: readable, up to log entry {index}")
@@ -181,13 +181,13 @@ def show_disks(found: disaster.Survey) -> None:
         hint(f"{node}: LOST: {reason}")
 
 
-def _for_recovery(public: list[PublicMember], found: disaster.Survey, stop: int | None, lie: int | None) -> CommitteeFile:
+def _for_recovery(public: list[PublicMember], found: surveying.Survey, stop: int | None, lie: int | None) -> CommitteeFile:
     """Return a committee that begins with the state and the settings of an old cluster. Raises ClusterError."""
     assert found.committee is not None  # with `trust`, only a backup of a BFT cluster is read
     if stop is None and lie is None:
-        stop, lie = disaster.tolerance_for(found.committee, len(public))
+        stop, lie = recovery.tolerance_for(found.committee, len(public))
     stop, lie = tolerance(len(public), stop, lie)
-    settings = operators.without_paths(disaster.new_settings(found, len({member.domain for member in public})))
+    settings = operators.without_paths(recovery.new_settings(found, len({member.domain for member in public})))
     return operators.assemble(public, machine=found.machine, stop=stop, lie=lie, settings=settings)
 
 

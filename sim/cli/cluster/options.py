@@ -13,6 +13,7 @@ import click
 from click.core import ParameterSource
 
 from node.admin.errors import ClusterError
+from node.admin.results import JsonResult
 from node.io.terminal import echo
 from sim import invocation
 from sim.cli import model_commands, tables
@@ -20,7 +21,6 @@ from sim.cli.cluster import command as cluster
 from sim.cli.cluster import local_only
 from sim.cli.groups import entries
 from sim.local.folder.layout import NotLocal
-from sim.local.results import JsonResult
 
 DEFAULT_FOLDER: Final = "clusters/default"
 FOLDER_VARIABLE: Final = "RIDETHROUGH_CLUSTER"

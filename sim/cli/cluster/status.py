@@ -9,7 +9,10 @@ from typing import Any
 
 import click
 
+from node.admin import deployed_status
+from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
+from node.admin.renewing import end_of_client
 from node.io.monitoring.alarms import BY_NAME, FULL, NEARLY_FULL
 from node.io.terminal import echo
 from node.replica.distance import advice_text
@@ -17,9 +20,8 @@ from node.replica.status import LIMIT_NAMES, UsageFields, is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
-from sim.local import deployed_status
-from sim.local.folder import access, renewing
-from sim.local.folder.access import Access
+from sim.local import access
+from sim.local.folder import renewing
 from sim.script.local_cluster import LocalCluster
 
 
@@ -57,7 +59,7 @@ def _first_end(where: Access) -> str:
     """Return a sentence about the certificate in the folder that expires first."""
     if where.machine is not None:
         return renewing.first_end(where.folder)
-    return renewing.end_of_client(where.address.tls.certificate)
+    return end_of_client(where.address.tls.certificate)
 
 
 def link_table(links: list[dict[str, Any]]) -> Grid:

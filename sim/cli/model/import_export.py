@@ -15,10 +15,12 @@ import click
 import trio
 
 from node.admin import progress
+from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
 from node.admin.interactions.earlier_imports import earlier_readings, plainer_options, trusting_survey
 from node.admin.interactions.reader import ReadOptions, Rows, Survey, Watch
+from node.admin.model import requests
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
 from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats, source_of_round, unlearned
 from node.admin.tables.parts import Parts
@@ -34,8 +36,7 @@ from sim.cli import command_line
 from sim.cli.cluster.options import common, say, wants_json
 from sim.cli.model import floods
 from sim.cli.model.reading import given_options, name_of, no_room, read, reading_of, reading_options, rereadable, step
-from sim.local import operate
-from sim.local.folder.access import Access
+from sim.local import access
 
 SHOWN_ROWS: Final = 10
 _EARLIER: Final = "an earlier release has begun this import, so its rows are taken as that release understood them"
@@ -69,7 +70,7 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
 
     If the import is interrupted, run the same command again. Each row is recorded exactly once."""
     reading = reading_of(options)
-    cluster = None if dry_run else operate.load_ranking(folder)
+    cluster = None if dry_run else requests.require_model(access.load(folder))
     try:
         with ExitStack() as stack:
             job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
@@ -90,7 +91,7 @@ def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
 
     async def ask(cluster: Access) -> ReadOptions | None:
         with suppress(ClusterError), trio.move_on_after(3):
-            async with operate.connected_to_model(cluster) as client:
+            async with requests.connected_to_model(cluster) as client:
                 stats = await model_stats(client)
                 limits = {name: stats["settings"][name] for name in ("max_users", "max_items")}
                 return replace(reading, negative=stats["model"] > 1, **limits)
@@ -147,7 +148,7 @@ class _Import:
         notes = Notebook(cluster.folder, None if cluster.local else cluster.address.cluster)
         # A refusal needs no cluster that answers. But a file that is taken must wait for one, or its rows might count twice.
         if self._refusal is None or await _has_interactions(cluster):
-            async with operate.connected_to_model(cluster) as client:
+            async with requests.connected_to_model(cluster) as client:
                 if self._survey is None or self._survey.has_passed_over:
                     await self._keep_trusting_reading(client, notes)
                 if self._survey is not None and self._refusal is None:
@@ -327,7 +328,7 @@ class _Import:
 async def _has_interactions(cluster: Access) -> bool:
     """False also if the cluster does not answer soon."""
     with suppress(ClusterError, ClientError), trio.move_on_after(10):
-        async with operate.connected_to_model(cluster) as client:
+        async with requests.connected_to_model(cluster) as client:
             return bool((await model_stats(client))["recorded"])
     return False
 
@@ -414,10 +415,10 @@ def export(to: Path, version: str, formats: tuple[str, ...], exact: bool, folder
     """Write the model's users and items, with their factors, to files in DIR."""
     from node.admin.model.exporting import Exporter, NoVersion  # imports numpy, which the other commands do not need
 
-    cluster = operate.load_ranking(folder)
+    cluster = requests.require_model(access.load(folder))
 
     async def write() -> dict[str, Any]:
-        async with operate.connected_to_model(cluster) as client:
+        async with requests.connected_to_model(cluster) as client:
             exporter = await Exporter.find(client, version)
             with progress.shown("exporting", exporter.rows) as watch:
                 facts = await exporter.write(to, formats, watch, exact=exact)

@@ -10,8 +10,9 @@ from typing import Any, TypeVar
 
 import click
 
-from node.admin import progress
+from node.admin import blocking, progress
 from node.admin.errors import FAILED, ClusterError
+from node.admin.model import requests
 from node.io.client.feed import Changed, Declined, Feed
 from node.io.terminal import echo
 from node.ranking.ids import Id
@@ -20,13 +21,13 @@ from sim.cli.cluster.model_settings import parse
 from sim.cli.cluster.options import common, say, show
 from sim.cli.model.rank import ID
 from sim.cli.tables import Grid
-from sim.local import blocking, operate
+from sim.local import access
 
 T = TypeVar("T")
 
 
 def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
-    connection = operate.connected_to_model(operate.load_ranking(folder))
+    connection = requests.connected_to_model(requests.require_model(access.load(folder)))
 
     async def run() -> T:
         async with connection as client:

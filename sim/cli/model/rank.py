@@ -9,10 +9,11 @@ import click
 
 from node import escape
 from node.admin.errors import ClusterError
+from node.admin.model import requests
 from node.ranking.commands import MAX_VALUE, SERVING
 from node.ranking.ids import EXPECTED, Id, stored
 from sim.cli.cluster.options import common, say
-from sim.local import operate
+from sim.local import access
 
 
 class IdType(click.ParamType[Id]):
@@ -66,7 +67,7 @@ def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any
         raise ClusterError("give --user, --session or --similar-to")
     if similar_to is not None and (user is not None or options["session"] or options["exclude_seen"]):
         raise ClusterError("similar items depend on no user; leave out --user, --session and --exclude-seen")
-    result = operate.rank(folder, user, k, consistency, **options)
+    result = requests.rank(access.load(folder), user, k, consistency, **options)
     who = f"like item {similar_to}" if similar_to is not None else "session" if user is None else f"user {user}"
     age = "age unknown" if result["age_us"] is None else f"age {result['age_us'] / 1000:.1f} ms"
     sources = {"model": "ranked by the model", "popularity": "popular items instead of a personal ranking,"}
@@ -97,9 +98,9 @@ def observe(
         raise ClusterError("--value is the weight of the items in --item: positive for a like, negative for a dislike")
     if (user is None) != (not items):
         raise ClusterError("give --user and --item together")
-    rows: list[tuple[Id, Id, int]] = [operate.parse_interaction(text) for text in interactions]
+    rows: list[tuple[Id, Id, int]] = [requests.parse_interaction(text) for text in interactions]
     rows += [(user, item, value or 1) for item in items if user is not None]
-    result = operate.observe(folder, rows)
+    result = requests.observe(access.load(folder), rows)
     recorded = f"{result['observed']} interaction{'s' * (result['observed'] != 1)}"
     say(f"Recorded {recorded} at log index {result['index']}; the model has learned from {result['learned']}.")
     return result

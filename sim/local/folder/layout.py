@@ -7,7 +7,7 @@
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
-- `joining.toml`: exists while `add` or `replace` is unfinished (`sim.local.folder.joining`)
+- `joining.toml`: exists while `add` or `replace` is unfinished (`node.admin.members.joining`)
 - `events.jsonl`: power and process events of all runs
 - `drill.json`: names the drill that uses the cluster; exists while this drill runs
 
@@ -29,12 +29,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, Final
 
-from consensus.bft.committee import Committee, CommitteeError
+from consensus.bft.committee import Committee, CommitteeError, committee_counts
 from consensus.hashing import SHA256
 from consensus.quorum import max_witnesses
 from consensus.raft.membership import MAX_VOTES, read_texts
 from node.admin import client_files
-from node.admin.deployment.files import OPERATOR
+from node.admin.access import find_client
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
     BATTERY,
@@ -71,7 +71,7 @@ from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE
 from sim.local.network.relay import Link
 from sim.local.process import is_alive
-from sim.scenario.scenario import MAX_NODES, committee_counts, deal
+from sim.scenario.scenario import MAX_NODES, deal
 from sim.scenario.tables import ClusterShape, check_placement, read_placement
 
 VERSION: Final = 1
@@ -248,14 +248,8 @@ class NotLocal(ClusterError):
 
 def refuse_deployed(folder: Path) -> None:
     """Raises NotLocal if the folder belongs to a deployed cluster."""
-    if (folder / CLUSTER_FILE).exists():
-        return
-    clients = [folder / "clients" / name for name in (OPERATOR, DEFAULT_CLIENT)]
-    if not (folder / "nodes").exists():  # a local cluster that is unfinished or has lost its cluster.toml also has a client.toml
-        clients.append(folder)
-    for client in clients:
-        if (client / CLIENT_FILE).exists():
-            raise NotLocal(folder, client) from None
+    if not (folder / CLUSTER_FILE).exists() and (client := find_client(folder)) is not None:
+        raise NotLocal(folder, client) from None
 
 
 def load(folder: Path, file: str = CLUSTER_FILE) -> Cluster:
@@ -368,7 +362,7 @@ def create(
     `base_port`: first of the consecutive ports to use; None finds free ones. `settings`: tables that are added to every node's
     configuration. `network`: how the nodes are connected, `relay` (through `sim.local.network.relay`) or `namespaces` (network
     namespaces of Linux). `stop`, `lie`: how many nodes of a BFT cluster may fail in total, and how many of those may be
-    Byzantine. `sim.scenario.scenario.committee_counts` describes the defaults. `byzantine`: Byzantine node -> how it misbehaves
+    Byzantine. `consensus.bft.committee.committee_counts` describes the defaults. `byzantine`: Byzantine node -> how it misbehaves
     (a strategy of `sim.faults.byzantine`). `founders`: Raft only, how many of the nodes are members at first; 0: all.
     `witnesses`: Raft only, how many of the nodes vote and store the log but do not apply it; these are the last ones.
     `leaders`: BFT only, the schedule of leaders.

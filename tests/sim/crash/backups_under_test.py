@@ -8,6 +8,7 @@ from pathlib import Path
 
 from consensus.core import EntryKind, encode_entry
 from node import kv
+from node.admin.backup import recovery, surveying
 from node.admin.deployment import files as deployment
 from node.admin.deployment import systemd
 from node.io.config import file as config_file
@@ -29,14 +30,14 @@ def run() -> None:
     # A stand-in for the copy of the program, whose hundreds of files would get most of the cuts.
     systemd.copy_program = Path.mkdir
     settings = {"storage": {"reserve_bytes": 0}}
-    found = disaster.Survey(machine="kv", complete=True, found={}, lost={}, source="", state=some_state(), settings=settings)
+    found = surveying.Survey(machine="kv", complete=True, found={}, lost={}, source="", state=some_state(), settings=settings)
     disaster.recover(found, OLD, 1, 1)
     print(OLD, flush=True)  # cuts begin at the first line
     disaster.backup(OLD, BACKUP)
     print(BACKUP, flush=True)
     disaster.recover(disaster.survey(BACKUP), LOCAL, 1, 1)
     print(LOCAL, flush=True)
-    disaster.recover_deployment(disaster.survey(BACKUP), DEPLOYED, deployment.read_hosts(["127.0.0.2=A"], 7101), 8101)
+    recovery.recover_deployment(disaster.survey(BACKUP), DEPLOYED, deployment.read_hosts(["127.0.0.2=A"], 7101), 8101)
     print(DEPLOYED, flush=True)
 
 

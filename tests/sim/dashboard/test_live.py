@@ -16,7 +16,8 @@ from node.io.monitoring.metrics import Metrics
 from sim.dashboard import live
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import PATHS, LiveCluster, RequestCounts, totals, watch_http
-from sim.local.folder import access, layout
+from sim.local import access
+from sim.local.folder import layout
 from sim.local.folder.layout import marked
 from sim.local.folder.ports import HOST
 from sim.local.supervisor.control import Control

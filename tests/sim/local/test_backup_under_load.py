@@ -11,12 +11,12 @@ import msgpack
 import pytest
 
 from node import kv
-from node.admin.backup import bft_download, download
+from node.admin import blocking
+from node.admin.backup import bft_backup, bft_download, download
 from node.io.client import file as client_file
 from node.io.server.recovery import make_machine
 from node.state.state import ReplicatedState
-from sim.local import LocalCluster, bft_backup, blocking, disaster, operate
-from sim.local.folder import layout
+from sim.local import LocalCluster, disaster, operate
 
 pytestmark = pytest.mark.slow
 
@@ -33,8 +33,8 @@ def count_in(state: ReplicatedState) -> int:
 
 def fetch(folder: Path) -> ReplicatedState:
     """Return the state that comes over the network, as for a deployed cluster."""
-    cluster, where = layout.load(folder), client_file.load(folder)
-    if (description := bft_backup.describe(cluster, cluster.settings)) is not None:
+    where = client_file.load(folder)
+    if (description := disaster.load(folder).description) is not None:
         history, signed = blocking.run(bft_download.fetch, where, description.signers, lambda percent, problem: None)
         return bft_backup.rebuild(description, signed[1] if signed else [], history)
     state = ReplicatedState(make_machine("kv"))

@@ -15,7 +15,9 @@ import pytest
 from click.testing import CliRunner
 
 from node import Consistency, kv
-from node.admin.backup import bft_download
+from node.admin import blocking
+from node.admin.backup import bft_backup, bft_download, recovery, surveying
+from node.admin.backup.bft_backup import BLOCKS_FILE
 from node.admin.backup.bft_history import decode
 from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
@@ -23,12 +25,11 @@ from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.disk.file_disk import FileDisk
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.server.recovery import NodeFailed, recover
 from node.storage import first_state, snapshot
-from sim.check.audit.folders import ReadOnlyDisk
 from sim.cli.cluster.admin import recover as recover_command
-from sim.local import LocalCluster, bft_backup, blocking, disaster
-from sim.local.bft_backup import BLOCKS_FILE
+from sim.local import LocalCluster, disaster
 from sim.local.folder import layout
 
 SETTINGS = {"storage": {"snapshot_bytes": 1 << 17, "reserve_bytes": 0}, "timing": {"idle_ms": 50}}
@@ -58,8 +59,7 @@ def value_in(state: Any, name: bytes) -> bytes | None:
 
 
 def describe(folder: Path) -> bft_backup.Description:
-    cluster = layout.load(folder)
-    description = bft_backup.describe(cluster, cluster.settings)
+    description = disaster.load(folder).description
     assert description is not None
     return description
 
@@ -142,7 +142,7 @@ def test_a_recovery_to_another_number_of_hosts_tolerates_what_they_allow(backups
 
     def recover_to(domains: str) -> deployment.Deployment:
         hosts = deployment.read_hosts([f"127.0.0.{number}={domain}" for number, domain in enumerate(domains, 1)], 7000)
-        return disaster.recover_deployment(found, tmp_path / domains, hosts, 7001)[0]
+        return recovery.recover_deployment(found, tmp_path / domains, hosts, 7001)[0]
 
     committee = config_file.load(recover_to("ABCDEFG").node_folder("n1") / "config.toml")[0].bft_committee()
     assert (committee.stop, committee.lie) == (2, 2)
@@ -185,7 +185,7 @@ def edit_blocks(folder: Path, change: Callable[[list[Any]], object]) -> None:
 
 
 def edit_about(folder: Path, **values: Any) -> None:
-    path = folder / disaster.BACKUP_FILE
+    path = folder / surveying.BACKUP_FILE
     path.write_text(documents.dump(documents.read_toml(path) | values), encoding="utf-8")
 
 
@@ -207,7 +207,7 @@ def write_another_snapshot(folder: Path) -> None:
 
 
 def change_settings_and_fingerprint(folder: Path) -> None:
-    about = documents.read_toml(folder / disaster.BACKUP_FILE)
+    about = documents.read_toml(folder / surveying.BACKUP_FILE)
     found = bft_backup.read_description(about)
     limits = {"max_sessions": 1}
     edit_about(folder, limits=limits, fingerprint=replace(found, settings={**found.settings, "limits": limits}).fingerprint)

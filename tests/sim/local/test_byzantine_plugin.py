@@ -29,9 +29,9 @@ from sim.cli.bench.wan import usual_setup
 from sim.drill.run import run_drill
 from sim.examples.simplex import ReadReply, ReadRequest, Simplex
 from sim.faults.byzantine.lie_counts import LIES_FILE
-from sim.local import LocalCluster, operate
+from sim.local import LocalCluster, access, operate
 from sim.local.adversary import LyingNode
-from sim.local.folder import access, layout
+from sim.local.folder import layout
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.script.leaders import switch_leaders

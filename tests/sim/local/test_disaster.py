@@ -15,6 +15,7 @@ from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records
 from consensus.raft.membership import read_texts
 from node import Consistency, kv
+from node.admin.backup import recovery, surveying
 from node.admin.deployment import files as deployment
 from node.admin.deployment import systemd
 from node.admin.deployment.systemd import Systemd
@@ -178,7 +179,7 @@ def test_a_recovered_cluster_has_the_old_settings_and_the_command_names_what_it_
 def test_a_backup_of_an_earlier_version_is_said_to_have_no_settings(tmp_path: Path) -> None:
     about = disaster.backup(stopped_cluster(tmp_path / "c", n1=[1], n2=[1], n3=[1]).folder, tmp_path / "backup")
     del about["not_kept"], about["storage"]
-    (tmp_path / "backup" / disaster.BACKUP_FILE).write_text(documents.dump(about))
+    (tmp_path / "backup" / surveying.BACKUP_FILE).write_text(documents.dump(about))
     (missing,) = disaster.survey(tmp_path / "backup").not_kept
     assert "storage.commit_domains" in missing
 
@@ -205,7 +206,7 @@ def test_the_error_about_a_damaged_backup_says_what_to_do(tmp_path: Path, damage
     elif damage == "missing":
         file.unlink()
     elif damage == "no description":
-        (tmp_path / "backup" / disaster.BACKUP_FILE).unlink()
+        (tmp_path / "backup" / surveying.BACKUP_FILE).unlink()
     else:
         disaster.backup(stopped_cluster(tmp_path / "d", n1=[1], n2=[1], n3=[1]).folder, tmp_path / "other")
         shutil.copy(tmp_path / "other" / file.name, file)
@@ -344,7 +345,7 @@ def test_a_killed_command_leaves_no_folder_or_a_complete_one_and_can_be_repeated
         elif command == "recover":
             disaster.recover(found, folder / "new", 1, 1)
         else:
-            disaster.recover_deployment(found, folder / "new", deployment.read_hosts(["127.0.0.2=A"], 7101), 8101)
+            recovery.recover_deployment(found, folder / "new", deployment.read_hosts(["127.0.0.2=A"], 7101), 8101)
 
     outcomes = set()
     for folder in killed_at_each_step(write, tmp_path):

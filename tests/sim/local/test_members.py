@@ -11,10 +11,13 @@ import pytest
 import trio
 import trio.testing
 
+from node.admin import blocking, connection
 from node.admin.deployment import files as deployment
 from node.admin.deployment.systemd import Systemd
 from node.admin.errors import ClusterError
-from sim.local import blocking, member_changes, members
+from node.admin.members import member_changes
+from node.admin.members.deployed import invite as invite_node
+from sim.local import members
 from sim.local.folder import layout
 
 
@@ -49,8 +52,8 @@ def test_an_invitation_that_was_interrupted_before_its_first_request_can_be_repe
     deployment.create(folder, hosts, Systemd(), machine="kv", http_port=7001)
 
     def invite(client: Interrupted) -> str:
-        monkeypatch.setattr(members, "_connected", lambda _: contextlib.nullcontext(client))
-        return str(members.invite(folder, "127.0.0.4=D", None)["node"])
+        monkeypatch.setattr(connection, "connected", lambda _: contextlib.nullcontext(client))
+        return str(invite_node(folder, "127.0.0.4=D", None)["node"])
 
     def known() -> list[str]:
         made = deployment.load(folder)
@@ -89,7 +92,7 @@ class SlowToApply:
         layout.create(folder, 3, 3, "kv", settings={"storage": {"reserve_bytes": 0}})
         supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: {"ended": {}})
         monkeypatch.setattr(members, "Control", lambda _: supervisor)
-        monkeypatch.setattr(members, "_connected", lambda _: contextlib.nullcontext(self))
+        monkeypatch.setattr(connection, "connected", lambda _: contextlib.nullcontext(self))
         monkeypatch.setattr(blocking, "run", lambda *call: trio.run(*call, clock=self.clock))
 
     async def wait_connected(self, *_: Any, **__: Any) -> None:

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
+from node.admin.members.rejoining import instructions, require_quorum
 from node.io.server.command import main
 from node.kv import get, put
 from node.protocol import Consistency
@@ -34,9 +35,9 @@ def declare(folder: Path, node: str) -> tuple[int, str]:
     ],
 )
 def test_a_member_keeps_its_files_unless_a_quorum_of_the_others_signs(status: Any, reason: str) -> None:
-    rejoining.require_quorum("n1", {"n2": SIGNS, "n3": SIGNS, "n4": SIGNS, "n5": status}, 3)
+    require_quorum("n1", {"n2": SIGNS, "n3": SIGNS, "n4": SIGNS, "n5": status}, 3)
     with pytest.raises(ClusterError, match=f"n1 is unchanged: .*{reason}"):
-        rejoining.require_quorum("n1", {"n2": SIGNS, "n3": SIGNS, "n4": status}, 3)
+        require_quorum("n1", {"n2": SIGNS, "n3": SIGNS, "n4": status}, 3)
 
 
 def test_only_a_bft_member_can_be_declared_lost(tmp_path: Path) -> None:
@@ -63,15 +64,15 @@ def test_for_a_deployed_member_the_commands_for_its_machine_are_given(tmp_path: 
     on_hosts, _ = deployment.create(tmp_path / "hosts", hosts, systemd.Systemd(), **bft)
     in_pods, _ = deployment.create(tmp_path / "pods", kubernetes.members(4, 7000), kubernetes.Kubernetes("image"), **bft)
     others = {"a": SIGNS, "b": SIGNS, "c": SIGNS}
-    monkeypatch.setattr(rejoining.blocking, "run", lambda _: others)
+    monkeypatch.setattr("node.admin.blocking.run", lambda _: others)
     assert rejoining.can_rejoin(on_hosts.folder)
-    steps = rejoining.instructions(on_hosts, "n2")
+    steps = instructions(on_hosts, "n2")
     assert steps["where"] == "as root on 127.0.0.2"
     assert steps["commands"][1].endswith("--declare-lost")
-    assert "pvc data-ridethrough-2" in rejoining.instructions(in_pods, "ridethrough-2")["commands"][0]
+    assert "pvc data-ridethrough-2" in instructions(in_pods, "ridethrough-2")["commands"][0]
     others["c"] = None
     with pytest.raises(ClusterError, match="n2 is unchanged"):
-        rejoining.instructions(on_hosts, "n2")
+        instructions(on_hosts, "n2")
 
 
 @pytest.mark.slow

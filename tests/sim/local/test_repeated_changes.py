@@ -15,16 +15,19 @@ import trio.testing
 from kills import killed_at_each_step
 
 from consensus.raft.membership import NEW, Membership, read_texts
+from node.admin import blocking, connection
 from node.admin.deployment import files as deployment
 from node.admin.deployment import systemd
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
+from node.admin.members import joining
+from node.admin.members.deployed import invite
 from node.io.client import file as client_file
 from node.io.client.types import NotDone
 from node.io.durable_file import replace
 from node.io.security.revocation import read_revoked
-from sim.local import blocking, members
-from sim.local.folder import joining, layout
+from sim.local import members
+from sim.local.folder import layout
 
 pytestmark = pytest.mark.process
 
@@ -66,7 +69,7 @@ class Leader:
 def invented(monkeypatch: pytest.MonkeyPatch) -> None:
     supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: {"ended": {}, "domains": {}, "nodes": {}})
     monkeypatch.setattr(members, "Control", lambda _: supervisor)
-    monkeypatch.setattr(members, "_connected", lambda folder: contextlib.nullcontext(Leader(folder)))
+    monkeypatch.setattr(connection, "connected", lambda where: contextlib.nullcontext(Leader(where.folder)))
     monkeypatch.setattr(blocking, "run", lambda *call: trio.run(*call, clock=trio.testing.MockClock(autojump_threshold=0)))
     monkeypatch.setattr(systemd, "copy_program", Path.mkdir)
 
@@ -138,7 +141,7 @@ def test_repeating_a_killed_change_of_a_deployed_cluster_finishes_it(
     host: str, replaced: str | None, after: list[str], remote: Path, tmp_path: Path
 ) -> None:
     def change(folder: Path) -> None:
-        members.invite(folder, host, replaced)
+        invite(folder, host, replaced)
 
     ended = 0
     for folder in killed_at_each_step(change, tmp_path, remote):
@@ -176,17 +179,17 @@ def test_a_replacement_that_was_given_up_is_not_taken_up_again(local: Path) -> N
 
 def test_a_node_that_has_joined_meanwhile_is_not_copied_again(remote: Path) -> None:
     with pytest.raises(KeyboardInterrupt):
-        members.invite(remote, "127.0.0.2=B", "n2", announce=interrupt)
+        invite(remote, "127.0.0.2=B", "n2", announce=interrupt)
     (remote / "started").touch()
     while Leader(remote).membership.changing:
         members.show(remote)
-    result = members.invite(remote, "127.0.0.2=B", "n2")
+    result = invite(remote, "127.0.0.2=B", "n2")
     assert (result["node"], result["joined"]) == ("n3", True)
 
 
 def test_the_files_of_all_clients_follow_the_members_and_the_operator_is_told(remote: Path) -> None:
     said: list[str] = []
-    members.invite(remote, "127.0.0.2=B", "n2")
+    invite(remote, "127.0.0.2=B", "n2")
     assert listed(remote) == ["n1", "n3"]
     members.remove(remote, "n3", 60, said.append)
     assert listed(remote) == ["n1", "n2"]
@@ -196,6 +199,6 @@ def test_the_files_of_all_clients_follow_the_members_and_the_operator_is_told(re
 
 
 def test_the_warnings_about_a_deployed_cluster_count_voters(remote: Path) -> None:
-    assert members.invite(remote, "127.0.0.3=C", None)["warnings"] == []
-    assert members.invite(remote, "127.0.0.4=A", None, learner=True)["warnings"] == []
-    assert "domain D has a quorum (4 of 7 votes" in members.invite(remote, "127.0.0.5=D", None, votes=4)["warnings"][0]
+    assert invite(remote, "127.0.0.3=C", None)["warnings"] == []
+    assert invite(remote, "127.0.0.4=A", None, learner=True)["warnings"] == []
+    assert "domain D has a quorum (4 of 7 votes" in invite(remote, "127.0.0.5=D", None, votes=4)["warnings"][0]

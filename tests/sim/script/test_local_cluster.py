@@ -20,7 +20,8 @@ import trio
 from standin_cluster import SMALL, STANDIN
 
 from node import kv
-from sim.local import ClusterError, LocalCluster, WaitTimeout, blocking, operate
+from node.admin import blocking
+from sim.local import ClusterError, LocalCluster, WaitTimeout, operate
 from sim.local.cluster import attached
 from sim.local.folder import layout
 from sim.local.folder.ports import HOST

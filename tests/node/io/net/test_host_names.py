@@ -14,13 +14,13 @@ import pytest
 import trio
 from real_node import RealCluster
 
+from node.admin import connection
 from node.io.client.client import open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import Settings
 from node.io.config.config import Address
 from node.io.net import host_names
 from node.io.net.host_names import Resolver
-from sim.local import operate
 
 
 class NameServer:
@@ -123,5 +123,5 @@ async def test_a_command_waits_for_the_first_lookup_before_its_own_time_limits_b
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer_later)
-        async with operate.connected_to(ClusterAddress(made.cluster, members, made.tls)):
+        async with connection.connected_to(ClusterAddress(made.cluster, members, made.tls)):
             assert server.answers.is_set()

@@ -8,8 +8,9 @@ import pytest
 
 from consensus.core import EntryKind, Record, encode_entry, entry_position
 from consensus.raft import records as raft
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from sim.check.audit.audit import ArchivedLog, audit_folders
-from sim.check.audit.folders import ReadOnlyDisk, read_folder
+from sim.check.audit.folders import read_folder
 from sim.check.run.all_checks import check_audit
 
 SIZE = 12

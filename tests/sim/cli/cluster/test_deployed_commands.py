@@ -20,12 +20,12 @@ import pytest
 from cluster_cli import ROOT, Cli
 
 from node import cache, ranking
+from node.admin import connection, deployed_status
 from node.admin.model import import_notes
 from sim.cli.cluster import command, local_only
 from sim.cli.cluster.status import versions
 from sim.cli.groups import entries
-from sim.local import deployed_status, operate
-from sim.local.folder import access
+from sim.local import access
 
 HOSTS = [f"127.0.0.{number}={domain}" for number, domain in enumerate("ABCD", 1)]
 WORK_WHEN_DEPLOYED = {
@@ -101,7 +101,7 @@ class Nodes:
 
 @pytest.fixture
 def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
-    monkeypatch.setattr(operate, "CONNECT_SECONDS", 60.0)  # the nodes may still be starting
+    monkeypatch.setattr(connection, "CONNECT_SECONDS", 60.0)  # the nodes may still be starting
     with ExitStack() as stack:
         yield Nodes(stack)
 
@@ -146,7 +146,7 @@ def test_commands_that_need_the_operators_files_say_so_in_a_clients_folder(stopp
 def test_a_cluster_that_does_not_run_is_reported_with_the_reason_for_each_node(
     stopped: dict[str, Path], words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(operate, "CONNECT_SECONDS", 0.02)
+    monkeypatch.setattr(connection, "CONNECT_SECONDS", 0.02)
     monkeypatch.chdir(tmp_path)
     Path("rows.csv").write_text("user,item\nBen,Alien\n", encoding="utf-8")
     error = run(stopped["client"], *words.split(), code=3)
@@ -160,7 +160,7 @@ def test_outside_of_kubernetes_the_error_says_where_the_names_of_pods_are_known(
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
-    monkeypatch.setattr(operate, "CONNECT_SECONDS", 0.02)
+    monkeypatch.setattr(connection, "CONNECT_SECONDS", 0.02)
     for folder in (stopped["kubernetes"], stopped["kubernetes"] / "clients" / "default"):
         assert "run the command in a pod there" in run(folder, "status", code=3)
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from node.admin.console import Console
+from node.admin.results import ModelUsage
 from node.io.monitoring.alarms import raised_by
 from sim.cli import tables
 from sim.cli.cluster.status import alarms, model, status_table, tolerance, unanswered
-from sim.local.results import ModelUsage
 
 
 def status(nodes: int = 5, **said: Any) -> dict[str, Any]:

@@ -12,6 +12,7 @@ import pytest
 from four_operators import NAMES, deploy, make_committee, public_files, run
 from script_inside import run_inside
 
+from node.admin.backup import surveying
 from node.admin.deployment import operators, review
 from node.io import documents
 from node.io.client import file as client_file
@@ -178,7 +179,7 @@ def test_recover_warns_of_every_difference_from_the_old_cluster(folder: Path) ->
 def test_a_backup_cannot_forge_lines_and_a_smaller_cluster_gets_a_warning(tmp_path: Path) -> None:
     old = layout.create(tmp_path / "old", 7, 7, "kv", protocol="bft")
     disaster.backup(old.folder, tmp_path / "backup")
-    edit(tmp_path / "backup" / disaster.BACKUP_FILE, lambda values: values.update(taken=FORGED_LINE, not_kept=[FORGED_LINE]))
+    edit(tmp_path / "backup" / surveying.BACKUP_FILE, lambda values: values.update(taken=FORGED_LINE, not_kept=[FORGED_LINE]))
     text = text_of("recover", tmp_path / "backup", tmp_path / "new", "--trust", old.folder, "--nodes", 4)
     assert "from the backup of unknown time" in text
     assert "\nFingerprint" not in text

@@ -18,11 +18,13 @@ from kills import killed_at_each_step
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
+from node.admin.members import changes
+from node.admin.members.deployed import _no_members
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.security import certificates, keys, renewal
 from node.io.security.revocation import read_revoked
-from sim.local import members, operate
+from sim.local import operate
 from sim.local.folder import layout, renewing
 
 pytestmark = pytest.mark.process
@@ -126,10 +128,10 @@ def test_a_node_that_is_added_to_a_deployment_has_all_its_files_or_none(
     remote: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def add(folder: Path) -> str:
-        former = members._no_members(deployed(folder), HOST, None)
+        former = _no_members(deployed(folder), HOST, None)
         return deployment.add_node(deployed(folder), HOST, systemd.Systemd(), None, former).id
 
-    monkeypatch.setattr(members, "show", lambda folder: {"leader": "n1", "members": ["n1"]})
+    monkeypatch.setattr(changes, "show", lambda _: {"leader": "n1", "members": ["n1"]})
     for folder in killed_at_each_step(add, tmp_path, remote):
         load_all(folder)
         name = add(folder)
@@ -137,7 +139,7 @@ def test_a_node_that_is_added_to_a_deployment_has_all_its_files_or_none(
         for home in (folder / "nodes").iterdir():
             assert names_in(home) == names_in(folder / "nodes" / "n1")
 
-    monkeypatch.setattr(members, "show", lambda folder: {"leader": "n1", "members": ["n1", "n2"]})
+    monkeypatch.setattr(changes, "show", lambda _: {"leader": "n1", "members": ["n1", "n2"]})
     add(remote)
     with pytest.raises(ClusterError, match="has a node already"):
         add(remote)
@@ -209,7 +211,7 @@ def test_a_revocation_waits_for_a_command_that_has_read_the_list(
             overtook.append(not second.is_alive())
         return found
 
-    monkeypatch.setattr(renewing, "read_revoked", read_and_pause)
+    monkeypatch.setattr("node.admin.renewing.read_revoked", read_and_pause)
     first(local)
     second.join()
     assert overtook == [False]

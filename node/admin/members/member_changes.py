@@ -36,7 +36,7 @@ class ChangeRefused(ClusterError):
 
 
 async def show(connection: Connection) -> dict[str, Any]:
-    """Return `leader`, `members` and `spare`, as `sim.local.members.show` describes them."""
+    """Return `leader`, `members` and `spare`, as `node.admin.members.changes.show` describes them."""
     async with connection as client:
         try:
             await client.wait_connected(1, leader=True, timeout_s=LEADER_SECONDS)

@@ -1,4 +1,4 @@
-"""What a backup of a BFT cluster has besides that of a Raft cluster (`sim.local.disaster`), and how it is verified.
+"""What a backup of a BFT cluster has besides that of a Raft cluster (`saving.py`), and how it is verified.
 
 The signatures in a backup prove its state to whoever knows the members' public keys. The backup lists these keys, but a forger
 would list others. So `recover` compares them with something that comes from elsewhere: the old cluster's folder, or a
@@ -20,15 +20,14 @@ from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
 from node.admin.deployment.files import Deployment
 from node.admin.errors import FAILED, ClusterError
-from node.admin.folder import CONFIG, SETTINGS, node_names
+from node.admin.folder import CONFIG, SETTINGS, ClusterFolder, node_names
 from node.io.config import config
 from node.io.config import file as config_file
+from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.server.recovery import make_machine
 from node.limits import Limits
 from node.state.state import ReplicatedState
 from node.storage import first_state, snapshot
-from sim.check.audit.folders import ReadOnlyDisk
-from sim.local.folder.layout import Cluster
 
 BLOCKS_FILE: Final = "blocks.bin"
 _FINGERPRINT: Final = re.compile(r"[0-9a-f]{64}")
@@ -70,12 +69,8 @@ class Description:
         return Limits(0, *(given.get(key, getattr(defaults, key)) for key in _STATE_LIMITS))
 
 
-def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, Any]]) -> Description | None:
-    """Return the description of a cluster, or None if its protocol is not BFT. Raises ClusterError."""
-    if isinstance(cluster, Cluster):
-        if not cluster.has_committee:
-            return None
-        return Description(_signers(cluster.committee(), cluster.public_keys()), cluster.machine, settings)
+def describe(cluster: Deployment, settings: Mapping[str, Mapping[str, Any]]) -> Description | None:
+    """Return the description of a deployed cluster, or None if its protocol is not BFT. Raises ClusterError."""
     paths = [cluster.node_folder(member.id) / CONFIG for member in cluster.members]
     path = next((path for path in paths if path.exists()), None)
     if path is None:
@@ -87,11 +82,12 @@ def describe(cluster: Cluster | Deployment, settings: Mapping[str, Mapping[str, 
     if node.committee is None:
         return None
     keys = {member.id: member.key for member in node.members}
-    return Description(_signers(node.bft_committee(), keys), cluster.machine, settings, cluster)
+    return Description(signers_of(node.bft_committee(), keys), cluster.machine, settings, cluster)
 
 
-def _signers(committee: Committee, keys: dict[str, bytes]) -> PublicKeys:
-    """Leaves out the power domains. A backup does not name them, and stays valid when the schedule of leaders is switched."""
+def signers_of(committee: Committee, keys: dict[str, bytes]) -> PublicKeys:
+    """Return a committee with its keys, but without the power domains. A backup does not name them, and stays valid when the
+    schedule of leaders is switched."""
     return PublicKeys(replace(committee, domains=()), keys)
 
 
@@ -137,7 +133,7 @@ def is_fingerprint(text: str) -> bool:
     return _FINGERPRINT.fullmatch(text) is not None
 
 
-def first_chunks(cluster: Cluster | Deployment, description: Description) -> Sequence[bytes]:
+def first_chunks(cluster: ClusterFolder, description: Description) -> Sequence[bytes]:
     """Return the snapshot of the state with which a cluster began; nothing if that was empty. Raises ClusterError."""
     if not description.first_root:
         return []

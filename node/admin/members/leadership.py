@@ -7,11 +7,11 @@ from typing import Final
 import trio
 
 from node.admin.errors import FAILED, ClusterError
+from node.admin.members.member_changes import Connection
+from node.admin.results import LeaderMoved
 from node.io.client.client import Client
 from node.io.client.types import BadCommand, ClientError
 from node.io.config.abilities import abilities_of
-from sim.local.member_changes import Connection
-from sim.local.results import LeaderMoved
 
 WAIT_SECONDS: Final = 15.0
 """The default time limit. After failed attempts, a leader waits for up to 10 s before it makes the next."""

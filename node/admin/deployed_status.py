@@ -11,14 +11,15 @@ from typing import Final, cast
 import trio
 
 from consensus.bft.committee import Committee, CommitteeError
+from node.admin import blocking, connection
+from node.admin.access import Access
 from node.admin.errors import NOT_RUNNING, ClusterError
+from node.admin.results import JsonResult, ModelUsage
+from node.admin.statuses import ask_statuses, lags, leader_among
 from node.io.client.client import Client
 from node.io.config.config import EPOCH
 from node.io.monitoring.alarms import raised_by
 from node.replica.status import StatusFields, is_rejoining, known_usage
-from sim.local import blocking, operate
-from sim.local.folder.access import Access
-from sim.local.results import JsonResult, ModelUsage
 
 ANSWER_SECONDS: Final = 3.0
 """How long a node on another machine may take to accept a connection and report its status."""
@@ -30,7 +31,7 @@ _POLL_SECONDS: Final = 0.2
 
 @dataclass(frozen=True, kw_only=True)
 class DeployedNode(JsonResult):
-    """A member. The fields that `sim.local.results.NodeStatus` also has mean the same there."""
+    """A member. The fields mean the same as in a local cluster's `NodeStatus`."""
 
     domain: str
     address: str
@@ -43,7 +44,7 @@ class DeployedNode(JsonResult):
 
 @dataclass(frozen=True, kw_only=True)
 class DeployedStatus(JsonResult):
-    """The result of `status`. The fields that `sim.local.results.ClusterStatus` also has mean the same there."""
+    """The result of `status`. The fields mean the same as in a local cluster's `ClusterStatus`."""
 
     cluster: str
     machine: str | None
@@ -66,13 +67,13 @@ def status(access: Access) -> DeployedStatus:
 
 
 async def _ask(access: Access) -> DeployedStatus:
-    async with operate.connected(access) as client:
-        answers = await operate.ask_statuses(client, lambda: client.members, ANSWER_SECONDS)
+    async with connection.connected(access) as client:
+        answers = await ask_statuses(client, lambda: client.members, ANSWER_SECONDS)
         found = _judge(access, client, answers)
         with trio.move_on_after(ELECTION_SECONDS):
             while not found.has_quorum:
                 await trio.sleep(_POLL_SECONDS)
-                answers |= await operate.ask_statuses(client, lambda: client.connected, ANSWER_SECONDS)
+                answers |= await ask_statuses(client, lambda: client.connected, ANSWER_SECONDS)
                 found = _judge(access, client, answers)
         return found
 
@@ -95,13 +96,13 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
     if access.address.lie is not None:
         # The leader changes with every round, and is a member that is down in some of them. So it says nothing about writes.
         quorum = _bft_quorum(access)
-        leader = operate.leader_among(statuses, access.protocol, in_turn=True, needed=quorum)
+        leader = leader_among(statuses, access.protocol, in_turn=True, needed=quorum)
         has_quorum = sum(_signs(one) for one in statuses.values()) >= quorum
     else:
-        leader = operate.leader_among(statuses, access.protocol)
+        leader = leader_among(statuses, access.protocol)
         has_quorum = leader is not None
     listed = [member.id for member in access.address.members]
-    lags = operate.lags(statuses)
+    lag = lags(statuses)
     nodes = {
         name: DeployedNode(
             domain=member.domain,
@@ -109,7 +110,7 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
             listed=name in listed,
             status=statuses.get(name),
             error=errors.get(name),
-            lag=lags.get(name),
+            lag=lag.get(name),
         )
         for name, member in members.items()
     }

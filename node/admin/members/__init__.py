@@ -1,0 +1,1 @@
+"""Changes the members and the leader of a running cluster. Start with `changes.py`."""

@@ -1,0 +1,115 @@
+"""What all changes of members have in common, in a local cluster and in a deployed one: the lock of the folder, the record of
+unfinished commands (`joining.py`), and the steps that need a client (`member_changes.py`). The functions raise ClusterError."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from consensus.raft.membership import LEAVING, OLD, VOTER, Member, read_texts
+from node.admin import blocking, connection
+from node.admin.access import Access
+from node.admin.errors import FAILED, ClusterError
+from node.admin.members import joining, member_changes
+from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
+from node.io import fork
+from node.io.client.file import CLIENT_FILE
+from node.io.config import file as config_file
+from node.io.config.plugins import is_plugin
+
+WAIT_SECONDS: Final = 60.0
+"""Default time that a change may take."""
+
+
+@contextlib.contextmanager
+def alone(folder: Path) -> Iterator[None]:
+    """Make sure that no other command changes the members at the same time. Raises ClusterError."""
+    if not folder.is_dir():
+        raise ClusterError(f"{folder}: there is no such folder")
+    with fork.private_descriptor(folder, os.O_RDONLY) as descriptor:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ClusterError(f"{folder}: another command is changing the members; wait until it has ended", FAILED) from None
+        yield
+
+
+def show(where: Access) -> dict[str, Any]:
+    """Return `leader`, `members` and `spare` (how many more nodes may fail before writes stop) of a running cluster, as its
+    leader reports them. Without a leader, `members` comes from the node with the longest log, and `leader` and `spare` are
+    None."""
+    if is_plugin(where.protocol):
+        raise ClusterError(
+            f"{where.folder}: this command is for the built-in protocols, and the protocol here is {where.protocol}; use `status`"
+        )
+    return blocking.run(member_changes.show, connection.connected(where))
+
+
+def change(
+    where: Access, wanted: Wanted, wait: float, progress: Progress, asked: trio.Event | None = None, goal: Wanted | None = None,
+) -> dict[str, Any]:  # fmt: skip
+    """Change the members, and return them (`member_changes.change`)."""
+    client = connection.connected(where)
+    return blocking.run(member_changes.change, client, witnesses(where.folder), wanted, wait, progress, asked, goal)
+
+
+def catch_up(where: Access, name: str, wait: float, progress: Progress) -> None:
+    """Wait until a node has applied the log (`member_changes.catch_up`)."""
+    blocking.run(member_changes.catch_up, connection.connected(where), name, wait, progress)
+
+
+def take_out(where: Access, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    """Take a node out of the members, and return the others. Its certificate stays valid. The caller must be `alone`."""
+    # Before the change, so that a later `add` never takes up a node that has been removed.
+    unfinished = joining.load(where.folder)
+    joining.end(where.folder, name)
+    try:
+        return change(where, lambda members: [member for member in members if member.name != name], wait, progress)
+    except ChangeRefused:
+        joining.save(where.folder, unfinished)
+        raise
+
+
+def promote(where: Access, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    """Let a learner vote, and return the members. The caller must be `alone`."""
+    result = change(where, lambda members: [one.at(VOTER) if one.name == name else one for one in members], wait, progress)
+    catch_up(where, name, wait, progress)
+    joining.save(where.folder, [one for one in joining.load(where.folder) if one.node != name or one.replaces])
+    return result
+
+
+def end_changes_of(folder: Path, removed: str) -> None:
+    """Forget the unfinished commands that were adding or replacing a node which is now removed."""
+    joining.save(folder, [one for one in joining.load(folder) if removed not in (one.node, one.replaces)])
+
+
+def witnesses(folder: Path) -> set[str]:
+    """Return the nodes that are witnesses according to their configurations, also those that are no longer members."""
+    found = (config_file.parse(path) for path in (folder / "nodes").glob("[!.]*/config.toml"))
+    return {config["node"] for config in found if config.get("witness")}
+
+
+def check_replaceable(where: Access, name: str) -> Member:
+    """Return the member `name`. Raises ClusterError if the cluster does not have it, or is already removing or replacing it."""
+    members = {member.name: member for member in read_texts(show(where)["members"]).members}
+    if name not in members:
+        raise ClusterError(f"{name} is no longer a member; `remove {name}` also revokes its certificate")
+    if members[name].stage in (OLD, LEAVING):
+        raise ClusterError(
+            f"{name} is being removed or replaced already; `members` shows how far that is. To give it up, `remove` the new node"
+        )
+    return members[name]
+
+
+def advice_to_copy(files: Sequence[str]) -> str:
+    """Return the advice to give the clients these files again, after the members have changed."""
+    return (
+        f"If programs have a copy of {' or '.join(files)}, copy it to them again. Running clients follow the change, but one that"
+        f" starts must reach a member that its {CLIENT_FILE} lists"
+    )

@@ -1,0 +1,188 @@
+"""Adds, replaces and removes the nodes of a running Raft cluster on several machines (`node.admin.deployment.files`)."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final, TypedDict
+
+import trio
+
+from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
+from node.admin import blocking, client_files, connection, renewing
+from node.admin.access import of_deployed
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
+from node.admin.errors import ClusterError
+from node.admin.folder import node_names
+from node.admin.members import changes, joining, member_changes
+from node.admin.members.joining import Joining
+from node.admin.members.member_changes import ChangeRefused, Connection, Progress
+from node.io.config import voters
+from node.io.config.abilities import abilities_of
+from node.io.config.addresses import contact
+from node.io.config.config import Member as Node
+
+INVITE_SECONDS: Final = 10.0
+"""How long `invite` tries to find a leader that accepts the change."""
+
+
+class Invitation(TypedDict):
+    """The result of `invite`."""
+
+    node: str
+    folder: str
+    """The new node's files."""
+    copy: str
+    """The command that copies them to the other machine."""
+    replaces_witness: bool
+    joined: bool
+    """Whether the node votes already, because it was started after an interrupted call. It must not be copied again then."""
+    warnings: list[str]
+    """About the voters that the cluster has after the change."""
+
+
+def invite(
+    folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1,
+    announce: Callable[[Invitation], None] = lambda _: None,
+) -> Invitation:  # fmt: skip
+    """Prepare a new node that will run on another machine: write its files here, and begin to add it to the members. The change
+    goes on by itself once the node runs. `host`: ADDRESS=DOMAIN. `replaced`: the member whose place and votes the node takes.
+    `announce` tells the operator the result. Until it has returned, the same call again finishes this one.
+
+    Raises ClusterError. Nothing has changed then, unless the message says that the change may have begun."""
+    if deployment.load(folder) is None:
+        raise ClusterError(f"{folder}: --host is only for clusters that `deploy` has made; without it, the new node runs here")
+    with changes.alone(folder):
+        deployed = _load_changeable(folder, replaced)  # another command may have changed it before we had the lock
+        [place] = deployment.read_hosts([host], deployed.members[0].address.port)
+        request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "", learner=learner, votes=votes)
+        joining.save(folder, [one for one in joining.load(folder) if deployed.node_folder(one.node).exists()])
+        if (begun := joining.repeated(folder, request)) is None:
+            joined = False
+            node, members = _invite_new(deployed, host, request)
+        else:
+            # Nothing is undone after an error here, because the change may have begun earlier.
+            joined = begun.node in read_texts(changes.show(of_deployed(folder))["members"]).voters
+            connecting = connection.connected(of_deployed(folder))
+            node = deployment.list_node(deployed, begun.node, systemd.Systemd())
+            members = blocking.run(_ask_to_admit, connecting, folder, begun, node, trio.Event())
+        result: Invitation = {
+            "node": node.id,
+            "folder": str(deployed.node_folder(node.id)),
+            "copy": systemd.copy_command(node),
+            "replaces_witness": replaced in changes.witnesses(folder),
+            "joined": joined,
+            "warnings": warnings(deployment.load(folder) or deployed, [str(member) for member in members]),
+        }
+        announce(result)
+        joining.end(folder, node.id)
+    return result
+
+
+def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
+    with changes.alone(folder):
+        deployed = _load_changeable(folder, name)
+        result = changes.take_out(of_deployed(folder), name, wait, progress)
+        renewing.revoke(renewing.Certified.of_deployed(deployed), f"node/{name}")
+        deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
+        changes.end_changes_of(folder, name)
+    progress(f"{name} is removed, and its certificate is revoked. Install the other nodes again, so that they refuse it")
+    progress(hand_out_again(deployed))
+    return result | {"removed": name}
+
+
+def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    """Let a learner vote. Returns the members. Raises ClusterError."""
+    with changes.alone(folder):
+        _load_changeable(folder, name)
+        return changes.promote(of_deployed(folder), name, wait, progress)
+
+
+def warnings(deployed: deployment.Deployment, members: Sequence[str]) -> list[str]:
+    """Return the warnings about the cluster with these members, for example about a domain that has a majority of the votes.
+    `members`: as in the result of a change."""
+    domains = {member.id: member.domain for member in deployed.members}
+    commit_domains = deployed.settings.get("storage", {}).get("commit_domains", 1)
+    return voters.raft_warnings(read_texts(members).members, domains, commit_domains)
+
+
+def hand_out_again(deployed: deployment.Deployment) -> str:
+    """Return the advice to give the clients their folders again, after the members have changed."""
+    clients = [path.parent.name for path in client_files.of_cluster(deployed)]
+    return changes.advice_to_copy([f"clients/{client}" for client in clients if client != deployment.OPERATOR])
+
+
+def _invite_new(deployed: deployment.Deployment, host: str, request: Joining) -> tuple[Node, Sequence[Member]]:
+    """Write the files of a new node, and begin to add it. Returns the node, and the members after the change."""
+    folder, replaced = deployed.folder, request.replaces or None
+    if replaced is not None:
+        old = changes.check_replaceable(of_deployed(folder), replaced)
+        joining.end(folder, replaced)  # an interrupted `add` of that node must not bring it back
+        request = dataclasses.replace(request, learner=old.stage == LEARNER, votes=old.votes)
+    former = _no_members(deployed, host, replaced)
+    connecting = connection.connected(of_deployed(folder))
+    request = dataclasses.replace(request, node=deployed.unused_name())
+    joining.begin(folder, request)
+    try:
+        node = deployment.add_node(deployed, host, systemd.Systemd(), replaced, former)
+    except BaseException:
+        joining.end(folder, request.node)
+        raise
+    asked = trio.Event()
+    try:
+        # An earlier node on this host that never became a member has lost its place.
+        joining.save(folder, [one for one in joining.load(folder) if one.address != request.address or one == request])
+        return node, blocking.run(_ask_to_admit, connecting, folder, request, node, asked)
+    except BaseException as error:
+        if not asked.is_set() or isinstance(error, ChangeRefused):
+            deployment.undo_add(deployed, node.id, systemd.Systemd())
+            joining.end(folder, node.id)
+        raise
+
+
+async def _ask_to_admit(
+    connecting: Connection, folder: Path, request: Joining, node: Node, asked: trio.Event
+) -> Sequence[Member]:
+    """Begin to add `node` to a deployed cluster. For `asked` and the result, see `member_changes.begin`."""
+    new = Member(node.id, LEARNER if request.learner else VOTER, contact(node), request.votes)
+
+    def wanted(members: Sequence[Member]) -> list[Member]:
+        return [*(one for one in members if one.name not in (request.replaces, new.name)), new]
+
+    async with connecting as client:
+        return await member_changes.begin(client, wanted, changes.witnesses(folder), INVITE_SECONDS, asked)
+
+
+def _no_members(deployed: deployment.Deployment, host: str, replaced: str | None) -> list[str]:
+    """Return the nodes that the files list on `host`, but that the leader does not know. An `invite` that was killed leaves
+    such a node. Its name is not used again, because the files do not tell whether it has ever voted."""
+    [new] = deployment.read_hosts([host], deployed.members[0].address.port)
+    listed = [one.id for one in deployed.members if one.address == new.address and one.id != replaced]
+    if not listed:
+        return []
+    try:
+        shown = changes.show(of_deployed(deployed.folder))
+    except ClusterError:
+        return []
+    if shown["leader"] is None:
+        return []
+    return [name for name in listed if name not in read_texts(shown["members"]).names]
+
+
+def _load_changeable(folder: Path, name: str | None) -> deployment.Deployment:
+    """Read the operator's folder. Raises ClusterError if the members cannot be changed, or if there is no node `name`."""
+    deployed = deployment.load(folder)
+    if deployed is None:
+        raise ClusterError(f"{folder}: not a folder that `deploy` has made")
+    if not abilities_of(deployed.protocol).changes_members:
+        raise ClusterError(
+            f"{folder}: the members of a BFT cluster cannot change. After a lost disk, a member rejoins: see README.txt"
+        )
+    if (folder / kubernetes.SECRETS).exists():
+        raise ClusterError(f"{folder}: the members of a cluster in Kubernetes cannot change yet")
+    if name is not None and name not in (names := node_names(folder)):
+        raise ClusterError(f"there is no node {name!r}; there are: {', '.join(names)}")
+    return deployed

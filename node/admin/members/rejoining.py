@@ -1,0 +1,96 @@
+"""`replace` for a BFT cluster. Its committee is fixed, so a member whose disk is lost, damaged or restored from a copy keeps its
+name and key. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.rejoining`)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from typing import Any, Final, TypedDict
+
+import trio
+
+from node.admin import blocking, connection
+from node.admin.deployment import files as deployment
+from node.admin.deployment import kubernetes, systemd
+from node.admin.errors import FAILED, ClusterError
+from node.io.client import file as client_file
+from node.io.client.client import Client
+from node.io.client.types import NodeUnavailable
+from node.replica.status import StatusFields, is_rejoining
+
+ANSWER_SECONDS: Final = 3.0
+"""A member that does not report its status within this time counts as down."""
+
+
+class Instructions(TypedDict):
+    """What an operator must do to let a member on another machine rejoin."""
+
+    node: str
+    where: str
+    commands: list[str]
+
+
+def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
+    """Return what lets a member of a deployed cluster rejoin. Changes nothing. Raises ClusterError if the folder has no such
+    member, or if the others could not let it rejoin."""
+    own = {member.id: member for member in deployed.own_members}
+    if name not in own:
+        raise ClusterError(f"{deployed.folder} has the keys of {', '.join(own)}, not of {name!r}")
+
+    async def ask_others() -> dict[str, StatusFields | None]:
+        async with connection.connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR))) as client:
+            return await ask_members(client, [member.id for member in deployed.members if member.id != name])
+
+    require_quorum(name, blocking.run(ask_others), deployed.quorum)
+    if (deployed.folder / kubernetes.SECRETS).exists():
+        pod = kubernetes.pods_of(deployed.folder, [name])[name]
+        where = f"in the cluster's namespace, once the ConfigMap {kubernetes.NAME}-first-start is gone (this deletes the volume)"
+        commands = [f"kubectl delete pvc data-{pod} --wait=false", f"kubectl delete pod {pod}"]
+    else:
+        where = f"as root on {own[name].address.host}"
+        commands = ["systemctl stop ridethrough", systemd.DECLARE_LOST, "systemctl start ridethrough"]
+    return {"node": name, "where": where, "commands": commands}
+
+
+def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum: int) -> None:
+    """Refuse to let `name` give up its files unless a quorum of the `others` signs. Without one it could not rejoin, and its
+    files may be what the cluster needs to go on. `others`: member -> its status, None if it is down. Raises ClusterError."""
+    problems = [f"{other} {problem}" for other, status in others.items() if (problem := _why_not_signing(status))]
+    signing = len(others) - len(problems)
+    if signing < quorum:
+        raise ClusterError(
+            f"{name} is unchanged: it needs {quorum} other members to rejoin, but {signing} can sign ({', '.join(problems)})."
+            f" Bring them back first. If {name} has an older copy of its disk, do not start it meanwhile. If they are lost for"
+            " good, only `recover` helps",
+            FAILED,
+        )
+
+
+def _why_not_signing(status: StatusFields | None) -> str:
+    if status is None:
+        return "does not answer"
+    if is_rejoining(status):
+        return "is rejoining"
+    if status["storage_stalled"]:
+        return "has a disk that hangs"
+    return ""
+
+
+async def ask_members(client: Client, names: list[str]) -> dict[str, StatusFields | None]:
+    """Return the status of each of these members, or None if it does not answer."""
+    statuses: dict[str, StatusFields | None] = dict.fromkeys(names)
+
+    async def ask(name: str) -> None:
+        with contextlib.suppress(NodeUnavailable):
+            statuses[name] = await client.status(name, timeout_s=ANSWER_SECONDS)
+
+    async with trio.open_nursery() as nursery:
+        for name in names:
+            nursery.start_soon(ask, name)
+    return statuses
+
+
+def rejoined(own: StatusFields, members: Mapping[str, StatusFields | None], quorum: int) -> dict[str, Any]:
+    """Return the result of a replacement. `own`: the status of the member that has rejoined. `members`: those of all."""
+    spare = sum(not _why_not_signing(one) for one in members.values()) - quorum
+    return {"node": own["node"], "removed": "", "leader": own["facts"]["leader"], "members": list(members), "spare": spare}

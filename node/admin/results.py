@@ -1,0 +1,62 @@
+"""The results that operations have with every kind of cluster. Their fields are the keys that the commands print with --json."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL
+from node.replica.status import StatusFields, UsageFields, known_usage
+
+
+class JsonResult:
+    """Base of all results."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the result as plain data."""
+        return {name: _plain(value) for name, value in vars(self).items()}
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, JsonResult):
+        return value.as_json()
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return dataclasses.asdict(value)
+    if isinstance(value, dict):
+        return {key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_plain(item) for item in value]
+    return str(value) if isinstance(value, Path) else value
+
+
+@dataclass(frozen=True)
+class LeaderMoved(JsonResult):
+    """The leader that an operator has chosen."""
+
+    leader: str
+    term: int
+    """The choice holds until this term ends."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class ModelUsage(JsonResult):
+    """How much of its limits the ranking model uses."""
+
+    node: str
+    """The node that has reported this."""
+    usage: dict[str, UsageFields]
+    """`users`, `items` and `bytes` -> how many there are, and their limit."""
+    near_limits: list[str]
+    """The names of the limits that raise an alarm, such as `max_users`."""
+
+    @classmethod
+    def newest(cls, statuses: Mapping[str, StatusFields | None]) -> Self | None:
+        """Return the report of the node that has applied the most entries. None if no node with a sound state reports one."""
+        reporting = {name: one for name, one in statuses.items() if one and known_usage(one) and not one["quarantined"]}
+        if not reporting:
+            return None
+        node = max(reporting, key=lambda name: reporting[name]["applied_index"])
+        return cls(node=node, usage=known_usage(reporting[node]), near_limits=BY_NAME[NEARLY_FULL].limits(reporting[node]))
