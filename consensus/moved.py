@@ -487,7 +487,6 @@ MOVED: Final = {
     "sim.local.blocking": "node.admin.blocking",
     "sim.local.deployed_status": "node.admin.deployed_status",
     "sim.local.disaster:BACKUP_FILE": "node.admin.backup.surveying:BACKUP_FILE",
-    "sim.local.disaster:Survey": "node.admin.backup.surveying:Survey",
     "sim.local.disaster:lost_tolerance": "node.admin.backup.recovery:lost_tolerance",
     "sim.local.disaster:new_settings": "node.admin.backup.recovery:new_settings",
     "sim.local.disaster:recover_deployment": "node.admin.backup.recovery:recover_deployment",
@@ -500,7 +499,6 @@ MOVED: Final = {
     "sim.local.folder.renewing:end_of_client": "node.admin.renewing:end_of_client",
     "sim.local.members:invite": "node.admin.members.deployed:invite",
     "sim.local.rejoining:instructions": "node.admin.members.rejoining:instructions",
-    "sim.local.rejoining:require_quorum": "node.admin.members.rejoining:require_quorum",
     "sim.drill.delays": "sim.check.run.decision",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If

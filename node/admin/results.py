@@ -5,10 +5,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass
+from enum import Enum
+from functools import cache
 from pathlib import Path
-from typing import Any, Self
+from types import UnionType
+from typing import Any, Self, get_args, get_origin, get_type_hints
 
-from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL
 from node.replica.status import StatusFields, UsageFields, known_usage
 
 
@@ -18,6 +20,28 @@ class JsonResult:
     def as_json(self) -> dict[str, Any]:
         """Return the result as plain data."""
         return {name: _plain(value) for name, value in vars(self).items()}
+
+
+def from_json(kind: Any, value: Any) -> Any:
+    """Return the plain data `value` as the type `kind`: a result, or a list or dict of results. The data may come from a process
+    of another release, so unknown keys are ignored, and missing ones get their defaults."""
+    origin, parts = get_origin(kind), get_args(kind)
+    if value is None:
+        return None
+    if origin is UnionType:  # always with None
+        return from_json(parts[0], value)
+    if origin is dict:
+        return {key: from_json(parts[1], item) for key, item in value.items()}
+    if origin is list:
+        return [from_json(parts[0], item) for item in value]
+    if origin is tuple:
+        return tuple(value)
+    if isinstance(kind, type) and dataclasses.is_dataclass(kind):
+        return kind(**{name: from_json(hint, value[name]) for name, hint in _hints(kind).items() if name in value})
+    return kind(value) if isinstance(kind, type) and issubclass(kind, Enum | Path) else value
+
+
+_hints = cache(get_type_hints)
 
 
 def _plain(value: object) -> object:
@@ -55,6 +79,8 @@ class ModelUsage(JsonResult):
     @classmethod
     def newest(cls, statuses: Mapping[str, StatusFields | None]) -> Self | None:
         """Return the report of the node that has applied the most entries. None if no node with a sound state reports one."""
+        from node.io.monitoring.alarms import BY_NAME, NEARLY_FULL  # here, or every supervisor would load Prometheus' library
+
         reporting = {name: one for name, one in statuses.items() if one and known_usage(one) and not one["quarantined"]}
         if not reporting:
             return None

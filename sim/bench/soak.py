@@ -24,7 +24,6 @@ from sim.bench.systems.cluster import drive
 from sim.bench.systems.system import START_S, BenchError, data_folder, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
-from sim.local.process import ended
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
@@ -213,15 +212,15 @@ async def _sample(
         await trio.sleep(SAMPLE_S)
         del recorder.latencies[:]  # nobody reads them, and in a long test they would fill the memory
         at_s = trio.current_time() - began
-        nodes = (await supervisor.aask(Supervisor.status))["nodes"]
+        nodes = (await supervisor.aask(Supervisor.status)).nodes
         for node, state in nodes.items():
             # The next power cut would hide an exit, because the node then starts again.
-            if state["phase"] == "exited" and state["last_exit"] is not None:
-                raise BenchError(f"after {at_s:.0f} s, node {node} {ended(state['last_exit'])}")
+            if state.phase == "exited" and state.last_exit is not None:
+                raise BenchError(f"after {at_s:.0f} s, node {node} {state.last_exit.describe()}")
         if at_s < due_s:
             continue
         due_s = at_s + soak.seconds / MAX_SAMPLES - SAMPLE_S / 2
-        for node, pid in [(CLIENT, os.getpid()), *((node, state["pid"]) for node, state in nodes.items())]:
+        for node, pid in [(CLIENT, os.getpid()), *((node, state.pid) for node, state in nodes.items())]:
             if pid is not None and (used := _used(pid, folders.get(node))) is not None:
                 soak.samples.append(Sample(round(at_s, 1), node, *used))
         if at_s >= 60 * (minutes + 1):

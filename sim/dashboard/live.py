@@ -183,20 +183,16 @@ class LiveCluster:
             self._tell("the cluster's supervisor does not answer")
             return True
         board = self._board
-        board.dark = {name for name, domain in status["domains"].items() if domain["power"] == "dark"}
-        board.silenced = {name for name, domain in status["domains"].items() if domain["silenced"]}
-        before, board.phases = board.phases, {name: node["phase"] for name, node in status["nodes"].items()}
+        board.dark = {name for name, domain in status.domains.items() if domain.power == "dark"}
+        board.silenced = {name for name, domain in status.domains.items() if domain.silenced}
+        before, board.phases = board.phases, {name: node.phase for name, node in status.nodes.items()}
         if before and before.keys() != board.phases.keys():
             return False  # nodes were added or removed; `run` reads the folder again
-        board.faults = {
-            label: [(sender, receiver) for sender, receiver in fault["pairs"]]
-            for label, fault in status["faults"].items()
-            if fault["kind"] == "partition"
-        }
+        board.faults = {label: fault.pairs for label, fault in status.faults.items() if fault.kind == "partition"}
         for event in self._events.read():
             # The file also contains events of earlier runs. If the machine has restarted since then, its clock began again at 0,
             # so their times may even be later than now.
-            if status["started_at"] <= event.get("at_us", 0) <= status["now"] + 1_000_000:
+            if status.started_at <= event.get("at_us", 0) <= status.now + 1_000_000:
                 board.event(event)
         self._tell()
         return True

@@ -98,57 +98,57 @@ class DrillCluster:
 
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
         cut = await self.control.aask(Supervisor.cut, domain, trap=trap, seed=seed)
-        losses = cut["losses"].values()
-        dropped, torn = sum(loss["dropped_bytes"] for loss in losses), sum(bool(loss["torn_bytes"]) for loss in losses)
-        return CutEffects(cut["cut_at"], bool(cut["held"]), dropped, torn)
+        losses = cut.losses.values()
+        dropped, torn = sum(loss.dropped_bytes for loss in losses), sum(bool(loss.torn_bytes) for loss in losses)
+        return CutEffects(cut.cut_at, bool(cut.held), dropped, torn)
 
     async def restore(self, domain: str) -> int:
-        return (await self.control.aask(Supervisor.restore, domain))["restored_at"]
+        return (await self.control.aask(Supervisor.restore, domain)).restored_at
 
     async def battery(self, domain: str, on: bool) -> None:
         await self.control.aask(Supervisor.battery, domain, on=on)
 
     async def silence(self, domain: str) -> int:
-        return (await self.control.aask(Supervisor.silence, domain))["silenced_at"]
+        return (await self.control.aask(Supervisor.silence, domain)).silenced_at
 
     async def unsilence(self, domain: str) -> int:
-        return (await self.control.aask(Supervisor.unsilence, domain))["unsilenced_at"]
+        return (await self.control.aask(Supervisor.unsilence, domain)).unsilenced_at
 
     async def kill(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.kill, node))["killed_at"]
+        return (await self.control.aask(Supervisor.kill, node)).killed_at
 
     async def start(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.start, node))["started_at"]
+        return (await self.control.aask(Supervisor.start, node)).started_at
 
     async def upgrade(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.upgrade, node))["started_at"]
+        return (await self.control.aask(Supervisor.upgrade, node)).started_at
 
     async def pause(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.pause, node))["paused_at"]
+        return (await self.control.aask(Supervisor.pause, node)).paused_at
 
     async def resume(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.resume, node))["resumed_at"]
+        return (await self.control.aask(Supervisor.resume, node)).resumed_at
 
     async def throttle(self, node: str, share: float) -> int:
-        return (await self.control.aask(Supervisor.throttle, node, share))["at"]
+        return (await self.control.aask(Supervisor.throttle, node, share)).at
 
     async def unthrottle(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unthrottle, node))["at"]
+        return (await self.control.aask(Supervisor.unthrottle, node)).at
 
     async def throttled_us(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.throttled, node))["taken_us"]
+        return (await self.control.aask(Supervisor.throttled, node)).taken_us
 
     async def slow(self, node: str, delay_us: int) -> int:
-        return (await self.control.aask(Supervisor.slow, node, delay_us))["at"]
+        return (await self.control.aask(Supervisor.slow, node, delay_us)).at
 
     async def unslow(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unslow, node))["at"]
+        return (await self.control.aask(Supervisor.unslow, node)).at
 
     async def hang(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.hang, node))["hung_at"]
+        return (await self.control.aask(Supervisor.hang, node)).hung_at
 
     async def unhang(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unhang, node))["released_at"]
+        return (await self.control.aask(Supervisor.unhang, node)).released_at
 
     async def damage(self, node: str, seed: int) -> None:
         await self.control.aask(Supervisor.damage, node, seed=seed)
@@ -160,31 +160,31 @@ class DrillCluster:
         await self.control.aask(Supervisor.declare_lost, node)
 
     async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        return (await self.control.aask(LinkFaults.partition, label, pairs))["laid_at"]
+        return (await self.control.aask(LinkFaults.partition, label, pairs)).laid_at
 
     async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed, rise_us))["laid_at"]
+        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed, rise_us)).laid_at
 
     async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s))["laid_at"]
+        return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s)).laid_at
 
     async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
-        return (await self.control.aask(LinkFaults.loss, label, pairs, share, seed=seed))["laid_at"]
+        return (await self.control.aask(LinkFaults.loss, label, pairs, share, seed=seed)).laid_at
 
     async def heal(self, label: str) -> int:
-        return (await self.control.aask(LinkFaults.heal, label))["healed_at"]
+        return (await self.control.aask(LinkFaults.heal, label)).healed_at
 
     async def effects(self, label: str) -> LinkEffects:
-        return LinkEffects(**(await self.control.aask(LinkFaults.faults, labels=[label]))[label])
+        return LinkEffects(**vars((await self.control.aask(LinkFaults.faults, labels=[label]))[label]))
 
     def memory(self) -> Mapping[str, MemoryUse]:
         """A node's budget for clients is the default limit for connections plus `TURN_BYTES`."""
         limits = config.Limits()
         budget = limits.connection_bytes + TURN_BYTES
         found = {}
-        for node, state in self.control.ask(Supervisor.status)["nodes"].items():
+        for node, state in self.control.ask(Supervisor.status).nodes.items():
             with contextlib.suppress(OSError, IndexError):  # the process may end meanwhile; its status then has no memory
-                text = Path(f"/proc/{state['pid']}/status").read_text(encoding="utf-8")
+                text = Path(f"/proc/{state.pid}/status").read_text(encoding="utf-8")
                 now, most = (int(text.partition(name)[2].split()[0]) << 10 for name in ("VmRSS:", "VmHWM:"))
                 found[node] = MemoryUse(now, most, budget)
         return found
@@ -266,7 +266,7 @@ def attached(cluster_folder: Path, folder: Path) -> Iterator[DrillCluster]:
         raise ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
     cluster = DrillCluster(found, now_us(), folder, attached=True)
     status = cluster.control.ask(Supervisor.status)
-    dark = [name for name, domain in status["domains"].items() if domain["power"] == "dark" or domain["silenced"]]
+    dark = [name for name, domain in status.domains.items() if domain.power == "dark" or domain.silenced]
     if dark:
         raise ClusterError(
             f"{cluster_folder}: {', '.join(dark)}: no power or no network; `restore` or `unsilence` them before a drill"

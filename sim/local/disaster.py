@@ -13,6 +13,7 @@ from node.admin.backup.source import Source, load_deployed, with_stated_hash
 from node.admin.backup.surveying import Survey
 from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
+from node.admin.folder import require_empty
 from node.admin.progress import Watch
 from node.io.config.abilities import abilities_of
 from node.state.state import GENESIS
@@ -23,6 +24,7 @@ from sim.local.supervisor.control import Control
 
 def backup(folder: Path, target: Path, progress: Watch = lambda percent, problem: None) -> dict[str, Any]:
     """Write the state of a cluster to `target`, a new or empty folder (`saving.backup`). Raises ClusterError."""
+    require_empty(target)  # before the cluster is read
     return saving.backup(load(folder), target, progress)
 
 

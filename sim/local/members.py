@@ -146,7 +146,7 @@ def _join(folder: Path, request: Joining, wait: float, progress: Progress) -> di
     asked = trio.Event()
     joined = False
     try:
-        ended = control.ask(Supervisor.reload, wait=wait)["ended"]
+        ended = control.ask(Supervisor.reload, wait=wait).ended
         if name in ended:
             raise ChangeRefused(f"the members are unchanged: {name} {ended[name]}", FAILED)
         address = contact(next(member for member in cluster.members() if member.id == name))
@@ -183,10 +183,8 @@ def _add_to_folder(cluster: Cluster, request: Joining) -> tuple[Cluster, Joining
     """Write the files of a new node. Returns the changed cluster, and the request with the node's name and domain."""
     domain = request.domain
     if not domain:
-        states = Control(cluster.folder).ask(Supervisor.status)["domains"]
-        usable = [
-            one for one in cluster.domains if one in states and states[one]["power"] == "lit" and not states[one]["silenced"]
-        ]
+        states = Control(cluster.folder).ask(Supervisor.status).domains
+        usable = [one for one in cluster.domains if one in states and states[one].power == "lit" and not states[one].silenced]
         domain = min(usable or cluster.domains, key=lambda one: len(cluster.of_domain(one)))
     request = dataclasses.replace(request, node=cluster.unused_name(place.id for place in cluster.nodes), domain=domain)
     joining.begin(cluster.folder, request)
@@ -202,7 +200,7 @@ def _runs_although_removed(folder: Path, name: str) -> bool:
     cluster = _load(folder)
     if any(place.id == name for place in cluster.nodes):
         return False
-    return name in Control(cluster.folder).ask(Supervisor.status)["nodes"]
+    return name in Control(cluster.folder).ask(Supervisor.status).nodes
 
 
 def _forget(folder: Path, name: str, progress: Progress) -> dict[str, Any]:

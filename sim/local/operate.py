@@ -18,6 +18,7 @@ from node import ranking
 from node.admin import blocking, connection, proofs
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.results import ModelUsage
 from node.admin.statuses import ask_statuses, lags, leader_among
 from node.formats import NewerFormat
 from node.io.client.client import Client
@@ -25,19 +26,19 @@ from node.io.client.file import ClusterAddress
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import plugins
 from node.io.disk.frozen_disk import FrozenDisk
+from node.io.monitoring.alarms import raised_by
 from node.protocol import Consistency
 from node.ranking import queries
 from node.replica.finality import ProofResult
 from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.local import access, process
+from sim.local import access
 from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
 from sim.local.network.links import OUTSIDE
-from sim.local.results import NodeReport, StatusReport
+from sim.local.results import ClusterStatus, NodeStatus, ReplicaStatus
 from sim.local.supervisor import control
-from sim.local.supervisor.answers import ClusterState
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 
@@ -151,9 +152,9 @@ async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str
     async with connected(cluster) as client:
         with trio.move_on_after(seconds):
             while True:
-                nodes = (await supervisor.aask(Supervisor.status))["nodes"]
-                exits = {name: node["last_exit"] for name, node in nodes.items() if node["phase"] == "exited"}
-                gone = {name: process.ended(last) for name, last in exits.items() if last is not None}
+                nodes = (await supervisor.aask(Supervisor.status)).nodes
+                exits = {name: node.last_exit for name, node in nodes.items() if node.phase == "exited"}
+                gone = {name: last.describe() for name, last in exits.items() if last is not None}
                 if not _may_elect(cluster, gone):
                     raise ClusterError("; ".join(_describe_gone(gone)), FAILED)
                 try:
@@ -184,67 +185,70 @@ async def _await_first_command(client: Client) -> None:
             await trio.sleep(0.02)
 
 
-def status(folder: Path, links: bool = False) -> StatusReport:
-    """Return the status of the supervisor, and for each node its own status.
-
-    A node's `status` is what it answered. If it did not answer, `status` is None and `error` says why; if it is not running, both
-    are None. `lag` is the number of entries between the highest known commit index and the node's applied index. For a Byzantine
-    node, `lies` says how it misbehaves, and `lies_told` counts its dishonest messages by kind. With `links`, the result also
-    contains statistics of the network links, such as the number of dropped bytes. `leader`: see `leader_in`.
-    """
+def status(folder: Path, links: bool = False) -> ClusterStatus:
+    """Return what the supervisor knows, and what each running node answers. `links`: with the counts of the network links."""
     cluster = layout.load(folder)
     state = Control(cluster.folder).ask(Supervisor.status, links=links)
     # The supervisor may still be stopping a node that was removed from the cluster, and from its folder.
     members = {place.id for place in cluster.nodes}
-    processes = {name: node for name, node in state["nodes"].items() if name in members}
-    running = [name for name, node in processes.items() if node["pid"] is not None]
+    processes = {name: node for name, node in state.nodes.items() if name in members}
+    running = [name for name, node in processes.items() if node.pid is not None]
 
     async def ask() -> dict[str, StatusFields | str]:
         async with connected(_around_faults(cluster, state)) as client:
             return await ask_statuses(client, lambda: running, STATUS_SECONDS)
 
     answers = blocking.run(ask)
-    lag = lags({name: answer for name, answer in answers.items() if isinstance(answer, dict)})
-    nodes: dict[str, NodeReport] = {}
+    nodes: dict[str, NodeStatus] = {}
     for name, node in processes.items():
         answer, strategy = answers.get(name), cluster.node(name).lies
-        nodes[name] = {
-            **node,
-            "http": cluster.http_url(name),
-            "status": answer if isinstance(answer, dict) else None,
-            "error": answer if isinstance(answer, str) else None,
-            "lies": strategy or None,
-            "lies_told": read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None,
-            "lag": lag.get(name),
-        }
-    common: ClusterState = state
-    result: StatusReport = {**common, "nodes": nodes, "folder": str(cluster.folder), "leader": None}
-    result["leader"] = leader_in(result, cluster.protocol, cluster.stop, in_turn=cluster.has_committee)
-    return result
+        nodes[name] = replace(
+            node,
+            http=cluster.http_url(name),
+            status=ReplicaStatus.read(answer) if isinstance(answer, dict) else None,
+            error=answer if isinstance(answer, str) else None,
+            lies=strategy or None,
+            lies_told=read_lies(cluster.node_folder(name) / LIES_FILE) if strategy else None,
+        )
+    state = replace(state, nodes=nodes, folder=cluster.folder)
+    return with_conclusions(state, cluster.protocol, cluster.stop, in_turn=cluster.has_committee)
 
 
-def _around_faults(cluster: Cluster, state: ClusterState) -> Cluster:
+def with_conclusions(status: ClusterStatus, protocol: str, stop: int, *, in_turn: bool) -> ClusterStatus:
+    """Add what follows from the nodes' answers: their lags, the leader (`leader_in`), the alarms and the model's usage."""
+    answers = {name: node.reported for name, node in status.nodes.items()}
+    lag = lags({name: answer for name, answer in answers.items() if answer is not None})
+    return replace(
+        status,
+        nodes={name: replace(node, lag=lag.get(name)) for name, node in status.nodes.items()},
+        leader=leader_in(status, protocol, stop, in_turn=in_turn),
+        alarms=raised_by(answers),
+        model=ModelUsage.newest(answers),
+    )
+
+
+def _around_faults(cluster: Cluster, state: ClusterStatus) -> Cluster:
     """Return the cluster with direct addresses for the nodes whose links to clients have a fault. Whoever has caused the fault
     wants to see what those nodes do meanwhile. A silenced domain stays out of reach."""
-    disturbed = {end for fault in state["faults"].values() for pair in fault["pairs"] if OUTSIDE in pair for end in pair}
-    silenced = {node for domain in state["domains"].values() if domain["silenced"] for node in domain["nodes"]}
+    disturbed = {end for fault in state.faults.values() for pair in fault.pairs if OUTSIDE in pair for end in pair}
+    silenced = {node for domain in state.domains.values() if domain.silenced for node in domain.nodes}
     direct = disturbed - silenced
     places = (replace(place, client_port=place.listen) if place.id in direct else place for place in cluster.nodes)
     return replace(cluster, nodes=tuple(places))
 
 
-def leader_in(status: StatusReport, protocol: str, stop: int = 0, *, in_turn: bool = False) -> str | None:
+def leader_in(status: ClusterStatus, protocol: str, stop: int = 0, *, in_turn: bool = False) -> str | None:
     """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
     nodes."""
-    nodes = status["nodes"]
-    partitions = [fault for fault in status["faults"].values() if fault["kind"] == "partition"]
+    nodes = status.nodes
+    partitions = [fault for fault in status.faults.values() if fault.kind == "partition"]
     return leader_among(
-        {name: node["status"] for name, node in nodes.items() if node["status"] is not None},
+        {name: node.reported for name, node in nodes.items() if node.reported is not None},
         protocol,
         in_turn=in_turn,
         needed=len(nodes) - stop,
-        blocked={frozenset(pair) for fault in partitions for pair in fault["pairs"]},
-        byzantine=[name for name, node in nodes.items() if node["lies"]],
+        blocked={frozenset(pair) for fault in partitions for pair in fault.pairs},
+        byzantine=[name for name, node in nodes.items() if node.lies],
     )
 
 

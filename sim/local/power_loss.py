@@ -12,7 +12,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 from random import Random
-from typing import BinaryIO, Final, Protocol, TypedDict
+from typing import BinaryIO, Final, Protocol
 
 from node.io.disk.durability_marks import (
     MARKS,
@@ -54,31 +54,6 @@ __all__ = [
 ]
 
 
-class LossCounts(TypedDict):
-    """A `PowerLoss` as plain data."""
-
-    unsynced_bytes: int
-    dropped_bytes: int
-    torn_bytes: int
-    garbage_bytes: int
-    mixed_bytes: int
-    entries_undone: int
-    in_trap: bool
-
-
-def counts_of(loss: PowerLoss) -> LossCounts:
-    """Return a loss as plain data."""
-    return LossCounts(
-        unsynced_bytes=loss.unsynced_bytes,
-        dropped_bytes=loss.dropped_bytes,
-        torn_bytes=loss.torn_bytes,
-        garbage_bytes=loss.garbage_bytes,
-        mixed_bytes=loss.mixed_bytes,
-        entries_undone=loss.entries_undone,
-        in_trap=loss.in_trap,
-    )
-
-
 class Disks(Protocol):
     """The effects of a power cut on the nodes' disks. `marks_folder` is the folder in which a node records which of its data is
     durable."""
@@ -95,7 +70,7 @@ class Disks(Protocol):
     def is_held(self, marks_folder: Path) -> bool:
         """Return whether the node is waiting between a write and its fsync, or was when it died."""
 
-    def cut_power(self, data: Path, marks_folder: Path, rng: Random, sure: bool) -> LossCounts:
+    def cut_power(self, data: Path, marks_folder: Path, rng: Random, sure: bool) -> PowerLoss:
         """Drop or corrupt what is not durable in the folder `data`. With `sure`, some of it is certainly lost. Returns counts of
         what was lost."""
 

@@ -148,14 +148,6 @@ class Ending(TypedDict):
     tail: list[str]
 
 
-class Exit(Ending):
-    """How a node's process has ended. `sim.local.results.ProcessExit` explains the keys."""
-
-    at_us: int
-    expected: bool
-    all_gone: bool
-
-
 def ended(exit_: Ending) -> str:
     """Describe how a node's process ended."""
     return f"ended with code {exit_['code']}: {_last_message(exit_['tail'])}"

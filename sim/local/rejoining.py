@@ -18,7 +18,7 @@ from node.admin.members.rejoining import ask_members, rejoined, require_quorum
 from node.io.client.types import NodeUnavailable
 from node.io.config.abilities import abilities_of
 from node.replica.status import is_rejoining
-from sim.local import operate, process
+from sim.local import operate
 from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
 from sim.local.supervisor.control import Control
@@ -55,10 +55,10 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
             NOT_RUNNING,
         )
     state = control.ask(Supervisor.status)
-    if state["domains"][domain]["power"] == "dark":
+    if state.domains[domain].power == "dark":
         raise ClusterError(f"{name} is unchanged: domain {domain} has no power; `restore {domain}` first", FAILED)
     blocking.run(_check_others, cluster, name)
-    if state["nodes"][name]["pid"] is not None:
+    if state.nodes[name].pid is not None:
         progress(f"{name} stops")
         control.ask(Supervisor.stop, name)
     control.ask(Supervisor.declare_lost, name)
@@ -80,9 +80,9 @@ async def _await_rejoined(cluster: Cluster, name: str, wait: float, progress: Pr
         report_at = trio.current_time() + REPORT_SECONDS
         with trio.move_on_after(wait) as waiting:
             while True:
-                node = (await control.aask(Supervisor.status))["nodes"][name]
-                if node["phase"] == "exited" and node["last_exit"] is not None:
-                    raise ClusterError(f"{name} has not rejoined: it {process.ended(node['last_exit'])}", FAILED)
+                node = (await control.aask(Supervisor.status)).nodes[name]
+                if node.phase == "exited" and node.last_exit is not None:
+                    raise ClusterError(f"{name} has not rejoined: it {node.last_exit.describe()}", FAILED)
                 with contextlib.suppress(NodeUnavailable):
                     status = await client.status(name, timeout_s=1)
                     if not is_rejoining(status):

@@ -1,4 +1,5 @@
 """What the methods of `LocalCluster` and `VirtualCluster` return. The fields are the keys that the commands print with --json.
+The supervisor answers with the same types. They cross its control socket as JSON.
 
 Fields `..._at` and `at_us` are microseconds of CLOCK_MONOTONIC, like `time.monotonic_ns() // 1000`, or of virtual time.
 """
@@ -8,19 +9,36 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Literal, Self, cast
 
 from consensus.raft.membership import read_texts
 from node.admin.results import JsonResult as JsonResult
 from node.admin.results import LeaderMoved as LeaderMoved
 from node.admin.results import ModelUsage
-from node.io.monitoring.alarms import raised_by
 from node.replica.status import StatusFields, is_rejoining
-from sim.local.process import Exit, ended
-from sim.local.supervisor.answers import ClusterState, CutAnswer, Power, ProcessState
-from sim.local.supervisor.node_processes import Phase
+from sim.faults.effects import DirectionCounts
+from sim.local.process import ended
 from sim.virtual.disk.unsynced_bytes import PowerLoss
+
+Power = Literal["lit", "dark"]
+
+
+class Phase(StrEnum):
+    """State of a node's process, as the supervisor knows it."""
+
+    STOPPED = "stopped"
+    """There is no process: it was stopped on request, or has not been started yet."""
+    STARTING = "starting"
+    SERVING = "serving"
+    PAUSED = "paused"
+    """The process is suspended (SIGSTOP)."""
+    EXITED = "exited"
+    """The process ended, although nobody had asked the supervisor to stop it."""
+    DARK = "dark"
+    """The node's power domain has no power."""
+
 
 # Starting and stopping
 
@@ -85,21 +103,6 @@ class PowerCut(JsonResult):
     losses: dict[str, PowerLoss]
     """Node -> what its disk has lost."""
     relay_bytes_dropped: int
-
-    @classmethod
-    def read(cls, answer: CutAnswer) -> Self:
-        """Convert the supervisor's answer."""
-        return cls(
-            domain=answer["domain"],
-            cut_at=answer["cut_at"],
-            dead_at=answer["dead_at"],
-            seed=answer["seed"],
-            pids=answer["pids"],
-            trap=answer["trap"],
-            held=answer["held"],
-            losses={node: PowerLoss(**loss) for node, loss in answer["losses"].items()},
-            relay_bytes_dropped=answer["relay_bytes_dropped"],
-        )
 
 
 @dataclass(frozen=True)
@@ -189,10 +192,9 @@ class ProcessExit(JsonResult):
     all_gone: bool
     """Whether its children have ended, too."""
 
-    @classmethod
-    def read(cls, values: Exit | None) -> Self | None:
-        """Convert the supervisor's description."""
-        return None if values is None else cls(**values)
+    def describe(self) -> str:
+        """Return the end of a sentence about the node, with the exit code and the last message."""
+        return ended({"code": self.code, "tail": self.tail})
 
 
 @dataclass(frozen=True)
@@ -268,25 +270,6 @@ class MemberReplaced(MemberAdded):
 # Status
 
 
-class NodeReport(ProcessState):
-    """A `NodeStatus` as plain data."""
-
-    http: str
-    status: StatusFields | None
-    error: str | None
-    lies: str | None
-    lies_told: dict[str, int] | None
-    lag: int | None
-
-
-class StatusReport(ClusterState):
-    """A `ClusterStatus` as plain data."""
-
-    nodes: dict[str, NodeReport]
-    folder: str
-    leader: str | None
-
-
 @dataclass(frozen=True, kw_only=True)
 class ReplicaStatus(JsonResult):
     """What a node says about itself. `node.replica.status.StatusFields` explains the fields."""
@@ -323,7 +306,7 @@ class ReplicaStatus(JsonResult):
 
 @dataclass(frozen=True, kw_only=True)
 class NodeStatus(JsonResult):
-    """A node's power, process and progress."""
+    """A node's power, process and progress. The supervisor leaves out the fields from `http` to `lag`."""
 
     domain: str
     power: Power
@@ -334,39 +317,23 @@ class NodeStatus(JsonResult):
     cuts: int
     """Number of its power cuts since `up`."""
     last_exit: ProcessExit | None
-    http: str
-    status: ReplicaStatus | None
+    http: str = ""
+    status: ReplicaStatus | None = None
     """None if it does not run or did not answer."""
-    error: str | None
+    error: str | None = None
     """Why it did not answer although it runs."""
-    lies: str | None
+    lies: str | None = None
     """The strategy of a Byzantine node."""
-    lies_told: dict[str, int] | None
-    lag: int | None
+    lies_told: dict[str, int] | None = None
+    lag: int | None = None
     """Number of committed entries that it has not applied."""
     faults: list[str] = field(default_factory=list)
     """The faults of its process and its disk: `pause`, `throttle`, `hang` or `slow_disk`."""
 
-    @classmethod
-    def read(cls, values: NodeReport) -> Self:
-        """Convert a node in the result of `sim.local.operate.status`."""
-        return cls(
-            domain=values["domain"],
-            power=values["power"],
-            phase=Phase(values["phase"]),
-            pid=values["pid"],
-            started_at=values["started_at"],
-            ready_at=values["ready_at"],
-            cuts=values["cuts"],
-            last_exit=ProcessExit.read(values["last_exit"]),
-            http=values["http"],
-            status=None if values["status"] is None else ReplicaStatus.read(values["status"]),
-            error=values["error"],
-            lies=values["lies"],
-            lies_told=values["lies_told"],
-            lag=values["lag"],
-            faults=values.get("faults", []),
-        )
+    @property
+    def reported(self) -> StatusFields | None:
+        """The node's own answer, as plain data. None without an answer."""
+        return None if self.status is None else cast(StatusFields, self.status.fields)
 
     @property
     def role(self) -> str | None:
@@ -394,7 +361,7 @@ class NodeStatus(JsonResult):
             role = "rejoining" if own.rejoining else own.role
             return f"{role} in term {own.term}, committed {own.commit_index}, applied {own.applied_index}"
         if self.phase is Phase.EXITED and self.last_exit is not None:
-            return ended({"code": self.last_exit.code, "tail": self.last_exit.tail})
+            return self.last_exit.describe()
         if self.power == "dark":
             return "no power"
         if self.error:
@@ -424,7 +391,8 @@ class LinkFault(JsonResult):
 
 @dataclass(frozen=True)
 class ClusterStatus(JsonResult):
-    """The result of `status`. Its text has a line for each node."""
+    """The result of `status`. Its text has a line for each node. The supervisor leaves out `folder`, and what only the nodes
+    can tell: `leader`, `alarms` and `model`."""
 
     cluster: str
     machine: str
@@ -433,8 +401,8 @@ class ClusterStatus(JsonResult):
     domains: dict[str, DomainStatus]
     nodes: dict[str, NodeStatus]
     faults: dict[str, LinkFault]
-    folder: Path
-    leader: str | None
+    folder: Path = Path()
+    leader: str | None = None
     """See `LocalCluster.leader`. None if there is none now."""
     links: list[dict[str, str | int]] | None = None
     """On request: the counts of each link (`sim.local.network.relay.LinkCounts`)."""
@@ -442,26 +410,6 @@ class ClusterStatus(JsonResult):
     """Name of each alarm whose condition holds now -> the nodes that it is about."""
     model: ModelUsage | None = None
     """None with another machine than the ranking model, or if only nodes of earlier releases answer."""
-
-    @classmethod
-    def read(cls, values: StatusReport) -> Self:
-        """Convert the result of `sim.local.operate.status`."""
-
-        statuses = {name: one["status"] for name, one in values["nodes"].items()}
-        return cls(
-            cluster=values["cluster"],
-            machine=values["machine"],
-            started_at=values["started_at"],
-            now=values["now"],
-            domains={name: DomainStatus(**one) for name, one in values["domains"].items()},
-            nodes={name: NodeStatus.read(one) for name, one in values["nodes"].items()},
-            faults={name: LinkFault(one["kind"], [(a, b) for a, b in one["pairs"]]) for name, one in values["faults"].items()},
-            folder=Path(values["folder"]),
-            leader=values["leader"],
-            links=values.get("links"),
-            alarms=raised_by(statuses),
-            model=ModelUsage.newest(statuses),
-        )
 
     def as_json(self) -> dict[str, Any]:
         return {key: value for key, value in super().as_json().items() if key != "links" or value is not None}
@@ -473,3 +421,106 @@ class ClusterStatus(JsonResult):
         lines += [f"{fault.kind}: {', '.join(f'{a}>{b}' for a, b in fault.pairs)}" for fault in self.faults.values()]
         lines += [f"{kind}: {name}" for name, node in self.nodes.items() for kind in node.faults]
         return "\n".join(lines)
+
+
+# Further answers of the supervisor
+
+
+@dataclass(frozen=True)
+class NodePaused(JsonResult):
+    """The answer to `pause`."""
+
+    node: str
+    pid: int
+    paused_at: int
+
+
+@dataclass(frozen=True)
+class NodeResumed(JsonResult):
+    """The answer to `resume`."""
+
+    node: str
+    resumed_at: int
+
+
+@dataclass(frozen=True)
+class NodeFaultSwitched(JsonResult):
+    """The answer to `throttle`, `unthrottle`, `slow` and `unslow`."""
+
+    node: str
+    at: int
+
+
+@dataclass(frozen=True)
+class TimeTaken(JsonResult):
+    """The answer to `throttled`."""
+
+    node: str
+    taken_us: int
+
+
+@dataclass(frozen=True)
+class DiskHung(JsonResult):
+    """The answer to `hang`."""
+
+    node: str
+    hung_at: int
+
+
+@dataclass(frozen=True)
+class DiskReleased(JsonResult):
+    """The answer to `unhang`."""
+
+    node: str
+    released_at: int
+
+
+@dataclass(frozen=True)
+class DiskDamaged(JsonResult):
+    """The answer to `damage`: where the bit was changed."""
+
+    node: str
+    file: str
+    offset: int
+
+
+@dataclass(frozen=True)
+class DiskGivenUp(JsonResult):
+    """The answer to `erase` and `declare_lost`."""
+
+    node: str
+
+
+@dataclass(frozen=True)
+class LinkFaultBegun(JsonResult):
+    """The answer to `partition`, `delay`, `rate` and `loss`."""
+
+    label: str
+    laid_at: int
+
+
+@dataclass(frozen=True)
+class LinkFaultCounts(JsonResult):
+    """What a fault on links has dropped and delayed (`sim.faults.effects.LinkEffects`)."""
+
+    counts: dict[str, int]
+    by_direction: list[DirectionCounts]
+
+
+@dataclass(frozen=True)
+class LinkFaultEnded(LinkFaultCounts):
+    """The answer to `heal`."""
+
+    label: str
+    kind: str
+    healed_at: int
+
+
+@dataclass(frozen=True)
+class FolderReloaded(JsonResult):
+    """The answer to `reload`."""
+
+    added: list[str]
+    removed: list[str]
+    ended: dict[str, str]
+    """New node -> how it ended, if it could not start."""

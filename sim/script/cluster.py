@@ -18,7 +18,6 @@ from sim.drill.world import World
 from sim.faults.shapes import Pair
 from sim.local import results
 from sim.local.results import ClusterStatus
-from sim.local.supervisor.answers import StatusAnswer
 from sim.scenario.scenario import HOUR_S, ScenarioError, ScenarioFault, read_as
 from sim.script import groups as targets
 from sim.script.groups import Group
@@ -76,7 +75,7 @@ class ScriptedCluster(ABC):
         """Return the power, role and progress of each node."""
 
     @abstractmethod
-    def _state(self) -> StatusAnswer:
+    def _state(self) -> ClusterStatus:
         """Return the processes and the active faults, without asking any node."""
 
     @abstractmethod
@@ -145,7 +144,7 @@ class ScriptedCluster(ABC):
     def throttle(self, node: Group, *, share: float) -> results.NodesAffected:
         """Take this share of its CPU time away from a node, until `heal`."""
         if share == 0:  # the first step of a sweep
-            return results.NodesAffected("throttle", self._state()["now"], nodes=[])
+            return results.NodesAffected("throttle", self._state().now, nodes=[])
         return self._afflict(_fault("throttle", share=share), node)
 
     def slow_disk(self, node: Group, *, delay_ms: float) -> results.NodesAffected:
@@ -185,14 +184,14 @@ class ScriptedCluster(ABC):
             raise ClusterError(f"heal({fault!r}): give what partition() or another fault has returned, or nothing to heal all")
         state = self._state()
         # The supervisor of an earlier release does not list the faults of nodes.
-        on_nodes = [(kind, name) for name, node in state["nodes"].items() for kind in node.get("faults", ())]
+        on_nodes = [(kind, name) for name, node in state.nodes.items() for kind in node.faults]
         if fault is not None:
             return [self._relieve(kind, name) for kind, name in on_nodes if kind == fault.kind and name in fault.nodes]
-        return [*map(self._lift, state["faults"]), *(self._relieve(kind, name) for kind, name in on_nodes)]
+        return [*map(self._lift, state.faults), *(self._relieve(kind, name) for kind, name in on_nodes)]
 
     def heal_partitions(self) -> list[results.HealedFault]:
         """End what `partition` and `disconnect` have begun. Other faults stay, such as the delays between regions."""
-        return [self._lift(label) for label, fault in self._state()["faults"].items() if fault["kind"] == "partition"]
+        return [self._lift(label) for label, fault in self._state().faults.items() if fault.kind == "partition"]
 
     def _lift(self, label: str) -> results.HealedFault:
         async def lift(world: World) -> results.HealedFault:

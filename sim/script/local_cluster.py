@@ -40,7 +40,6 @@ from sim.local.folder import layout
 from sim.local.folder.layout import Cluster
 from sim.local.process import now_us
 from sim.local.results import ClusterStatus
-from sim.local.supervisor.answers import StatusAnswer
 from sim.local.supervisor.control import CALL_SECONDS, Answer, Arguments, Control, Operation
 from sim.local.supervisor.daemon import LOCK_FILE
 from sim.local.supervisor.supervisor import Supervisor
@@ -256,7 +255,7 @@ class LocalCluster(ScriptedCluster):
         if not supervisor.running:
             self._load()  # for its error: the folder may be wrong
         try:
-            return results.ClusterStopped(**supervisor.down())
+            return supervisor.down()
         finally:
             if not supervisor.running:
                 self._supervisor = None
@@ -386,29 +385,28 @@ class LocalCluster(ScriptedCluster):
         if seed is None and self._seeds_of_cuts is not None:
             seed = self._seeds_of_cuts.getrandbits(32)
         if at_once:  # only then, because the supervisor of an earlier release does not know this argument
-            return results.PowerCut.read(self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed, at_once=True))
-        return results.PowerCut.read(self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed))
+            return self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed, at_once=True)
+        return self._ask(Supervisor.cut, domain=domain, trap=trap, seed=seed)
 
     def restore(self, domain: str, *, wait: float = START_SECONDS) -> results.PowerRestored:
         """Restore the power of a domain, or of `all` without power, and wait up to `wait` seconds until its nodes serve."""
-        return results.PowerRestored(**self._ask(Supervisor.restore, domain=domain, wait=wait))
+        return self._ask(Supervisor.restore, domain=domain, wait=wait)
 
     def battery(self, domain: str, on: bool = True) -> results.BatterySwitched:
         """Tell a domain, or `all`, whether it runs on battery. A Raft leader on battery hands over its leadership."""
-        return results.BatterySwitched(**self._ask(Supervisor.battery, domain=domain, on=on))
+        return self._ask(Supervisor.battery, domain=domain, on=on)
 
     def kill(self, node: str) -> results.NodeKilled:
         """Kill a node's process. Unlike a power cut, this closes its connections and keeps what it has written."""
-        return results.NodeKilled(**self._ask(Supervisor.kill, node=node))
+        return self._ask(Supervisor.kill, node=node)
 
     def stop(self, node: str) -> results.NodeStopped:
         """Stop a node with SIGTERM."""
-        found = self._ask(Supervisor.stop, node=node)
-        return results.NodeStopped(found["node"], found["killed"], results.ProcessExit.read(found["exit"]))
+        return self._ask(Supervisor.stop, node=node)
 
     def start(self, node: str, *, wait: float = START_SECONDS) -> results.NodeStarted:
         """Start a node that does not run, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends."""
-        return results.NodeStarted(**self._ask(Supervisor.start, node=node, wait=wait))
+        return self._ask(Supervisor.start, node=node, wait=wait)
 
     def _ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **arguments: Arguments.kwargs) -> Answer:
         require_seconds("wait", arguments.get("wait", 0))
@@ -417,7 +415,7 @@ class LocalCluster(ScriptedCluster):
                 raise ClusterError(f"{name}={arguments[name]!r}: give its name; the domains and their nodes are {self.domains}")
         return Control(self._load().folder).ask(method, *args, **plain(arguments))
 
-    def _state(self) -> StatusAnswer:
+    def _state(self) -> ClusterStatus:
         return self._ask(Supervisor.status)
 
     def _act(self, action: Callable[[World], Awaitable[T]]) -> T:
@@ -437,11 +435,11 @@ class LocalCluster(ScriptedCluster):
 
     def silence(self, domain: str) -> results.SilenceResult:
         """Cut a domain off from all nodes and all clients. Its power stays on."""
-        return results.SilenceResult(**self._ask(Supervisor.silence, domain=domain))
+        return self._ask(Supervisor.silence, domain=domain)
 
     def unsilence(self, domain: str) -> results.UnsilenceResult:
         """End `silence`."""
-        return results.UnsilenceResult(**self._ask(Supervisor.unsilence, domain=domain))
+        return self._ask(Supervisor.unsilence, domain=domain)
 
     # Looking and waiting
 
@@ -455,7 +453,7 @@ class LocalCluster(ScriptedCluster):
 
     def status(self, *, links: bool = False) -> ClusterStatus:
         """Return the power, role and progress of each node. `links`: also the traffic of each link."""
-        return ClusterStatus.read(operate.status(self.folder, links))
+        return operate.status(self.folder, links)
 
     def logs(self, node: str, lines: int = 20) -> list[str]:
         """Return the last lines that a node has printed. Most are JSON objects."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import os
 import tempfile
@@ -27,8 +28,7 @@ from sim.check.verdict import Check
 from sim.drill.drawing import draw_messages
 from sim.local import operate, results
 from sim.local.folder.layout import CLUSTER_FILE
-from sim.local.results import ClusterStatus
-from sim.local.supervisor.answers import DomainState, StatusAnswer
+from sim.local.results import ClusterStatus, DomainStatus
 from sim.scenario.tables import ALL
 from sim.script import groups, verification, virtual_members
 from sim.script.cluster import START_SECONDS, ScriptedCluster, quiet, require_ranking
@@ -167,11 +167,11 @@ class VirtualCluster(ScriptedCluster):
             if is_new:
                 world.begin()
                 return
-            for domain, state in world.state()["domains"].items():
-                if state["power"] == "dark":
+            for domain, state in world.state().domains.items():
+                if state.power == "dark":
                     await world.restore(domain)
                 else:
-                    for node in state["nodes"]:
+                    for node in state.nodes:
                         await world.start(node)
 
         self._act(start)
@@ -194,8 +194,8 @@ class VirtualCluster(ScriptedCluster):
     def down(self) -> results.ClusterStopped:
         """Stop all nodes, and end the faults. The disks stay, so `verify` and `up` work."""
         self.heal()
-        for domain, state in self._state()["domains"].items():
-            if state["silenced"]:
+        for domain, state in self._state().domains.items():
+            if state.silenced:
                 self.unsilence(domain)
         pids = self._world.pids(self.nodes)
 
@@ -228,7 +228,7 @@ class VirtualCluster(ScriptedCluster):
     def _act(self, action: Callable[[ScriptWorld], Awaitable[T]]) -> T:
         return self._require_running().call(lambda: action(self._world))
 
-    def _state(self) -> StatusAnswer:
+    def _state(self) -> ClusterStatus:
         return self._require_running().look(self._world.state)
 
     def _new_label(self, kind: str) -> str:
@@ -263,14 +263,14 @@ class VirtualCluster(ScriptedCluster):
         """Power domain -> its nodes."""
         return self._world.domains
 
-    def _domain(self, domain: str) -> DomainState:
-        states = self._state()["domains"]
+    def _domain(self, domain: str) -> DomainStatus:
+        states = self._state().domains
         if domain not in list(states):
             raise ClusterError(f"there is no domain {domain!r}; there are: {', '.join(states)}")
         return states[domain]
 
-    def _domains_or_all(self, domain: str) -> dict[str, DomainState]:
-        return self._state()["domains"] if domain == ALL else {str(domain): self._domain(domain)}
+    def _domains_or_all(self, domain: str) -> dict[str, DomainStatus]:
+        return self._state().domains if domain == ALL else {str(domain): self._domain(domain)}
 
     def _ended(self, nodes: Sequence[str]) -> dict[str, str]:
         """Return node -> why, for those that have refused to start."""
@@ -303,9 +303,9 @@ class VirtualCluster(ScriptedCluster):
         always returns at the moment of the cut, also without `at_once`."""
         states = self._domains_or_all(domain)
         for name, state in states.items():
-            if state["power"] == "dark":
+            if state.power == "dark":
                 raise ClusterError(f"domain {name} already has no power; `restore {name}` first")
-        nodes = [node for state in states.values() for node in state["nodes"]]
+        nodes = [node for state in states.values() for node in state.nodes]
         pids = self._world.pids(nodes)
         cut_at = self._act(lambda world: world.cut(domain, trap, self.seed)).at_us
         losses = {node: self._world.losses[node] for node in nodes}
@@ -324,7 +324,7 @@ class VirtualCluster(ScriptedCluster):
     def restore(self, domain: str, *, wait: float = START_SECONDS) -> results.PowerRestored:
         """Restore the power of a domain, or of `all` without power, and start its nodes."""
         require_seconds("wait", wait)
-        dark = {name: state for name, state in self._domains_or_all(domain).items() if state["power"] == "dark"}
+        dark = {name: state for name, state in self._domains_or_all(domain).items() if state.power == "dark"}
         if not dark:
             raise ClusterError(f"{'every domain' if domain == ALL else f'domain {domain}'} has power; nothing to restore")
 
@@ -334,12 +334,12 @@ class VirtualCluster(ScriptedCluster):
             return world.now()
 
         now = self._act(restore)
-        nodes = [node for state in dark.values() for node in state["nodes"]]
+        nodes = [node for state in dark.values() for node in state.nodes]
         pids = self._world.pids(nodes)
         return results.PowerRestored(
             domain=domain,
             restored_at=now,
-            dark_us=now - min(state["since"] or 0 for state in dark.values()),
+            dark_us=now - min(state.since or 0 for state in dark.values()),
             pids=pids,
             ready_at={node: now if node in pids else None for node in nodes},
             ended=self._ended(nodes),
@@ -361,8 +361,8 @@ class VirtualCluster(ScriptedCluster):
         """Shut a node down in an orderly way."""
         self._known(node)
         self._act(lambda world: world.stop(node))
-        self._world.exits[node]["code"] = 0
-        return results.NodeStopped(node, killed=False, exit=results.ProcessExit.read(self._world.exits[node]))
+        ended = self._world.exits[node] = dataclasses.replace(self._world.exits[node], code=0)
+        return results.NodeStopped(node, killed=False, exit=ended)
 
     def start(self, node: str, *, wait: float = START_SECONDS) -> results.NodeStarted:
         """Start a node that does not run. Raises ClusterError if it refuses."""
@@ -382,13 +382,13 @@ class VirtualCluster(ScriptedCluster):
 
     def silence(self, domain: str) -> results.SilenceResult:
         """Cut a domain off from all nodes and all clients. Its power stays on."""
-        if self._domain(domain)["silenced"]:
+        if self._domain(domain).silenced:
             raise ClusterError(f"domain {domain} is already cut off from the network; `unsilence {domain}` first")
         return results.SilenceResult(domain, self._act(lambda world: world.silence(domain)))
 
     def unsilence(self, domain: str) -> results.UnsilenceResult:
         """End `silence`."""
-        if not self._domain(domain)["silenced"]:
+        if not self._domain(domain).silenced:
             raise ClusterError(f"domain {domain} is not cut off from the network")
         return results.UnsilenceResult(domain, self._act(lambda world: world.unsilence(domain)))
 
@@ -412,7 +412,7 @@ class VirtualCluster(ScriptedCluster):
         if looks > FREE_LOOKS:
             self.sleep(self._poll_seconds)
         self._looks = self._world.now(), looks
-        return ClusterStatus.read(self._require_running().look(self._world.status))
+        return self._require_running().look(self._world.status)
 
     def logs(self, node: str, lines: int = 20) -> list[str]:
         """Return the last events of a node, as lines of JSON."""
@@ -452,7 +452,7 @@ class VirtualCluster(ScriptedCluster):
                 log=ArchivedLog(folders, source_of(self._protocol), len(world.nodes)),
                 operations=self.history,
                 unrecorded=self._recording.unrecorded,
-                status=ClusterStatus.read(world.status()),
+                status=world.status(),
                 digests=world.digests(),
                 protocol=self._protocol,
                 machine=self._machine,

@@ -79,7 +79,7 @@ class MemberChange:
         old = {one.name: one for one in read_texts((await show(world))["members"]).members}.get(node)
         if old is None:
             raise ClusterError(f"{node} is no longer a member; use remove({node!r})")
-        domain = domain or world.state()["nodes"][node]["domain"]
+        domain = domain or world.state().nodes[node].domain
         # The old node stays until the new one has applied the log.
         name = (await self.add(domain, learner=True, witness=node in world.world.witnesses, votes=old.votes))["node"]
         new = Member(name, LEARNER if old.stage == LEARNER else VOTER, votes=old.votes)
@@ -89,11 +89,11 @@ class MemberChange:
 
     async def _rejoin(self, node: str) -> dict[str, Any]:
         world, quorum = self._world, self._world.world.quorum
-        nodes = world.status()["nodes"]
-        if nodes[node]["power"] == "dark":
-            raise ClusterError(f"{node} is unchanged: domain {nodes[node]['domain']} has no power; restore it first", FAILED)
-        rejoining.require_quorum(node, {name: one["status"] for name, one in nodes.items() if name != node}, quorum)
-        if nodes[node]["pid"] is not None:
+        nodes = world.status().nodes
+        if nodes[node].power == "dark":
+            raise ClusterError(f"{node} is unchanged: domain {nodes[node].domain} has no power; restore it first", FAILED)
+        rejoining.require_quorum(node, {name: one.reported for name, one in nodes.items() if name != node}, quorum)
+        if nodes[node].pid is not None:
             await world.stop(node)
         await world.declare_lost(node)
         self._progress(f"{node} is declared lost; it signs nothing until it has rejoined")
@@ -101,7 +101,7 @@ class MemberChange:
         with trio.move_on_after(self._wait):
             while True:
                 await trio.sleep(_POLL_SECONDS)
-                statuses = {name: one["status"] for name, one in world.status()["nodes"].items()}
+                statuses = {name: one.reported for name, one in world.status().nodes.items()}
                 if (own := statuses[node]) is not None and not is_rejoining(own):
                     return rejoining.rejoined(own, statuses, quorum)
         raise ClusterError(f"after {self._wait:g} s, {node} is still rejoining. It goes on while a quorum of others runs", FAILED)
@@ -113,9 +113,9 @@ class MemberChange:
 
     def _usable(self, domain: str | None) -> str:
         """Return the domain for a new node: the given one, or else one with the fewest nodes."""
-        states = self._world.state()["domains"]
-        usable = [name for name, state in states.items() if state["power"] == "lit" and not state["silenced"]]
-        domain = domain or min(usable or states, key=lambda name: len(states[name]["nodes"]))
+        states = self._world.state().domains
+        usable = [name for name, state in states.items() if state.power == "lit" and not state.silenced]
+        domain = domain or min(usable or states, key=lambda name: len(states[name].nodes))
         if domain in states and domain not in usable:
             raise ClusterError(f"domain {domain} has no power or no network; bring it back first, or give another domain")
         try:

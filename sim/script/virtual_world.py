@@ -3,6 +3,7 @@ does, can get new nodes, and may run for any length of time."""
 
 from __future__ import annotations
 
+import dataclasses
 import json
 from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
@@ -12,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from consensus.core import CoreView, Record
-from node.admin import statuses
 from node.admin.errors import ClusterError
 from node.admin.folder import with_hash, with_model
 from node.io.client.client import Client
@@ -25,10 +25,7 @@ from node.state.state import ReplicatedState
 from sim.check.verdict import Requirements
 from sim.faults.effects import CutEffects
 from sim.local import operate
-from sim.local.process import Exit
-from sim.local.results import NodeReport, StatusReport
-from sim.local.supervisor.answers import ClusterState, DomainState, LinkFaultState, ProcessState, StatusAnswer
-from sim.local.supervisor.node_processes import Phase
+from sim.local.results import ClusterStatus, DomainStatus, LinkFault, NodeStatus, Phase, ProcessExit, ReplicaStatus
 from sim.scenario.scenario import read_as
 from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scenario, ScenarioError, Workload, WriteLoad
 from sim.script.options import ClusterOptions
@@ -146,7 +143,7 @@ class ScriptWorld(VirtualDrillCluster):
         for node in self._domains:
             self._add_endpoint_beside(node)
         self.logs: defaultdict[str, deque[str]] = defaultdict(lambda: deque(maxlen=LOG_LINES))
-        self.exits: dict[str, Exit] = {}
+        self.exits: dict[str, ProcessExit] = {}
         self.cuts: Counter[str] = Counter()
         self._processes: dict[str, tuple[int, int]] = {}
         """Node -> (id of its latest process, when that started)."""
@@ -212,9 +209,9 @@ class ScriptWorld(VirtualDrillCluster):
         self.nodes.append(Machine(name, domain))
         if witness:
             world.witnesses.append(name)
-        for other, state in self.state()["domains"].items():
-            if state["silenced"]:
-                self._extend_silence(other, state["nodes"], name)
+        for other, state in self.state().domains.items():
+            if state.silenced:
+                self._extend_silence(other, state.nodes, name)
         host = world.hosts[name]
         host.lost, host.settings = "", replace(host.settings, witness=witness)
         host.boot()
@@ -235,9 +232,9 @@ class ScriptWorld(VirtualDrillCluster):
         domain = self._domains[name]
         if self.domains[domain] == [name]:  # a later domain of this name begins without faults
             state = self._domain_state(domain)
-            if state["power"] == "dark":
+            if state.power == "dark":
                 await self.restore(domain)
-            if state["silenced"]:
+            if state.silenced:
                 await self.unsilence(domain)
         del self._domains[name], self.world.power.paths[name]
         self.nodes = [node for node in self.nodes if node.id != name]
@@ -272,33 +269,33 @@ class ScriptWorld(VirtualDrillCluster):
         """Return node -> the id of its process, for those of the nodes that run."""
         return {node: self._processes[node][0] for node in nodes if self.world.hosts[node].running}
 
-    def state(self) -> StatusAnswer:
+    def state(self) -> ClusterStatus:
         """Return what `Supervisor.status` does for real processes."""
         silences = [silence_label(domain) for domain in self.domains]
-        return {
-            "cluster": CLUSTER,
-            "machine": self.world.plan.machine,
-            "started_at": self.begin_us,
-            "now": self.now(),
-            "domains": {domain: self._domain_state(domain) for domain in self.domains},
-            "nodes": {node.id: self._process_state(node) for node in self.nodes},
-            "faults": {label: self._fault_state(label) for label in self._active_labels if label not in silences},
-        }
+        return ClusterStatus(
+            cluster=CLUSTER,
+            machine=self.world.plan.machine,
+            started_at=self.begin_us,
+            now=self.now(),
+            domains={domain: self._domain_state(domain) for domain in self.domains},
+            nodes={node.id: self._process_state(node) for node in self.nodes},
+            faults={label: self._fault_state(label) for label in self._active_labels if label not in silences},
+        )
 
-    def _domain_state(self, domain: str) -> DomainState:
+    def _domain_state(self, domain: str) -> DomainStatus:
         outage = self._under_way.get(domain)
-        return {
-            "power": "lit" if outage is None else "dark",
-            "since": None if outage is None else outage.at,
-            "silenced": silence_label(domain) in self._active_labels,
-            "nodes": self.domains[domain],
-        }
+        return DomainStatus(
+            power="lit" if outage is None else "dark",
+            since=None if outage is None else outage.at,
+            silenced=silence_label(domain) in self._active_labels,
+            nodes=self.domains[domain],
+        )
 
-    def _fault_state(self, label: str) -> LinkFaultState:
+    def _fault_state(self, label: str) -> LinkFault:
         fault, pair_faults = self._link_faults[label]
-        return {"kind": fault.kind, "pairs": [list(pair) for pair in pair_faults]}
+        return LinkFault(kind=fault.kind, pairs=list(pair_faults))
 
-    def _process_state(self, node: Machine) -> ProcessState:
+    def _process_state(self, node: Machine) -> NodeStatus:
         host, faults = self.world.hosts[node.id], self.node_faults(node.id)
         pid, started_at = self._processes[node.id] if host.running else (None, None)
         last_exit = self.exits.get(node.id)
@@ -308,47 +305,41 @@ class ScriptWorld(VirtualDrillCluster):
             phase = Phase.PAUSED if "pause" in faults else Phase.SERVING
         elif why := host.lost or host.crashed:
             phase = Phase.EXITED
-            last_exit = Exit(code=1, tail=[why], at_us=last_exit["at_us"] if last_exit else 0, expected=False, all_gone=True)
+            last_exit = ProcessExit(code=1, tail=[why], at_us=last_exit.at_us if last_exit else 0, expected=False, all_gone=True)
         else:
             phase = Phase.STOPPED
-        return {
-            "domain": node.domain,
-            "power": "dark" if phase is Phase.DARK else "lit",
-            "phase": phase,
-            "pid": pid,
-            "started_at": started_at,
-            "ready_at": started_at,
-            "cuts": self.cuts[node.id],
-            "last_exit": last_exit,
-            "faults": faults,
-        }
+        return NodeStatus(
+            domain=node.domain,
+            power="dark" if phase is Phase.DARK else "lit",
+            phase=phase,
+            pid=pid,
+            started_at=started_at,
+            ready_at=started_at,
+            cuts=self.cuts[node.id],
+            last_exit=last_exit,
+            faults=faults,
+        )
 
-    def status(self) -> StatusReport:
+    def status(self) -> ClusterStatus:
         """Return what `sim.local.operate.status` does for real processes. It takes no virtual time, and changes nothing."""
         state = self.state()
-        nodes = {node.id: self._node_report(node, state) for node in self.nodes}
-        for name, lag in statuses.lags({name: node["status"] for name, node in nodes.items() if node["status"]}).items():
-            nodes[name]["lag"] = lag
-        common: ClusterState = state
-        report: StatusReport = {**common, "nodes": nodes, "folder": str(self._folder), "leader": None}
-        report["leader"] = operate.leader_in(
-            report, self.shape.protocol, self.world.budget, in_turn=self.world.protocol.byzantine
+        state = dataclasses.replace(
+            state, nodes={node.id: self._node_report(node, state) for node in self.nodes}, folder=self._folder
         )
-        return report
+        return operate.with_conclusions(state, self.shape.protocol, self.world.budget, in_turn=self.world.protocol.byzantine)
 
-    def _node_report(self, node: Machine, state: StatusAnswer) -> NodeReport:
-        host, process = self.world.hosts[node.id], state["nodes"][node.id]
+    def _node_report(self, node: Machine, state: ClusterStatus) -> NodeStatus:
+        host, process = self.world.hosts[node.id], state.nodes[node.id]
         # A real node could not answer in these cases.
-        is_mute = process["phase"] == Phase.PAUSED or state["domains"][node.domain]["silenced"]
-        return {
-            **process,
-            "http": "",
-            "status": None if host.replica is None or is_mute else host.replica.status(host.clock.read(self.now())),
-            "error": f"{node.id} does not answer" if host.running and is_mute else None,
-            "lies": node.lies or None,
-            "lies_told": None if host.lies is None else dict(host.lies.counts),
-            "lag": None,
-        }
+        is_mute = process.phase == Phase.PAUSED or state.domains[node.domain].silenced
+        answer = None if host.replica is None or is_mute else host.replica.status(host.clock.read(self.now()))
+        return dataclasses.replace(
+            process,
+            status=None if answer is None else ReplicaStatus.read(answer),
+            error=f"{node.id} does not answer" if host.running and is_mute else None,
+            lies=node.lies or None,
+            lies_told=None if host.lies is None else dict(host.lies.counts),
+        )
 
     # Records
 
@@ -358,7 +349,7 @@ class ScriptWorld(VirtualDrillCluster):
         self._log(host, "started", {})
 
     def _ended(self, host: Host) -> None:
-        self.exits[host.name] = Exit(code=-9, tail=[], at_us=self.now(), expected=True, all_gone=True)
+        self.exits[host.name] = ProcessExit(code=-9, tail=[], at_us=self.now(), expected=True, all_gone=True)
 
     def _changed(self, host: Host, view: CoreView) -> None:
         self._log(host, "role", {"role": view.role, "term": view.term, "leader": view.leader})

@@ -12,18 +12,19 @@ import socket
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast, get_type_hints
 
 import trio
 
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.results import from_json
 from node.io import fork
 from node.io.config import plugins
 from node.io.schema import shown
 from sim.installation import module_command
 from sim.linux import require_linux
 from sim.local.process import is_alive, wait_gone
-from sim.local.supervisor.answers import DownAnswer
+from sim.local.results import ClusterStopped
 from sim.local.supervisor.daemon import (
     LOG_FILE,
     SOCKET_FILE,
@@ -219,11 +220,11 @@ class Control:
         """Execute an operation and return its answer. Raises ClusterError like `call`. The timeout allows for the operation's own
         argument `wait`."""
         named = _named(method, args, kwargs)
-        return cast(Answer, self.call(method.__name__, CALL_SECONDS + named.get("wait", 0), **named))
+        return _typed(method, self.call(method.__name__, CALL_SECONDS + named.get("wait", 0), **named))
 
     async def aask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
         """Like `ask`, for trio and without a timeout."""
-        return cast(Answer, await self.acall(method.__name__, **_named(method, args, kwargs)))
+        return _typed(method, await self.acall(method.__name__, **_named(method, args, kwargs)))
 
     def call(self, op: str, timeout: float = CALL_SECONDS, **args: Any) -> dict[str, Any]:
         """Execute an operation and wait for its result. Raises ClusterError if the operation fails or the supervisor does not
@@ -278,13 +279,13 @@ class Control:
                 yield receive
                 nursery.cancel_scope.cancel()
 
-    def down(self) -> DownAnswer:
+    def down(self) -> ClusterStopped:
         """Stop the cluster and check that no process is left. Raises ClusterError if there is one."""
         state = self._state()
         pid = int(state["pid"])
-        result = cast(DownAnswer, self.call("down", DOWN_SECONDS))
+        result: ClusterStopped = from_json(ClusterStopped, self.call("down", DOWN_SECONDS))
         self._await_end(pid)
-        left = [node for node in result["pids"] if is_alive(node)]
+        left = [node for node in result.pids if is_alive(node)]
         if left:
             raise ClusterError(f"processes are still running: {', '.join(map(str, left))}", FAILED)
         return result
@@ -322,6 +323,11 @@ def _named(method: Callable[..., object], args: Sequence[object], kwargs: Mappin
     named = inspect.signature(method).bind(None, *args, **kwargs).arguments
     del named["self"]
     return named
+
+
+def _typed(method: Callable[..., Awaitable[Answer]], answer: dict[str, Any]) -> Answer:
+    """Return an answer as the type that this method returns."""
+    return cast(Answer, from_json(get_type_hints(method)["return"], answer))
 
 
 def _request(op: str, args: dict[str, Any]) -> bytes:

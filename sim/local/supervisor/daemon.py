@@ -155,11 +155,11 @@ class RealDisks:
         """Return whether the node is now waiting between a write and its fsync."""
         return power_loss.trap_state(marks_folder) == "holding"
 
-    def cut_power(self, data: Path, marks_folder: Path, rng: random.Random, sure: bool) -> power_loss.LossCounts:
+    def cut_power(self, data: Path, marks_folder: Path, rng: random.Random, sure: bool) -> power_loss.PowerLoss:
         """Drop or corrupt what is not durable in the folder `data`. With `sure`, some of it is certainly lost. Returns counts of
         what was lost."""
         fates = power_loss.LOST if sure else power_loss.FATES
-        return power_loss.counts_of(power_loss.cut_power(data, marks_folder, rng, fates))
+        return power_loss.cut_power(data, marks_folder, rng, fates)
 
 
 @contextlib.contextmanager

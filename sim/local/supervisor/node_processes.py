@@ -11,7 +11,6 @@ import os
 import signal
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Final
 
 import trio
@@ -20,23 +19,8 @@ from node.admin.errors import FAILED, ClusterError
 from sim.faults.throttle import Throttle
 from sim.local.folder.layout import Cluster, Place
 from sim.local.network.links import Links
-from sim.local.process import Exit, NodeProcess, now_us
-
-
-class Phase(StrEnum):
-    """State of a node's process, as the supervisor knows it."""
-
-    STOPPED = "stopped"
-    """There is no process: it was stopped on request, or has not been started yet."""
-    STARTING = "starting"
-    SERVING = "serving"
-    PAUSED = "paused"
-    """The process is suspended (SIGSTOP)."""
-    EXITED = "exited"
-    """The process ended, although nobody had asked the supervisor to stop it."""
-    DARK = "dark"
-    """The node's power domain has no power."""
-
+from sim.local.process import NodeProcess, now_us
+from sim.local.results import Phase, ProcessExit
 
 _ENDS: Final = frozenset({Phase.STOPPED, Phase.EXITED, Phase.DARK})
 NEXT: Final[Mapping[Phase, frozenset[Phase]]] = {
@@ -87,7 +71,7 @@ class Node:
     process: NodeProcess | None = None
     ready_at: int | None = None
     """When the process began to serve (`now_us`). None while it does not serve."""
-    last_exit: Exit | None = None
+    last_exit: ProcessExit | None = None
     """How the last process ended: exit code, time, last lines of its log and so on. None if none has ended yet."""
     expected: bool = False
     """Whether the supervisor has ended the process on purpose, or is doing so."""
@@ -228,12 +212,11 @@ class NodeProcesses:
         gone = await process.kill_group()
         node.process, node.ready_at = None, None
         node.end_faults()
-        node.last_exit = {"code": code, "at_us": at, "expected": node.expected, "tail": [], "all_gone": gone}
-        if not node.expected:
-            node.last_exit["tail"] = process.tail()
+        tail = [] if node.expected else process.tail()
+        node.last_exit = ProcessExit(code=code, at_us=at, expected=node.expected, tail=tail, all_gone=gone)
         if node.phase is not Phase.DARK:
             node.enter(Phase.STOPPED if node.expected else Phase.EXITED)
-        self._emit("exit", node=node.place.id, domain=node.place.domain, pid=process.pid, **node.last_exit)
+        self._emit("exit", node=node.place.id, domain=node.place.domain, pid=process.pid, **node.last_exit.as_json())
         node.gone.set()
 
     async def _await_ready(self, node: Node, process: NodeProcess) -> None:

@@ -30,40 +30,16 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import BATTERY
 from node.disk import DiskError
 from sim.faults import node_faults
+from sim.local import results
 from sim.local.folder.layout import Cluster, load
 from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
-from sim.local.power_loss import Disks, LossCounts, damage_journal, declare_disk_lost, erase_disk
-from sim.local.process import ended, is_stopped, now_us
-from sim.local.supervisor.answers import (
-    BatteryAnswer,
-    CutAnswer,
-    DamageAnswer,
-    DeclareLostAnswer,
-    DownAnswer,
-    EraseAnswer,
-    HangAnswer,
-    HealAnswer,
-    KillAnswer,
-    LinkFaultAnswer,
-    LinkFaultCounts,
-    LinkFaultState,
-    NodeFaultAnswer,
-    PauseAnswer,
-    ProcessState,
-    ReloadAnswer,
-    RestoreAnswer,
-    ResumeAnswer,
-    SilenceAnswer,
-    StartAnswer,
-    StatusAnswer,
-    StopAnswer,
-    ThrottledAnswer,
-    UnhangAnswer,
-    UnsilenceAnswer,
-)
-from sim.local.supervisor.node_processes import Command, Node, NodeFault, NodeProcesses, Phase
+from sim.local.power_loss import Disks, damage_journal, declare_disk_lost, erase_disk
+from sim.local.process import is_stopped, now_us
+from sim.local.results import Phase
+from sim.local.supervisor.node_processes import Command, Node, NodeFault, NodeProcesses
 from sim.scenario.scenario import ALL
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 TRAP_SECONDS: Final = 0.3
 _ELECTION_SECONDS: Final = 0.5
@@ -107,22 +83,22 @@ class EventLog:
 
 class LinkFaults:
     """Starts and ends faults on the links of one cluster. The caller gives each fault a label, and ends it with this label.
-    Effects are counted by label. Each operation returns plain data, and raises ClusterError if it fails."""
+    Effects are counted by label. Each operation raises ClusterError if it fails."""
 
     def __init__(self, links: Links, emit: Callable[..., None]) -> None:
         """`emit` is called with every event; see `EventLog`."""
         self._links = links
         self._emit = emit
-        self.active: dict[str, LinkFaultState] = {}
-        """Label -> `kind` and `pairs` of each active fault."""
+        self.active: dict[str, results.LinkFault] = {}
+        """The active faults, by their labels."""
 
-    async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> LinkFaultAnswer:
+    async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> results.LinkFaultBegun:
         """Block the directions (sender, receiver) until `heal`."""
         return self._begin("partition", label, pairs, lambda: self._links.block(label, _pairs(pairs)))
 
     async def delay(
         self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0
-    ) -> LinkFaultAnswer:
+    ) -> results.LinkFaultBegun:
         """Delay everything sent in these directions until `heal`."""
 
         def begin() -> int:
@@ -130,33 +106,33 @@ class LinkFaults:
 
         return self._begin("delay", label, pairs, begin)
 
-    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> LinkFaultAnswer:
+    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> results.LinkFaultBegun:
         """Limit the rate of each of these directions until `heal`."""
         return self._begin("rate", label, pairs, lambda: self._links.limit(label, _pairs(pairs), bytes_per_s))
 
-    async def loss(self, label: str, pairs: Sequence[Sequence[str]], share: float, seed: int = 0) -> LinkFaultAnswer:
+    async def loss(self, label: str, pairs: Sequence[Sequence[str]], share: float, seed: int = 0) -> results.LinkFaultBegun:
         """Lose this share of the packets in these directions until `heal`."""
         return self._begin("loss", label, pairs, lambda: self._links.lose(label, _pairs(pairs), share, seed))
 
-    async def heal(self, label: str) -> HealAnswer:
+    async def heal(self, label: str) -> results.LinkFaultEnded:
         """End a fault and return its effects."""
         if label not in self.active:
             raise ClusterError(f"no fault {label!r} is active; active faults: {', '.join(self.active) or 'none'}")
-        kind = self.active.pop(label)["kind"]
+        kind = self.active.pop(label).kind
         try:
             at = self._links.lift(label)
         except LinksError as error:
             raise ClusterError(str(error), FAILED) from None
-        result: HealAnswer = {"label": label, "kind": kind, "healed_at": at, **self._counts(label)}
-        self._emit("heal", at, **result)
+        result = results.LinkFaultEnded(label=label, kind=kind, healed_at=at, **vars(self._counts(label)))
+        self._emit("heal", at, **result.as_json())
         return result
 
-    async def faults(self, labels: Sequence[str]) -> dict[str, LinkFaultCounts]:
+    async def faults(self, labels: Sequence[str]) -> dict[str, results.LinkFaultCounts]:
         """Return the effects of active or ended faults. They can still grow after the end of a fault, because the connections
         that it broke go on losing bytes."""
         return {label: self._counts(label) for label in labels}
 
-    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> LinkFaultAnswer:
+    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> results.LinkFaultBegun:
         if label in self.active:
             raise ClusterError(f"fault {label!r} is already active; `heal` it first")
         if not pairs:
@@ -165,18 +141,18 @@ class LinkFaults:
             at = begin()
         except (ValueError, LinksError) as error:
             raise ClusterError(str(error)) from None
-        self.active[label] = {"kind": kind, "pairs": [list(pair) for pair in pairs]}
-        self._emit(kind, at, label=label, pairs=self.active[label]["pairs"])
-        return {"label": label, "laid_at": at}
+        self.active[label] = results.LinkFault(kind, _pairs(pairs))
+        self._emit(kind, at, label=label, pairs=[list(pair) for pair in pairs])
+        return results.LinkFaultBegun(label=label, laid_at=at)
 
-    def _counts(self, label: str) -> LinkFaultCounts:
+    def _counts(self, label: str) -> results.LinkFaultCounts:
         tolls = self._links.tolls(label)
-        return {
-            "counts": total(tolls).as_json(),
-            "by_direction": [
+        return results.LinkFaultCounts(
+            counts=total(tolls).as_json(),
+            by_direction=[
                 {"sender": a, "receiver": b, **toll.as_json()} for (a, b), toll in sorted(tolls.items()) if toll.as_json()
             ],
-        }
+        )
 
 
 def _pairs(pairs: Sequence[Sequence[str]]) -> list[Pair]:
@@ -187,7 +163,7 @@ def _pairs(pairs: Sequence[Sequence[str]]) -> list[Pair]:
 
 
 class Supervisor:
-    """Operations on a running cluster. Each returns plain data and raises ClusterError if it fails."""
+    """Operations on a running cluster. Each raises ClusterError if it fails."""
 
     def __init__(
         self, cluster: Cluster, command: Command, disks: Disks, events: TextIO | None = None, links: Links | None = None,
@@ -244,7 +220,7 @@ class Supervisor:
                 self._nodes_of(domain)  # `reload` may have removed it meanwhile
             yield
 
-    async def start(self, node: str, wait: float = 0.0) -> StartAnswer:
+    async def start(self, node: str, wait: float = 0.0) -> results.NodeStarted:
         """Start a stopped node, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends instead."""
         async with self._locks[self._node(node).place.domain]:
             self._refuse_if_stopping()
@@ -256,32 +232,32 @@ class Supervisor:
             process = self._processes.start(state)
         await self._processes.settled([state], wait)
         if state.phase is Phase.EXITED and state.last_exit is not None:
-            raise ClusterError(f"node {node} {ended(state.last_exit)}", FAILED)
-        return {"node": node, "pid": process.pid, "started_at": process.started_at, "ready_at": state.ready_at}
+            raise ClusterError(f"node {node} {state.last_exit.describe()}", FAILED)
+        return results.NodeStarted(node=node, pid=process.pid, started_at=process.started_at, ready_at=state.ready_at)
 
-    async def stop(self, node: str) -> StopAnswer:
+    async def stop(self, node: str) -> results.NodeStopped:
         """Stop a node with SIGTERM, or with SIGKILL if it does not stop in time."""
         state = self._node(node)
         async with self._locks[state.place.domain]:
             killed = await self._processes.stop([state])
-            return {"node": node, "killed": bool(killed), "exit": state.last_exit}
+            return results.NodeStopped(node=node, killed=bool(killed), exit=state.last_exit)
 
-    async def upgrade(self, node: str) -> StartAnswer:
+    async def upgrade(self, node: str) -> results.NodeStarted:
         """Stop a node with SIGTERM, and start it with the newest program."""
         await self.stop(node)
         self._processes.upgraded.add(node)
         return await self.start(node)
 
-    async def kill(self, node: str) -> KillAnswer:
+    async def kill(self, node: str) -> results.NodeKilled:
         """Kill a node's process with SIGKILL. This is a crash, not a power cut: the kernel closes its connections and keeps
         its writes."""
         state = self._node(node)
         async with self._locks[state.place.domain]:
             pid, at = state.running().pid, now_us()
             await self._processes.kill([state])
-            return {"node": node, "pid": pid, "killed_at": at}
+            return results.NodeKilled(node=node, pid=pid, killed_at=at)
 
-    async def pause(self, node: str, quiet: bool = False) -> PauseAnswer:
+    async def pause(self, node: str, quiet: bool = False) -> results.NodePaused:
         """Stop a node's process with SIGSTOP. Its connections stay open but silent, and its clock continues. `quiet`: emit
         no event."""
         async with self._beginning(node, "pause") as state:
@@ -295,9 +271,9 @@ class Supervisor:
             state.enter(Phase.PAUSED)
             if not quiet:
                 self._emit("pause", at, node=node, domain=state.place.domain)
-            return {"node": node, "pid": process.pid, "paused_at": at}
+            return results.NodePaused(node=node, pid=process.pid, paused_at=at)
 
-    async def resume(self, node: str, quiet: bool = False) -> ResumeAnswer:
+    async def resume(self, node: str, quiet: bool = False) -> results.NodeResumed:
         """Continue a paused node. `quiet`: emit no event."""
         state = self._node(node)
         async with self._locks[state.place.domain]:
@@ -306,26 +282,26 @@ class Supervisor:
             at = now_us()
             if not quiet:
                 self._emit("resume", at, node=node, domain=state.place.domain)
-            return {"node": node, "resumed_at": at}
+            return results.NodeResumed(node=node, resumed_at=at)
 
-    async def throttle(self, node: str, share: float) -> NodeFaultAnswer:
+    async def throttle(self, node: str, share: float) -> results.NodeFaultSwitched:
         """Take this share of its CPU time from a node's process, until `unthrottle`."""
         if not 0 < share < 1:
             raise ClusterError(f"the share of CPU time must be above 0 and below 1, not {share}")
         async with self._beginning(node, "throttle") as state:
             state.faults["throttle"] = self._processes.throttle(state, share)
-            return {"node": node, "at": self._emit_of(state, "throttle", share=share)}
+            return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "throttle", share=share))
 
-    async def unthrottle(self, node: str) -> NodeFaultAnswer:
+    async def unthrottle(self, node: str) -> results.NodeFaultSwitched:
         """End `throttle`."""
         state = self._node(node)
         self._end_fault(state, "throttle")
-        return {"node": node, "at": self._emit_of(state, "unthrottle")}
+        return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "unthrottle"))
 
-    async def throttled(self, node: str) -> ThrottledAnswer:
+    async def throttled(self, node: str) -> results.TimeTaken:
         """Return for how long the latest `throttle` has stopped a node."""
         throttle = self._node(node).throttle
-        return {"node": node, "taken_us": 0 if throttle is None else throttle.taken_us}
+        return results.TimeTaken(node=node, taken_us=0 if throttle is None else throttle.taken_us)
 
     @contextlib.asynccontextmanager
     async def _beginning(self, node: str, kind: str) -> AsyncIterator[Node]:
@@ -348,21 +324,21 @@ class Supervisor:
 
     # Disks
 
-    async def hang(self, node: str) -> HangAnswer:
+    async def hang(self, node: str) -> results.DiskHung:
         """Let a node's disk hang: nothing that it writes becomes durable until `unhang`."""
         async with self._beginning(node, "hang") as state:
             set_hanging = partial(self._disks.hang, self._durability_record(state))
             set_hanging(True)
             state.faults["hang"] = NodeFault(end=partial(set_hanging, False), renew=partial(set_hanging, True))
-            return {"node": node, "hung_at": self._emit_of(state, "hang")}
+            return results.DiskHung(node=node, hung_at=self._emit_of(state, "hang"))
 
-    async def unhang(self, node: str) -> UnhangAnswer:
+    async def unhang(self, node: str) -> results.DiskReleased:
         """End `hang`."""
         state = self._node(node)
         self._end_fault(state, "hang")
-        return {"node": node, "released_at": self._emit_of(state, "unhang")}
+        return results.DiskReleased(node=node, released_at=self._emit_of(state, "unhang"))
 
-    async def slow(self, node: str, delay_us: int) -> NodeFaultAnswer:
+    async def slow(self, node: str, delay_us: int) -> results.NodeFaultSwitched:
         """Let each sync of a node take this much longer, until `unslow`."""
         if not 0 < delay_us <= _MAX_SYNC_DELAY_US:
             raise ClusterError(f"the delay of a disk must be above 0 and at most an hour, not {delay_us} us")
@@ -371,15 +347,15 @@ class Supervisor:
             if not set_delay(delay_us) and state.ready_at is not None:
                 raise ClusterError(f"node {node} runs a version whose disk cannot be slowed down; upgrade it first")
             state.faults["slow_disk"] = NodeFault(end=partial(set_delay, 0), renew=partial(set_delay, delay_us))
-            return {"node": node, "at": self._emit_of(state, "hang", delay_us=delay_us)}
+            return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "hang", delay_us=delay_us))
 
-    async def unslow(self, node: str) -> NodeFaultAnswer:
+    async def unslow(self, node: str) -> results.NodeFaultSwitched:
         """End `slow`."""
         state = self._node(node)
         self._end_fault(state, "slow_disk")
-        return {"node": node, "at": self._emit_of(state, "unhang")}
+        return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "unhang"))
 
-    async def damage(self, node: str, seed: int) -> DamageAnswer:
+    async def damage(self, node: str, seed: int) -> results.DiskDamaged:
         """Change a bit in the journal of a stopped node. `seed` decides which one."""
         data = self._stopped(node)
         try:
@@ -387,15 +363,15 @@ class Supervisor:
         except ValueError as error:
             raise ClusterError(str(error), FAILED) from None
         self._emit("damage", node=node, file=name, offset=offset)
-        return {"node": node, "file": name, "offset": offset}
+        return results.DiskDamaged(node=node, file=name, offset=offset)
 
-    async def erase(self, node: str, seed: int = 0) -> EraseAnswer:
+    async def erase(self, node: str, seed: int = 0) -> results.DiskGivenUp:
         """Delete all files in the data folder of a stopped node, which then refuses to start. `seed` is ignored."""
         erase_disk(self._stopped(node), self._durability_record(self._node(node)))
         self._emit("erase", node=node)
-        return {"node": node}
+        return results.DiskGivenUp(node=node)
 
-    async def declare_lost(self, node: str) -> DeclareLostAnswer:
+    async def declare_lost(self, node: str) -> results.DiskGivenUp:
         """Note in the data folder of a stopped BFT member that its disk was lost or restored. It rejoins at its next start."""
         state = self._node(node)
         async with self._locks[state.place.domain]:  # so that neither a start nor a power cut uses the folder meanwhile
@@ -404,7 +380,7 @@ class Supervisor:
             except DiskError as error:
                 raise ClusterError(f"node {node}: {error}", FAILED) from None
         self._emit("declare_lost", node=node)
-        return {"node": node}
+        return results.DiskGivenUp(node=node)
 
     def _stopped(self, node: str) -> Path:
         """Return the data folder of a node. Raises ClusterError if its process runs."""
@@ -419,7 +395,7 @@ class Supervisor:
 
     # Power
 
-    async def cut(self, domain: str, trap: bool = False, seed: int | None = None, at_once: bool = False) -> CutAnswer:
+    async def cut(self, domain: str, trap: bool = False, seed: int | None = None, at_once: bool = False) -> results.PowerCut:
         """Cut the power of one domain, or, with `ALL`, of all domains at once. `trap`: see the module docstring. `seed` decides
         what happens to unsynced bytes; None: a random seed. `at_once`: do not wait for an election before the disks are changed.
         Returns the losses and other counts."""
@@ -452,18 +428,18 @@ class Supervisor:
                     _require_no_process(node)
                 # The first node that was in the trap certainly loses its unsynced bytes. For the others it is random.
                 losses[node.place.id] = await self._lose_power(node, seed, sure=node.place.id in held[:1])
-            result: CutAnswer = {
-                "domain": domain,
-                "cut_at": self._dark[domains[0]],
-                "dead_at": dead_at,
-                "seed": seed,
-                "pids": pids,
-                "trap": trap,
-                "held": held,
-                "losses": losses,
-                "relay_bytes_dropped": sum(map(self.links.dropped, domains)) - dropped_before,
-            }
-            self._emit("cut", result["cut_at"], **result)
+            result = results.PowerCut(
+                domain=domain,
+                cut_at=self._dark[domains[0]],
+                dead_at=dead_at,
+                seed=seed,
+                pids=pids,
+                trap=trap,
+                held=held,
+                losses=losses,
+                relay_bytes_dropped=sum(map(self.links.dropped, domains)) - dropped_before,
+            )
+            self._emit("cut", result.cut_at, **result.as_json())
             return result
 
     async def _await_trap(self, nodes: Sequence[Node]) -> None:
@@ -480,12 +456,12 @@ class Supervisor:
     def _durability_record(self, node: Node) -> Path:
         return self.cluster.node_folder(node.place.id) / "platter"
 
-    async def _lose_power(self, node: Node, seed: int, sure: bool) -> LossCounts:
+    async def _lose_power(self, node: Node, seed: int, sure: bool) -> PowerLoss:
         data = self.cluster.node_folder(node.place.id) / "data"
         rng = random.Random(f"{seed}/{node.place.id}/{node.cuts}")
         return await trio.to_thread.run_sync(self._disks.cut_power, data, self._durability_record(node), rng, sure)
 
-    async def restore(self, domain: str, wait: float = 0.0) -> RestoreAnswer:
+    async def restore(self, domain: str, wait: float = 0.0) -> results.PowerRestored:
         """Restore the power of one domain, or, with `ALL`, of all domains without power, and start their nodes.
         With `wait`, waits up to that many seconds until each node serves or has ended. In the result, `ended` says how
         nodes ended, and `dark_us` is the longest time without power."""
@@ -509,20 +485,20 @@ class Supervisor:
                 self._emit("restore", restore_times[-1], domain=name, dark_us=dark_times[-1])
                 pids |= {node.place.id: self._processes.start(node).pid for node in self._nodes_of(name)}
         await self._processes.settled(nodes, wait)
-        return {
-            "domain": domain,
-            "restored_at": restore_times[0],
-            "dark_us": max(dark_times),
-            "pids": pids,
-            "ready_at": {node.place.id: node.ready_at for node in nodes},
-            "ended": {
-                node.place.id: ended(node.last_exit)
+        return results.PowerRestored(
+            domain=domain,
+            restored_at=restore_times[0],
+            dark_us=max(dark_times),
+            pids=pids,
+            ready_at={node.place.id: node.ready_at for node in nodes},
+            ended={
+                node.place.id: node.last_exit.describe()
                 for node in nodes
                 if node.phase is Phase.EXITED and node.last_exit is not None
             },
-        }
+        )
 
-    async def reload(self, wait: float = 0.0) -> ReloadAnswer:
+    async def reload(self, wait: float = 0.0) -> results.FolderReloaded:
         """Read the cluster's folder again. Start the nodes that are new there, and stop those that are gone. The links must be a
         `Relay`. With `wait`, waits up to that many seconds until the new nodes serve. If some have ended instead, `ended` in the
         result says how. Raises ClusterError if the domain of a new node has no power or no network; nothing has changed then."""
@@ -550,8 +526,8 @@ class Supervisor:
         await self._processes.settled(new, wait)
         added, removed = [node.place.id for node in new], [node.place.id for node in gone]
         self._emit("members", added=added, removed=removed)
-        failed = {node.place.id: ended(node.last_exit) for node in new if node.last_exit is not None}
-        return {"added": added, "removed": removed, "ended": failed}
+        failed = {node.place.id: node.last_exit.describe() for node in new if node.last_exit is not None}
+        return results.FolderReloaded(added=added, removed=removed, ended=failed)
 
     def _refuse_if_unreachable(self, domain: str) -> None:
         if domain in self._dark:
@@ -559,7 +535,7 @@ class Supervisor:
         if domain in self.cluster.domains and self._partitioned(domain):
             raise ClusterError(f"domain {domain} has no network; `unsilence {domain}` first, or give another --domain")
 
-    async def battery(self, domain: str, on: bool) -> BatteryAnswer:
+    async def battery(self, domain: str, on: bool) -> results.BatterySwitched:
         """Tell the nodes of a domain, or of all with `ALL`, whether they run on battery."""
         nodes = list(self.nodes.values()) if domain == ALL else self._nodes_of(domain)
         for node in nodes:
@@ -570,9 +546,9 @@ class Supervisor:
                 flag.unlink(missing_ok=True)
         at = now_us()
         self._emit("battery", at, domain=domain, on=on)
-        return {"at": at}
+        return results.BatterySwitched(at=at)
 
-    async def silence(self, domain: str) -> SilenceAnswer:
+    async def silence(self, domain: str) -> results.SilenceResult:
         """Cut a domain's network: its nodes can reach neither other domains, nor clients, nor each other. They keep their
         power."""
         async with self._locked(domain):
@@ -580,9 +556,9 @@ class Supervisor:
                 raise ClusterError(f"domain {domain} is already cut off from the network; `unsilence {domain}` first")
             at = self.links.silence(domain, PARTITION)
             self._emit("silence", at, domain=domain)
-            return {"domain": domain, "silenced_at": at}
+            return results.SilenceResult(domain=domain, silenced_at=at)
 
-    async def unsilence(self, domain: str) -> UnsilenceAnswer:
+    async def unsilence(self, domain: str) -> results.UnsilenceResult:
         """Undo `silence`. Old connections stay dead."""
         async with self._locked(domain):
             if not self._partitioned(domain):
@@ -590,65 +566,63 @@ class Supervisor:
                 raise ClusterError(f"domain {domain} is not cut off from the network{hint}")
             at = self.links.restore(domain, PARTITION)
             self._emit("unsilence", at, domain=domain)
-            return {"domain": domain, "unsilenced_at": at}
+            return results.UnsilenceResult(domain=domain, unsilenced_at=at)
 
     def _partitioned(self, domain: str) -> bool:
         return self.links.is_silent(domain, PARTITION)
 
     # The whole cluster
 
-    async def status(self, links: bool = False) -> StatusAnswer:
+    async def status(self, links: bool = False) -> results.ClusterStatus:
         """Return the state of all domains and nodes. With `links`, the result also contains the counts of the links."""
-        result: StatusAnswer = {
-            "cluster": self.cluster.cluster,
-            "machine": self.cluster.machine,
-            "started_at": self._started_at,
-            "now": now_us(),
-            "domains": {
-                domain: {
-                    "power": "dark" if domain in self._dark else "lit",
-                    "since": self._dark.get(domain),
-                    "silenced": self._partitioned(domain),
-                    "nodes": [place.id for place in self.cluster.of_domain(domain)],
-                }
-                for domain in self.cluster.domains
-            },
-            "nodes": {name: self._describe(node) for name, node in self.nodes.items()},
-            "faults": self.faults.active,
-        }
-        if links:
-            result["links"] = self.links.describe()
-        return result
+        return results.ClusterStatus(
+            cluster=self.cluster.cluster,
+            machine=self.cluster.machine,
+            started_at=self._started_at,
+            now=now_us(),
+            domains={domain: self._describe_domain(domain) for domain in self.cluster.domains},
+            nodes={name: self._describe(node) for name, node in self.nodes.items()},
+            faults=dict(self.faults.active),
+            links=self.links.describe() if links else None,
+        )
 
-    def _describe(self, node: Node) -> ProcessState:
+    def _describe_domain(self, domain: str) -> results.DomainStatus:
+        return results.DomainStatus(
+            power="dark" if domain in self._dark else "lit",
+            since=self._dark.get(domain),
+            silenced=self._partitioned(domain),
+            nodes=[place.id for place in self.cluster.of_domain(domain)],
+        )
+
+    def _describe(self, node: Node) -> results.NodeStatus:
         process = node.process
-        return {
-            "domain": node.place.domain,
-            "power": "dark" if node.place.domain in self._dark else "lit",
-            "phase": node.phase,
-            "pid": None if process is None else process.pid,
-            "started_at": None if process is None else process.started_at,
-            "ready_at": node.ready_at,
-            "cuts": node.cuts,
-            "last_exit": node.last_exit,
-            "faults": node_faults.in_order(node.faults),
-        }
+        return results.NodeStatus(
+            domain=node.place.domain,
+            power="dark" if node.place.domain in self._dark else "lit",
+            phase=node.phase,
+            pid=None if process is None else process.pid,
+            started_at=None if process is None else process.started_at,
+            ready_at=node.ready_at,
+            cuts=node.cuts,
+            last_exit=node.last_exit,
+            faults=node_faults.in_order(node.faults),
+        )
 
-    async def down(self) -> DownAnswer:
+    async def down(self) -> results.ClusterStopped:
         """Stop all nodes for good. Nodes that do not stop in time are killed. Afterwards, the caller ends the supervisor."""
         self._refuse_if_stopping()
         self.stopping.set()
         pids = [node.process.pid for node in self.nodes.values() if node.process is not None]
         async with self._locked(ALL):  # waits for a running cut or restore; no other one can begin
             killed = await self._processes.stop([node for node in self.nodes.values() if node.process is not None])
-        exits = {name: node.last_exit["code"] for name, node in self.nodes.items() if node.last_exit}
+        exits = {name: node.last_exit.code for name, node in self.nodes.items() if node.last_exit}
         self._emit("down", killed=killed)
-        return {"pids": pids, "killed": killed, "exit_codes": exits}
+        return results.ClusterStopped(pids=pids, killed=killed, exit_codes=exits)
 
 
 def _require_no_process(node: Node) -> None:
     """Raises ClusterError if a process of a killed node is still there."""
-    if node.last_exit is not None and not node.last_exit["all_gone"]:
+    if node.last_exit is not None and not node.last_exit.all_gone:
         raise ClusterError(
             f"domain {node.place.domain} has no power, but a process of node {node.place.id} could not be killed; "
             "its disk was not changed",

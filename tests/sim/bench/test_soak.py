@@ -15,6 +15,7 @@ from node.io.client.client import ClientError
 from sim.bench import soak
 from sim.bench.loads import Load, LoadRecorder
 from sim.bench.systems.system import BenchError
+from sim.local.results import ProcessExit
 
 
 def hour(change: Callable[[soak.Sample], soak.Sample] = lambda sample: sample) -> soak.Soak:
@@ -86,9 +87,9 @@ async def test_after_the_load_all_nodes_must_reach_the_same_log(
 
 
 async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: trio.testing.MockClock) -> None:
-    async def status(op: Callable[..., object]) -> dict[str, Any]:
+    async def status(op: Callable[..., object]) -> SimpleNamespace:
         recorder.latencies.extend([0.1] * 1000)
-        return {"nodes": {}}
+        return SimpleNamespace(nodes={})
 
     recorder = LoadRecorder(Load(1), 0.0, 0.0, 3600.0)
     with trio.move_on_after(100):
@@ -105,9 +106,10 @@ async def test_the_client_forgets_the_latencies_of_a_long_test(autojump_clock: t
 async def test_a_long_test_takes_fewer_samples_and_notices_at_once_that_a_node_has_crashed(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    async def status(op: Callable[..., object]) -> dict[str, Any]:
+    async def status(op: Callable[..., object]) -> SimpleNamespace:
         phase = "running" if trio.current_time() < 995 else "exited"
-        return {"nodes": {"n2": {"pid": None, "phase": phase, "last_exit": {"code": 1, "tail": ["out of memory"]}}}}
+        ending = ProcessExit(code=1, at_us=0, expected=False, tail=["out of memory"], all_gone=True)
+        return SimpleNamespace(nodes={"n2": SimpleNamespace(pid=None, phase=phase, last_exit=ending)})
 
     result = soak.Soak(seconds=100.0 * soak.MAX_SAMPLES)
     cluster: Any = SimpleNamespace(data_folders=dict, aask=status)

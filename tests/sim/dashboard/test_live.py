@@ -32,7 +32,7 @@ class FakeSupervisor(Control):
 
     async def acall(self, op: str, **args: Any) -> dict[str, Any]:
         self.calls.append((op, args))
-        return {}
+        return {"label": "", "laid_at": 0, "kind": "", "healed_at": 0, "counts": {}, "by_direction": []}  # serves all link faults
 
 
 @pytest.fixture
@@ -84,7 +84,7 @@ async def test_every_frame_contains_all_nodes_also_after_one_was_added(cluster: 
 
 
 async def test_events_are_shown_once_although_the_nodes_change(cluster: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    status = {"domains": {}, "nodes": {}, "faults": {}, "started_at": 0, "now": 9}
+    status = {"cluster": "c", "machine": "kv", "domains": {}, "nodes": {}, "faults": {}, "started_at": 0, "now": 9}
     shown = LiveCluster(cluster, Feed())
     monkeypatch.setattr(shown._control, "acall", AsyncMock(return_value=status))
     (cluster / EVENTS_FILE).write_text('{"event": "ready", "at_us": 5, "node": "n1"}\n')

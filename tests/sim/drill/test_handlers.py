@@ -46,17 +46,15 @@ def world(request):
 
 
 def process_of(world):
-    return world.control.ask(Supervisor.status)["nodes"]["n1"]
+    return world.control.ask(Supervisor.status).nodes["n1"]
 
 
 def faults_of(world):
-    return world.node_faults("n1") if world.links == "virtual" else process_of(world)["faults"]
+    return world.node_faults("n1") if world.links == "virtual" else process_of(world).faults
 
 
 def stands_still(world):
-    return (
-        world.world.hosts["n1"].paused_until > world.now() if world.links == "virtual" else is_stopped(process_of(world)["pid"])
-    )
+    return world.world.hosts["n1"].paused_until > world.now() if world.links == "virtual" else is_stopped(process_of(world).pid)
 
 
 async def write_ms(world, count=1):

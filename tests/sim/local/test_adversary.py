@@ -83,7 +83,7 @@ def test_the_others_record_evidence_against_a_node_that_equivocates_and_continue
     cluster = make(tmp_path / "c", {"n2": "equivocate"})
     with up(cluster):
         trio.run(settled, cluster, "n2")
-        shown = operate.status(cluster.folder)
+        shown = operate.status(cluster.folder).as_json()
         assert shown["nodes"]["n2"]["lies"] == "equivocate"
         assert shown["nodes"]["n1"]["lies"] is None
         assert any("evidence against n2" in words for words in evidence(shown))

@@ -90,7 +90,7 @@ class SlowToApply:
         self.lag_at_removal: int | None = None
         self.clock = trio.testing.MockClock(autojump_threshold=0)
         layout.create(folder, 3, 3, "kv", settings={"storage": {"reserve_bytes": 0}})
-        supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: {"ended": {}})
+        supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: SimpleNamespace(ended={}))
         monkeypatch.setattr(members, "Control", lambda _: supervisor)
         monkeypatch.setattr(connection, "connected", lambda _: contextlib.nullcontext(self))
         monkeypatch.setattr(blocking, "run", lambda *call: trio.run(*call, clock=self.clock))

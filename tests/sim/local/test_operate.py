@@ -19,8 +19,10 @@ from node.admin.errors import ClusterError
 from node.io.client.types import NodeUnavailable
 from sim.local import operate
 from sim.local.folder import layout
+from sim.local.results import ProcessExit
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import Supervisor
 
 pytestmark = pytest.mark.process
 
@@ -50,14 +52,14 @@ def start(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A function that calls `up` on virtual time. `exited`: the nodes whose processes end at once."""
 
     def up(folder: Path, client: FixedClient, exited: tuple[str, ...] = ()) -> dict[str, Any]:
-        async def answer(_: Control, op: str) -> dict[str, Any]:
-            assert op == "status"
+        async def answer(_: Control, operation: object) -> SimpleNamespace:
+            assert operation is Supervisor.status
             await trio.lowlevel.checkpoint()
-            exit_ = {"code": 7, "tail": ["no room"]}
-            names = [place.id for place in layout.load(folder).nodes]
-            return {"nodes": {name: {"phase": "exited" if name in exited else "starting", "last_exit": exit_} for name in names}}
+            ending = ProcessExit(code=7, at_us=0, expected=False, tail=["no room"], all_gone=True)
+            phases = {place.id: "exited" if place.id in exited else "starting" for place in layout.load(folder).nodes}
+            return SimpleNamespace(nodes={name: SimpleNamespace(phase=phase, last_exit=ending) for name, phase in phases.items()})
 
-        monkeypatch.setattr(Control, "acall", answer)
+        monkeypatch.setattr(Control, "aask", answer)
         monkeypatch.setattr(control, "start", lambda *_, **__: 1)
         monkeypatch.setattr(operate, "connected", lambda _: contextlib.nullcontext(client))
         monkeypatch.setattr(trio, "run", partial(trio.run, clock=MockClock(autojump_threshold=0)))

@@ -14,6 +14,7 @@ import tomllib
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -26,6 +27,7 @@ from sim.local.cluster import attached
 from sim.local.folder import layout
 from sim.local.folder.ports import HOST
 from sim.local.process import is_alive, wait_gone
+from sim.local.results import LinkFault
 from sim.local.supervisor.control import Control
 
 ROOT = Path(__file__).parents[3]
@@ -94,9 +96,9 @@ def test_a_leader_counts_only_with_a_quorum_that_it_reaches():
             role = "leader" if leads == name else "follower"
             return {"role": role, "term": term, "leader": leads, "members": ["n1", "n2", "n3"], "facts": {"leader": leads}}
 
-        nodes = {name: {"status": view and own(name, *view), "lies": None} for name, view in views.items()}
-        faults = {"p": {"kind": "partition", "pairs": blocked}}
-        return operate.leader_in({"nodes": nodes, "faults": faults}, protocol, 1, in_turn=protocol == "bft")
+        nodes = {name: SimpleNamespace(reported=view and own(name, *view), lies=None) for name, view in views.items()}
+        status = SimpleNamespace(nodes=nodes, faults={"p": LinkFault("partition", blocked)})
+        return operate.leader_in(status, protocol, 1, in_turn=protocol == "bft")
 
     agreed = dict.fromkeys(("n1", "n2", "n3"), (1, "n1"))
     for protocol in ("raft", "bft"):

@@ -222,7 +222,7 @@ def test_an_import_records_each_row_once_while_domains_lose_their_power(
         """Cut the power of two domains while earlier rows are in flight: first that of the leader."""
         for number, chunk in enumerate(read_chunks(file)):
             if number in (2, 5):
-                leader = next(name for name, node in operate.status(cluster.folder)["nodes"].items() if is_leader(node))
+                leader = next(name for name, node in operate.status(cluster.folder).nodes.items() if node.role == "leader")
                 others = [node.domain for node in cluster.nodes if node.id != leader]
                 cut.append(cluster.node(leader).domain if number == 2 else others[0])
                 supervisor.call("cut", domain=cut[-1], trap=False, seed=number)
@@ -241,7 +241,3 @@ def test_an_import_records_each_row_once_while_domains_lose_their_power(
     assert len(users) == model["users"]
     supervisor.down()
     assert recorded(cluster, result["source"]) == expected
-
-
-def is_leader(node: dict[str, Any]) -> bool:
-    return node["status"] is not None and node["status"]["role"] == "leader"

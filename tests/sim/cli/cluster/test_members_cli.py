@@ -69,7 +69,7 @@ def test_status_leaves_out_a_removed_node_that_the_supervisor_is_still_stopping(
     whole = layout.load(cluster.folder)
     layout.drop_node(whole, "n3")
     try:
-        assert list(operate.status(cluster.folder)["nodes"]) == ["n1", "n2"]
+        assert list(operate.status(cluster.folder).nodes) == ["n1", "n2"]
     finally:
         layout.write_configs(whole)
 

@@ -238,10 +238,10 @@ async def test_a_cluster_in_namespaces_is_reached_from_outside_cut_partitioned_a
         assert await answers(within_s=20)
         await supervisor.faults.partition("cut", [["n1", OUTSIDE]])
         assert not await answers()
-        assert (await supervisor.faults.heal("cut"))["counts"]["dropped_packets"] > 0
+        assert (await supervisor.faults.heal("cut")).counts["dropped_packets"] > 0
         cut = await supervisor.cut("A")
         assert not await answers()
-        assert links.dropped("A") >= cut["relay_bytes_dropped"]
+        assert links.dropped("A") >= cut.relay_bytes_dropped
         await supervisor.restore("A", wait=10)
         assert await answers(within_s=20)
         nursery.cancel_scope.cancel()

@@ -8,7 +8,6 @@ import random
 import signal
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
@@ -22,6 +21,7 @@ from sim.local.folder.ports import HOST
 from sim.local.process import NodeProcess, is_alive, now_us
 from sim.local.supervisor import node_processes
 from sim.local.supervisor.daemon import RealDisks
+from sim.virtual.disk.unsynced_bytes import PowerLoss
 
 pytestmark = pytest.mark.process
 
@@ -49,7 +49,7 @@ class NotingDisks(RealDisks):
         self.looks += 1
         return folder.parent.name == self.holds
 
-    def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
+    def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> PowerLoss:
         self.seen.append((data.parent.name, [is_alive(pid) for pid in self.pids]))
         self.draws.append(rng.random())
         return super().cut_power(data, folder, rng, sure)
@@ -71,20 +71,20 @@ async def test_a_cut_first_silences_the_domain_then_kills_its_processes_and_then
             assert await peer.receive_some() == b"hello"
             before = now_us()
             result = await supervisor.cut("A", seed=7)
-            assert before <= result["cut_at"] <= result["dead_at"] <= now_us()
+            assert before <= result.cut_at <= result.dead_at <= now_us()
             assert disks.seen == [("n1", [False, False, True]), ("n2", [False, False, True])]
-            assert set(result["losses"]) == {"n1", "n2"}
+            assert set(result.losses) == {"n1", "n2"}
             with trio.move_on_after(0.1) as heard_nothing:
                 await peer.receive_some()
             assert heard_nothing.cancelled_caught
         status = await supervisor.status()
-        assert {name: node["phase"] for name, node in status["nodes"].items()} == {"n1": "dark", "n2": "dark", "n3": "serving"}
+        assert {name: node.phase for name, node in status.nodes.items()} == {"n1": "dark", "n2": "dark", "n3": "serving"}
         assert not await echoes(cluster.node("n1").client_port)
         assert await echoes(cluster.node("n3").client_port, 10)
 
         restored = await supervisor.restore("A", wait=10)
-        assert set(restored["ready_at"]) == {"n1", "n2"}
-        assert all(at >= restored["restored_at"] for at in restored["ready_at"].values())
+        assert set(restored.ready_at) == {"n1", "n2"}
+        assert all(at >= restored.restored_at for at in restored.ready_at.values())
         assert await echoes(cluster.node("n1").client_port, 10)
 
 
@@ -93,18 +93,18 @@ async def test_all_domains_can_lose_power_at_once_and_each_is_restored_separatel
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
         result = await supervisor.cut("all", trap=True, seed=7)
-        assert (result["domain"], sorted(result["pids"])) == ("all", ["n1", "n2", "n3"])
-        assert sorted(result["losses"]) == ["n1", "n2", "n3"]
+        assert (result.domain, sorted(result.pids)) == ("all", ["n1", "n2", "n3"])
+        assert sorted(result.losses) == ["n1", "n2", "n3"]
         shown = await supervisor.status()
-        since = [domain["since"] for domain in shown["domains"].values()]
-        assert {node["power"] for node in shown["nodes"].values()} == {"dark"}
+        since = [domain.since for domain in shown.domains.values()]
+        assert {node.power for node in shown.nodes.values()} == {"dark"}
         # All links must fall silent before the first process ends. Otherwise the remaining nodes would notice.
-        assert max(since) <= min(node["last_exit"]["at_us"] for node in shown["nodes"].values())
+        assert max(since) <= min(node.last_exit.at_us for node in shown.nodes.values())
         with pytest.raises(ClusterError, match="domain A already has no power"):
             await supervisor.cut("all")
         await supervisor.restore("B", wait=10)
         shown = await supervisor.status()
-        assert [node["phase"] for node in shown["nodes"].values()] == ["dark", "dark", "serving"]
+        assert [node.phase for node in shown.nodes.values()] == ["dark", "dark", "serving"]
         await supervisor.restore("A", wait=10)
 
 
@@ -117,9 +117,9 @@ async def test_a_new_node_is_reachable_although_an_earlier_domain_of_this_name_h
         await supervisor.silence("B")
         await supervisor.cut("B")
         cluster = layout.drop_node(cluster, "n3")
-        assert (await supervisor.reload())["removed"] == ["n3"]
+        assert (await supervisor.reload()).removed == ["n3"]
         _, place = layout.add_node(cluster, "B")
-        assert (await supervisor.reload(wait=10))["added"] == [place.id]
+        assert (await supervisor.reload(wait=10)).added == [place.id]
         assert await echoes(place.client_port, 10)
 
 
@@ -173,9 +173,9 @@ async def test_a_cut_counts_the_unsynced_bytes_of_a_real_disk_and_its_seed_deter
         cluster = make(tmp_path / run, nodes=2, domains=2)
         set_mode(cluster, "n1", "unsynced")
         async with running(cluster) as supervisor:
-            loss = (await supervisor.cut("A", seed=3))["losses"]["n1"]
-        assert loss["unsynced_bytes"] == 100_000
-        assert loss["dropped_bytes"] + loss["torn_bytes"] > 0
+            loss = (await supervisor.cut("A", seed=3)).losses["n1"]
+        assert loss.unsynced_bytes == 100_000
+        assert loss.dropped_bytes + loss.torn_bytes > 0
         after.append((cluster.node_folder("n1") / "data" / "extra.seg").read_bytes())
         assert after[-1].startswith(b"s" * 4096)
         assert after[-1] != b"s" * 4096 + b"u" * 100_000
@@ -189,11 +189,11 @@ async def test_a_cut_with_a_trap_waits_for_a_node_between_write_and_fsync_and_na
     async with running(cluster, disks) as supervisor:
         disks.holds = "n2"
         result = await supervisor.cut("A", trap=True)
-        assert (disks.armed, result["held"]) == (["n1", "n2"], ["n2"])
+        assert (disks.armed, result.held) == (["n1", "n2"], ["n2"])
         began, disks.looks = now_us(), 0
         result = await supervisor.cut("B", trap=True)
-        assert result["held"] == []
-        assert result["cut_at"] - began >= 300_000
+        assert result.held == []
+        assert result.cut_at - began >= 300_000
         assert disks.looks <= 305, "it looks at most once in a millisecond, and gives up after 300"
 
 
@@ -231,7 +231,7 @@ async def test_no_disk_is_touched_before_every_process_of_the_domain_is_known_to
         return await real(process, seconds)
 
     class Disks(RealDisks):
-        def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> dict[str, Any]:
+        def cut_power(self, data: Path, folder: Path, rng: random.Random, sure: bool) -> PowerLoss:
             seen.append(len(dead))
             return super().cut_power(data, folder, rng, sure)
 
@@ -313,8 +313,8 @@ async def test_a_node_that_ends_by_itself_is_reported_with_its_last_words_and_st
     set_mode(cluster, "n3", "crash")
     async with running(cluster, ready=False) as supervisor:
         await wait_for_phase(supervisor, "exited", "n3")
-        last = (await supervisor.status())["nodes"]["n3"]["last_exit"]
-        assert (last["code"], last["expected"], last["tail"][-1]) == (7, False, "last words")
+        last = (await supervisor.status()).nodes["n3"].last_exit
+        assert (last.code, last.expected, last.tail[-1]) == (7, False, "last words")
         set_mode(cluster, "n3", "")
         await supervisor.start("n3")
         await wait_for_phase(supervisor, "serving")
@@ -380,8 +380,8 @@ async def test_a_node_that_ignores_sigterm_is_killed_by_down_and_named(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(let_the_time_pass)
                 result = await supervisor.down()
-        assert result["killed"] == ["n2"]
-        assert result["exit_codes"] == {"n1": 0, "n2": -signal.SIGKILL, "n3": 0}
-        assert not any(map(is_alive, result["pids"]))
+        assert result.killed == ["n2"]
+        assert result.exit_codes == {"n1": 0, "n2": -signal.SIGKILL, "n3": 0}
+        assert not any(map(is_alive, result.pids))
         with pytest.raises(ClusterError, match="being stopped"):
             await supervisor.cut("A")

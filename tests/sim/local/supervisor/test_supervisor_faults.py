@@ -11,6 +11,7 @@ from standin_cluster import STANDIN, echoes, make, running
 from node.admin.errors import ClusterError
 from sim.local.folder.ports import HOST
 from sim.local.process import now_us
+from sim.local.results import LinkFault
 from sim.local.supervisor import daemon
 from sim.local.supervisor.daemon import RealDisks
 from sim.local.supervisor.supervisor import Supervisor
@@ -24,18 +25,18 @@ async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_
     async with running(cluster) as supervisor:
         port = cluster.node("n1").client_port
         laid = await supervisor.faults.partition("cut", [["outside", "n1"]])
-        assert laid["laid_at"] <= now_us()
-        assert (await supervisor.status())["faults"] == {"cut": {"kind": "partition", "pairs": [["outside", "n1"]]}}
+        assert laid.laid_at <= now_us()
+        assert (await supervisor.status()).faults == {"cut": LinkFault("partition", [("outside", "n1")])}
         assert not await echoes(port)
         assert await echoes(cluster.node("n2").client_port, 10)
         with pytest.raises(ClusterError, match="already active"):
             await supervisor.faults.partition("cut", [["outside", "n1"]])
         healed = await supervisor.faults.heal("cut")
-        assert (await supervisor.status())["faults"] == {}
-        assert healed["counts"]["dropped_bytes"] == 1
-        assert healed["counts"]["dials_swallowed"] == 1
-        assert [(row["sender"], row["receiver"]) for row in healed["by_direction"]] == [("outside", "n1")]
-        assert (await supervisor.faults.faults(["cut"]))["cut"]["counts"]["dropped_bytes"] == 1
+        assert (await supervisor.status()).faults == {}
+        assert healed.counts["dropped_bytes"] == 1
+        assert healed.counts["dials_swallowed"] == 1
+        assert [(row["sender"], row["receiver"]) for row in healed.by_direction] == [("outside", "n1")]
+        assert (await supervisor.faults.faults(["cut"]))["cut"].counts["dropped_bytes"] == 1
         assert await echoes(port, 10)
         with pytest.raises(ClusterError, match="no fault 'cut' is active; active faults: none"):
             await supervisor.faults.heal("cut")
@@ -81,4 +82,4 @@ async def test_a_cluster_with_a_paused_node_shuts_down_without_killing_it(tmp_pa
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
         await supervisor.pause("n2")
-        assert (await supervisor.down())["killed"] == []
+        assert (await supervisor.down()).killed == []

@@ -210,7 +210,7 @@ def test_a_renamed_cluster_can_be_stopped_and_leaves_a_new_one_at_its_old_path_a
         control.start(cluster.folder, node_command=STANDIN)
         with pytest.raises(ClusterError, match=r"was started as .*; run `down`, then `up`"):
             renamed.call("cut", domain="A")
-        assert renamed.down()["killed"] == []
+        assert renamed.down().killed == []
     finally:
         if is_alive(pid):
             os.kill(pid, signal.SIGKILL)
