@@ -7,7 +7,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import accumulate, islice
+from itertools import islice
 from typing import Any, Final
 
 import msgpack
@@ -152,26 +152,33 @@ class RankingMachine:
         results: list[bytes] = []
         if len(commands) > 1 and self._admission.can_join():
             for run in runs.split(commands):
-                results += self._observe_run(run) or apply_each(run.commands, self._apply_one, _failed)
+                joined = self._observe_run(run)
+                results += joined + apply_each(run.commands[len(joined) :], self._apply_one, _failed)
         else:
             results = apply_each(commands, self._apply_one, _failed)
         self._learner.flush()
         return results
 
-    def _observe_run(self, run: runs.Run) -> list[bytes] | None:
-        """Apply a run of short OBSERVE commands as one, and return their results. Change nothing and return None if they must be
-        applied one by one, as when only some of them fit."""
+    def _observe_run(self, run: runs.Run) -> list[bytes]:
+        """Apply a run of short OBSERVE commands as one. Returns the results of those at its beginning that it has applied. The
+        others must be applied one by one, as when only some of them fit."""
         if not run.sizes or not self._admission.can_join():  # an earlier command may have changed the settings
-            return None
-        before = self._recorded()
+            return []
+        before, bug = self._recorded(), ""
         try:
-            if self._admission.collect(run.users, run.items, run.values):
-                return None
+            self._admission.collect(run.users, run.items, run.values)
         except LOCAL_ERRORS:
             raise
-        except Exception:  # `apply_each` will make this the result of the command that causes it
-            return None
-        return [self._observed(size, before + total) for size, total in zip(run.sizes, accumulate(run.sizes), strict=True)]
+        except Exception as error:
+            bug = type(error).__name__
+        # A run may be collected in portions. Those before a bug are recorded, and must not be applied again.
+        reached, results = self._recorded(), []
+        for size in run.sizes:
+            if before >= reached:
+                break
+            before += size
+            results.append(self._observed(size, before) if before <= reached else _failed(bug))
+        return results
 
     def _apply_one(self, command: bytes) -> bytes:
         try:

@@ -60,3 +60,18 @@ def test_a_bug_in_one_command_of_a_run_fails_only_that_command(monkeypatch):
 
     assert [decode_result(result).status for result in results] == [Status.OK, Status.FAILED, Status.OK]
     assert stats(machine)["users"] == 2
+
+
+@pytest.mark.parametrize(("portion", "statuses"), [(2, [Status.OK, Status.OK]), (1, [Status.FAILED, Status.OK])])
+def test_a_bug_after_the_first_portion_of_a_run_records_nothing_twice(monkeypatch, portion, statuses):
+    machine, add_items = model(), State.add_items
+    # As if a step of the sweep were due after the first portion. The bug strikes once, in the second.
+    portions = iter([portion] * 3)
+    monkeypatch.setattr(Admission, "_complete_steps", lambda self: next(portions, commands.MAX_ROWS))
+    divisors = iter([1, 0])
+    monkeypatch.setattr(State, "add_items", lambda *arguments: 1 // next(divisors, 1) and add_items(*arguments))
+
+    results = machine.apply([commands.observe([(1, 10), (1, 11)]), commands.observe([(2, 12), (2, 13)])])
+
+    assert [decode_result(result).status for result in results] == statuses
+    assert stats(machine)["recorded"] == portion + 2
