@@ -100,6 +100,14 @@ class HasBulkCommands(Protocol):
         restart takes longer."""
 
 
+class KeepsOldCopies(Protocol):
+    """Optional addition to `HasBulkCommands`, for a machine whose snapshots and digests keep what later commands overwrite."""
+
+    def keeps_too_much(self) -> bool:
+        """Return whether these copies take so much memory that a bulk load should slow down until their readers have finished. It
+        need not be the same on all replicas."""
+
+
 class HasSlowCommands(Protocol):
     """Optional addition to `Machine`, for a machine in which a short command may take as long as a long one."""
 
@@ -194,6 +202,7 @@ class MachineAbilities:
         self.lazy_snapshots: HasLazySnapshots | None = offering(machine, "freeze_lazily")
         self.costly_commands: HasCostlyCommands | None = offering(machine, "cost")
         self.bulk_commands: HasBulkCommands | None = offering(machine, "is_bulk")
+        self.old_copies: KeepsOldCopies | None = offering(machine, "keeps_too_much")
         self.slow_commands: HasSlowCommands | None = offering(machine, "extra_bytes")
         self.cheaper_queries: HasCheaperQueries | None = offering(machine, "cheaper")
         self.costly_queries: HasCostlyQueries | None = offering(machine, "queries_a_turn")

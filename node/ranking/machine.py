@@ -78,6 +78,10 @@ MAX_HIDDEN_IDS: Final = 100_000
 because a deletion must never fail. This limit is part of the log's meaning."""
 PRODUCTS_A_TURN: Final = 16_000_000
 """Scoring an item takes a product for each factor. With fewer than 16, its other parts take most of the time."""
+KEPT_SHARE: Final = 16
+KEPT_BYTES: Final = 8 << 20
+"""An import slows down while the undo logs take more than the state's size divided by `KEPT_SHARE`, and more than `KEPT_BYTES`.
+The share is small because they go on growing, only more slowly."""
 
 
 _CONFIGURE: Final = int(Kind.CONFIGURE)
@@ -200,6 +204,11 @@ class RankingMachine:
     def is_bulk(self, commands: Sequence[bytes]) -> bool:
         """Return whether these commands are part of an import (`node.machine.HasBulkCommands`)."""
         return costs.are_imports(commands)
+
+    def keeps_too_much(self) -> bool:
+        """Return whether the undo logs have outgrown their share of the memory (`node.machine.KeepsOldCopies`)."""
+        kept = sum(table.kept_bytes() for table in self._state.tables.values())
+        return kept > max(KEPT_BYTES, self._state.size() // KEPT_SHARE)
 
     def extra_bytes(self, commands: Sequence[bytes]) -> int:
         """Return for how many bytes these commands count in addition to their length (`node.machine.HasSlowCommands`)."""

@@ -184,6 +184,10 @@ class _UndoLog:
         """Whether a row has been saved."""
         return bool(self.header[layout.USED])
 
+    @property
+    def saved_bytes(self) -> int:
+        return int(self.header[layout.USED] * self.header[layout.ROW_BYTES])
+
 
 class _Lease:
     """What frozen columns hold of an undo log. The table holds the log itself, so that a reader that ends in another thread does
@@ -339,6 +343,10 @@ class Table:
                 sometimes("a chain of unfinished copies is cut")
                 values.whole()
         return unchanged | self.freeze([name for name in names if name not in unchanged])
+
+    def kept_bytes(self) -> int:
+        """Return the bytes of the old rows in those undo logs that are still read."""
+        return sum(log.saved_bytes for lease, log in self._logs if lease() is not None)
 
     def tidy(self) -> None:
         """End the undo logs that nobody reads any more."""

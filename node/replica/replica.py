@@ -83,6 +83,10 @@ APPLY_BYTES_A_TURN: Final = 32 << 10
 on time. It is lower for a machine that needs long for so many (`node.machine.LargeMachine.block_bytes`)."""
 DIGEST_HASTE: Final = 4
 """While the log waits for a digest, each turn hashes this many portions, and there are no pauses."""
+BULK_PAUSE_US: Final = 250_000
+"""While a snapshot or a digest keeps too many old copies (`node.machine.KeepsOldCopies`), a leader proposes the commands of a
+bulk load only this often. They wait before they enter the log, because other writes and reads would have to wait behind an entry.
+The pause is much shorter than the time after which a client sends a command again."""
 
 ROLLED_BACK: Final = "this node lacks an entry that it had acknowledged: it runs on an older copy of its disk"
 LOG_CONFLICT: Final = (
@@ -127,6 +131,9 @@ class Replica:
         """Whether this node runs on battery power."""
         self.process_status: OptionalFields = {}
         """Fields that the surrounding process adds to `status`."""
+        self.bulk_waits = False
+        """Whether the last turn has held back a bulk load for a snapshot or a digest. Any thread may read this."""
+        self._bulk_at = 0  # from this time on, it is not held back
         self._effects = Effects()
         self._returned = Effects()  # what the last turn returned; cleared and reused after the next one
         if state.checked is not None:
@@ -389,7 +396,9 @@ class Replica:
             return _NOTHING
         core, queries = self.core, self.queries
         self._run_timers(now)
-        if self.writes.unproposed:
+        self.bulk_waits = bool(self.writes.unproposed) and self._bulk_must_wait(now)
+        if self.writes.unproposed and not self.bulk_waits:
+            self._bulk_at = now + BULK_PAUSE_US
             blocks = [(BLOCK_KINDS[self.settings.hash], block) for block in self.writes.blocks()]
             self._effects.clients += self.writes.proposed(core.propose(blocks, now, self._out))
             self._carry_out(now)
@@ -443,7 +452,7 @@ class Replica:
             or effects.bulk
             or self._out.records
             or (self._to_apply and not self._repair.halted and not queries.blocking)
-            or self.writes.unproposed
+            or (self.writes.unproposed and not (self.bulk_waits and self._bulk_must_wait(now)))
             or queries.returned
             or (queries.answerable and queries.can_answer(now))
             or self._compaction.rotate
@@ -462,6 +471,8 @@ class Replica:
             due = other
         if self.state.digest_unfinished and self._marks.portion_at < due:
             due = self._marks.portion_at
+        if self.bulk_waits and self._bulk_at < due:
+            due = self._bulk_at
         if not self.stopping:
             other = self._repair.deadline
             if other < due:
@@ -476,6 +487,13 @@ class Replica:
         if self._leads and self._marks.deadline < due and self._may_mark():
             due = self._marks.deadline
         return due
+
+    def _bulk_must_wait(self, now: int) -> bool:
+        """Return whether the unproposed writes should wait, so that a snapshot or a digest can finish first (`BULK_PAUSE_US`)."""
+        copies = self.state.abilities.old_copies
+        if copies is None or not self._leads or now >= self._bulk_at:
+            return False
+        return (self._compaction.busy or self.state.digest_unfinished) and self.writes.can_wait() and copies.keeps_too_much()
 
     def _may_mark(self) -> bool:
         """Return whether a leader should propose a digest mark when its time has come."""

@@ -256,6 +256,14 @@ class WriteBatcher:
 
     # ------------------------------------------------------------------------------------------------- proposing
 
+    def can_wait(self) -> bool:
+        """Return whether the unproposed groups are few, and all part of a bulk load (`node.machine.HasBulkCommands`). Signed
+        requests never count as such."""
+        bulk = self._state.abilities.bulk_commands
+        if bulk is None or self._bytes > BLOCK_BYTES:
+            return False
+        return all(asked.group[0] == blocks.COMMANDS and bulk.is_bulk(asked.group[4]) for asked in self.unproposed)
+
     def blocks(self) -> list[bytes]:
         """Return the unproposed groups as encoded blocks of limited size. A group that alone exceeds the limit gets its own block
         (a long command, or a long signed request, which cannot be split). The caller must propose the blocks, and then call

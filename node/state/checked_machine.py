@@ -21,6 +21,7 @@ OPTIONAL_METHODS: Final[dict[str, tuple[str, Callable[[Any], bool]]]] = {
     "limit": ("anything", lambda value: True),
     "cost": _NUMBER,
     "is_bulk": ("a bool", lambda value: isinstance(value, bool)),
+    "keeps_too_much": ("a bool", lambda value: isinstance(value, bool)),
     "extra_bytes": _NUMBER,
     "queries_a_turn": ("an int", lambda value: value is None or isinstance(value, Real)),
     "cheaper": ("bytes or None", lambda value: value is None or isinstance(value, _BYTES)),

@@ -37,16 +37,18 @@ compete with the main loop for seconds, for the processors and for the interpret
 
 
 class Pacer:
-    """Lets a thread rest in proportion to its work. `cpu_time()`: the thread's, in seconds. `sleep(seconds)` waits."""
+    """Lets a thread rest in proportion to its work. `cpu_time()`: the thread's, in seconds. `sleep(seconds)` waits. It does
+    not rest for work after which `is_awaited()` is true."""
 
-    def __init__(self, cpu_time: Callable[[], float], sleep: Callable[[float], object]) -> None:
-        self._cpu_time, self._sleep = cpu_time, sleep
+    def __init__(self, cpu_time: Callable[[], float], sleep: Callable[[float], object], is_awaited: Callable[[], bool]) -> None:
+        self._cpu_time, self._sleep, self._is_awaited = cpu_time, sleep, is_awaited
         self._paid = cpu_time() + UNPACED_S
 
     def rest(self) -> None:
         now = self._cpu_time()
         if now > self._paid:
-            self._sleep(REST_FACTOR * (now - self._paid))
+            if not self._is_awaited():
+                self._sleep(REST_FACTOR * (now - self._paid))
             self._paid = now
 
 
@@ -67,13 +69,16 @@ class Lane:
         failed: Callable[[Exception], None],
         waits: Callable[[str, bool], None] = lambda reason, over: None,
         call_soon: Callable[[Callable[[], object]], None] | None = None,
+        is_awaited: Callable[[], bool] = lambda: False,
     ) -> None:
         """`name`: name of the thread. `lane`: number of the lane, `JOURNAL` or `SNAPSHOT`.
 
         The lane reports through three callbacks. `done(lane, number, seconds)`: all jobs up to this number are done; `seconds` is
         the time that the last operations took. `failed(error)`: the disk has failed. `waits(reason, over)`: the lane begins to
         wait for disk space (`over` is False), or continues (True). They are called through `call_soon(function)`, which must call
-        the function in the replica's thread. Without it, they are called in the trio loop in which the lane was created."""
+        the function in the replica's thread. Without it, they are called in the trio loop in which the lane was created.
+
+        `is_awaited()`: whether writes wait for the snapshot, so that it should not rest. It is called in the lane's thread."""
         self.ended = trio.Event()
         """Set when the thread has ended and no longer uses the disk."""
         self.idle = True
@@ -83,6 +88,7 @@ class Lane:
         self._done = done
         self._failed = failed
         self._waits = waits
+        self._is_awaited = is_awaited
         self._stopping = threading.Event()
         self._last = 0
         self._queue: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
@@ -117,7 +123,7 @@ class Lane:
             return not stop
         began = time.perf_counter()
         if self._lane == SNAPSHOT:
-            REST.set(Pacer(time.thread_time, self._stopping.wait).rest)
+            REST.set(Pacer(time.thread_time, self._stopping.wait, self._is_awaited).rest)
         try:
             if not self._perform(jobs[0].ops if len(jobs) == 1 else merge([job.ops for job in jobs])):
                 return False

@@ -272,6 +272,7 @@ class Node:
                 failed=self._stop_after,
                 waits=log_wait,
                 call_soon=self.reactor.call_soon,
+                is_awaited=self._snapshot_is_awaited,
             )
             for name, lane in (("journal", JOURNAL), ("snapshots", SNAPSHOT))
         ]
@@ -366,6 +367,10 @@ class Node:
                 again = effects.again
         except (DiskError, ApplyFailed, ProtocolError) as error:
             raise NodeFailed(explain(error)) from error
+
+    def _snapshot_is_awaited(self) -> bool:
+        """Called in the thread of snapshots."""
+        return self.replica.bulk_waits
 
     async def _run_http(self, thread: HttpThread) -> None:
         # After a power cut, all nodes on one machine start and elect leaders at the same time. Start HTTP when that is done.

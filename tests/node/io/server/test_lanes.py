@@ -182,10 +182,21 @@ async def test_a_lane_that_is_stopped_without_space_ends_and_reports_nothing_don
 def test_a_pacer_rests_in_proportion_to_the_work_beyond_the_first() -> None:
     cpu = iter([5.0, 5.0 + lanes.UNPACED_S / 2, 6.0 + lanes.UNPACED_S, 9.0 + lanes.UNPACED_S])
     rests: list[float] = []
-    pacer = lanes.Pacer(lambda: next(cpu), rests.append)
+    pacer = lanes.Pacer(lambda: next(cpu), rests.append, lambda: False)
     for _ in range(3):
         pacer.rest()
     assert rests == pytest.approx([lanes.REST_FACTOR, 3 * lanes.REST_FACTOR])
+
+
+def test_a_pacer_never_rests_for_work_that_was_awaited() -> None:
+    cpu, awaited = iter([-lanes.UNPACED_S, 5.0, 6.0]), iter([True, False])
+    rests: list[float] = []
+    pacer = lanes.Pacer(lambda: next(cpu), rests.append, lambda: next(awaited))
+
+    pacer.rest()
+    pacer.rest()
+
+    assert rests == pytest.approx([lanes.REST_FACTOR])
 
 
 @pytest.mark.parametrize(("number", "expected"), [(SNAPSHOT, 3), (JOURNAL, 0)])
