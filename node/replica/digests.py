@@ -24,6 +24,8 @@ KEPT: Final = 16
 PART_WAIT_US: Final = 300
 """After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes 3 to 10,
 so digests take a few per cent of the time."""
+BULK_WAITS: Final = 4
+"""During a bulk load, the wait for each part is this many times as long. The state may grow severalfold until the next digest."""
 MAX_WAIT_INTERVALS: Final = 5
 """But do not wait longer than this many intervals: a replica that has diverged must be found soon."""
 MAX_BUSY_INTERVALS: Final = 30
@@ -50,12 +52,13 @@ class MarkSchedule:
         self._interval = interval
         self._latest = 0  # `note_entry` moves the deadline no further than this
 
-    def postpone(self, now: int, parts: int = 0) -> None:
+    def postpone(self, now: int, parts: int = 0, is_loading: bool = False) -> None:
         """Let the next mark be proposed one interval from now, or later if `parts` parts of the state were hashed for the last
-        one. Called when a mark is proposed or applied."""
+        one. Called when a mark is proposed or applied. `is_loading`: whether a bulk load is under way."""
         wait = max(self._interval, PART_WAIT_US * parts)
+        busy_wait = max(wait, BULK_WAITS * PART_WAIT_US * parts) if is_loading else wait
         self.deadline = now + min(wait, MAX_WAIT_INTERVALS * self._interval)
-        self._latest = now + min(wait, MAX_BUSY_INTERVALS * self._interval)
+        self._latest = now + min(busy_wait, MAX_BUSY_INTERVALS * self._interval)
 
     def note_entry(self, now: int) -> None:
         """Note that an entry is applied. If the last digest took long, the next mark waits for a pause between entries."""

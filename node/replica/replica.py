@@ -765,7 +765,7 @@ class Replica:
         if item.snapshot is not None and not self._repair.reason:
             self._snapshots.take_at_checkpoint(item.snapshot, self._effects)
         self._marks.compared_index = item.index
-        self._marks.postpone(now, item.parts)
+        self._marks.postpone(now, item.parts, self._snapshots.is_loading())
         report = DigestReport(item.index, item.digest, item.chain)
         node = self.node
         self._effects.peers += [(peer, report) for peer in self.digests.members if peer != node]

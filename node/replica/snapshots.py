@@ -215,9 +215,13 @@ class SnapshotSchedule:
         """Return whether the last snapshot is so recent that one that can wait should do so."""
         if now < self._rested_at:
             return True
+        longer = (BULK_RESTS - 1) * self._settings.snapshot_rest
+        return self.is_loading() and self._rested_at > 0 and now < self._rested_at + longer
+
+    def is_loading(self) -> bool:
+        """Return whether most of the work since the last snapshot was for a bulk load."""
         state = self._backlog.state
-        is_loading = 2 * (state.bulk_work - self._bulk_work_then) > state.work - self._work_then
-        return is_loading and self._rested_at > 0 and now < self._rested_at + (BULK_RESTS - 1) * self._settings.snapshot_rest
+        return 2 * (state.bulk_work - self._bulk_work_then) > state.work - self._work_then
 
     def _can_wait(self) -> bool:
         """Return whether the snapshot for a journal that has grown can wait until `Settings.snapshot_rest` is over."""

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from consensus import marks
 from node.protocol import DigestReport
 from node.replica.digests import (
+    BULK_WAITS,
     KEPT,
     MAX_BUSY_INTERVALS,
     MAX_WAIT_INTERVALS,
@@ -227,10 +228,10 @@ def test_byzantine_reports_are_compared_only_when_the_node_has_its_own_digest_fo
 SECOND = 1_000_000
 
 
-def time_of_next_mark(hashed_for: int, entries_until: int, hastened: bool = False) -> int:
+def time_of_next_mark(hashed_for: int, entries_until: int, hastened: bool = False, is_loading: bool = False) -> int:
     """Returns the second of the next mark, after a digest that asks for a wait of `hashed_for` seconds."""
     marks = MarkSchedule(SECOND)
-    marks.postpone(0, parts=hashed_for * SECOND // PART_WAIT_US)
+    marks.postpone(0, parts=hashed_for * SECOND // PART_WAIT_US, is_loading=is_loading)
     if hastened:
         marks.hasten(0)
     for now in range(0, entries_until * SECOND + 1, SECOND // 2):
@@ -245,6 +246,13 @@ def time_of_next_mark(hashed_for: int, entries_until: int, hastened: bool = Fals
 )
 def test_after_a_long_digest_the_next_mark_waits_for_a_pause_but_not_for_ever(hashed_for, entries_until, mark):
     assert time_of_next_mark(hashed_for, entries_until) == mark
+
+
+@pytest.mark.parametrize(
+    ("hashed_for", "entries_until", "mark"), [(0, 99, 1), (3, 0, 3), (3, 99, 3 * BULK_WAITS), (20, 99, MAX_BUSY_INTERVALS)]
+)
+def test_during_a_bulk_load_the_next_mark_waits_longer_within_the_same_limit(hashed_for, entries_until, mark):
+    assert time_of_next_mark(hashed_for, entries_until, is_loading=True) == mark
 
 
 def test_entries_do_not_delay_a_mark_for_which_a_member_waits():
