@@ -29,4 +29,10 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # Ubuntu 24.04 denies user namespaces to ordinary users, and some tests need them (actions/runner-images#10443). The
+      # privileged container shares this setting with the runner.
+      - name: Allow user namespaces
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          [ ! -e "$setting" ] || echo 0 > "$setting"
       - run: .ci/run --long ${{ matrix.part }}
