@@ -47,7 +47,7 @@ from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.abilities import abilities_of
-from node.io.config.config import BFT, EPOCH, RAFT, Address, ConfigError, Member, parse_address, schedule_keys
+from node.io.config.config import BFT, EPOCH, EVERY_HOST, RAFT, Address, ConfigError, Member, parse_address, schedule_keys
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
@@ -62,6 +62,8 @@ README: Final = "README.txt"
 COMMITTEE_FILE: Final = "committee.toml"
 PORT: Final = 7101
 HTTP_PORT: Final = 8101
+FIRST_FREE_PORT: Final = 1024
+"""A node needs a privilege to listen on a lower port."""
 PACKAGES: Final = (
     "blake3>=1.0", "click>=8.5", "cryptography>=44", "llvmlite>=0.45", "msgpack>=1.1", "numba>=0.62", "numpy>=2.0",
     "prometheus_client>=0.22", "pynacl>=1.5", "structlog>=24.4", "trio>=0.30", "zlib-ng>=0.5",
@@ -118,6 +120,10 @@ class Deployment(ClusterFolder):
     def trusted(self) -> str:
         """Name of the file with the authorities that nodes and clients of the binary protocol trust."""
         return AUTHORITIES if self.own else AUTHORITY
+
+    def has_low_port(self, member: Member) -> bool:
+        """Return whether a node needs a privilege for one of its ports."""
+        return min(member.address.port, self.http_port) < FIRST_FREE_PORT
 
     def client_name(self, name: str) -> str:
         """Return the name in the certificate of the client whose folder is called `name`."""
@@ -409,15 +415,15 @@ def read_hosts(texts: Sequence[str], port: int) -> tuple[Member, ...]:
 def every_address(host: str) -> str:
     """Return the address on which a node accepts connections, if others reach it at `host`.
 
-    A loopback address always exists, so it is returned unchanged. For any other IPv6 address, the node listens on all of the
-    machine's IPv6 addresses; otherwise, on all of its IPv4 addresses. It does not listen on `host` alone: after a power failure,
-    a node may start before the network, and it cannot listen on an address that does not exist yet."""
+    A loopback address always exists, so it is returned unchanged. For any other IP address, the node listens on all addresses of
+    that family, and for a name on those of both. It does not listen on `host` alone: after a power failure, a node may start
+    before the network, and it cannot listen on an address that does not exist yet."""
     if Address(host, 1).is_loopback:
         return host
     try:
         return "::" if ipaddress.ip_address(host).version == 6 else "0.0.0.0"
     except ValueError:  # a name
-        return "0.0.0.0"
+        return EVERY_HOST
 
 
 # Files

@@ -197,6 +197,7 @@ def manifests(deployment: Deployment, image: str) -> str:
         user=_USER,
         port=first.address.port,
         http=deployment.http_port,
+        low_port=deployment.has_low_port(first),
         zones=_zones(deployment),
         quorum=deployment.quorum,
         bft=deployment.has_committee,

@@ -37,7 +37,7 @@ class Systemd:
         shutil.rmtree(home / "program", ignore_errors=True)  # the installer refuses a program that is incomplete
         copy_program(home / "program")
         replace(home / INSTALLER, Path(install.__file__).read_bytes())
-        replace(home / UNIT, fill(UNIT, node=member.id).encode())
+        replace(home / UNIT, fill(UNIT, node=member.id, low_port=deployment.has_low_port(member)).encode())
         replace(home / README, _host_readme(deployment, member).encode())
 
     def add_files(self, deployment: Deployment) -> None:

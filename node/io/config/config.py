@@ -44,6 +44,10 @@ class ConfigError(Exception):
         super().__init__("\n".join([f"{path}: {count}", *(f"  - {problem}" for problem in problems)]))
 
 
+EVERY_HOST: Final = "*"
+"""As the host on which a node listens: all addresses of the machine, of IPv4 and of IPv6."""
+
+
 @dataclass(frozen=True, slots=True)
 class Address:
     """A host name or IP address, and a port."""
@@ -53,6 +57,11 @@ class Address:
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+    @property
+    def host_to_bind(self) -> str | None:
+        """The host in the form that `trio.open_tcp_listeners` takes."""
+        return None if self.host == EVERY_HOST else self.host
 
     @property
     def is_loopback(self) -> bool:
@@ -92,6 +101,14 @@ def parse_address(text: str) -> Address:
     return Address(host, int(port))
 
 
+def parse_listening_address(text: str) -> Address:
+    """Like `parse_address`, but the host may also be `EVERY_HOST`."""
+    host, _, port = text.rpartition(":")
+    if host == EVERY_HOST and port.isascii() and port.isdigit() and 1 <= int(port) <= 65535:
+        return Address(host, int(port))
+    return parse_address(text)
+
+
 def _built_in_or_plugin(built_in: tuple[str, ...]) -> Check:
     """Returns the check for the name of a protocol or state machine. It does not load a plugin."""
     known = one_of(*built_in, "module:Class")
@@ -99,6 +116,7 @@ def _built_in_or_plugin(built_in: tuple[str, ...]) -> Check:
 
 
 WrittenAddress = Annotated[Address, ParsedText(parse_address)]
+ListeningAddress = Annotated[Address, ParsedText(parse_listening_address)]
 ProtocolName = Annotated[str, _built_in_or_plugin(PROTOCOLS)]
 MachineName = Annotated[str, _built_in_or_plugin(MACHINES)]
 HashName = Annotated[str, one_of(*BLOCK_KINDS)]
@@ -251,13 +269,13 @@ class NodeConfig:
     cluster: ClusterId
     node: Name
     """This node's name."""
-    listen: WrittenAddress
+    listen: ListeningAddress
     """Address for connections from other nodes and from clients."""
     data: Path
     """Folder of the journal and the snapshots."""
     tls: TlsFiles
     members: tuple[Member, ...]
-    http: WrittenAddress | None = None
+    http: ListeningAddress | None = None
     """Address of the HTTP server; None if this node has none."""
     http_tls: TlsFiles | None = None
     """Certificates of the HTTP server. Without them, it speaks plain HTTP."""

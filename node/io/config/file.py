@@ -15,7 +15,7 @@ from consensus.raft.membership import read_texts
 from node.formats import take_version
 from node.io.config import plugins, voters
 from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
-from node.io.config.config import BY_NAMES, EPOCH, RAFT, Address, ConfigError, Member, NodeConfig, Timing
+from node.io.config.config import BY_NAMES, EPOCH, EVERY_HOST, RAFT, Address, ConfigError, Member, NodeConfig, Timing
 from node.io.documents import read_toml
 from node.io.schema import Reader, Whole, must_be
 from node.io.security import keys, tls_files
@@ -205,7 +205,7 @@ def _check_http(config: NodeConfig, reader: Reader) -> None:
 
 def _collide(one: Address, other: Address) -> bool:
     """Returns True if a process cannot listen on both addresses: they are equal, or one of them includes the other."""
-    every_host = ("0.0.0.0", "::")
+    every_host = ("0.0.0.0", "::", EVERY_HOST)
     return one.port == other.port and (one.host == other.host or one.host in every_host or other.host in every_host)
 
 

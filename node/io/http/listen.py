@@ -258,7 +258,7 @@ class HttpServer:
     async def _listen(self) -> list[trio.SocketListener]:
         address = self._address
         try:
-            listeners = self._listeners or await trio.open_tcp_listeners(address.port, host=address.host, backlog=BACKLOG)
+            listeners = self._listeners or await trio.open_tcp_listeners(address.port, host=address.host_to_bind, backlog=BACKLOG)
         except OSError as error:
             reason = (error.strerror or str(error)).lower()
             raise OSError(

@@ -37,7 +37,7 @@ LEAST_FOR_CLIENTS: Final = 64
 async def bind(address: Address, key: str, backlog: int = BACKLOG) -> list[trio.SocketListener]:
     """Listen on an address. `key`: the name of the setting that contains it, for the error message. Raises NodeFailed."""
     try:
-        return await trio.open_tcp_listeners(address.port, host=address.host, backlog=backlog)
+        return await trio.open_tcp_listeners(address.port, host=address.host_to_bind, backlog=backlog)
     except socket.gaierror as error:
         raise NodeFailed(
             f"cannot listen on {address} ({key}): the name cannot be looked up ({error.strerror}). "

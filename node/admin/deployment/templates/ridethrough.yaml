@@ -72,6 +72,11 @@ spec:
         fsGroup: {{ user }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+{%- if low_port %}
+        # Lets the node listen on a port below 1024 without being root.
+        sysctls:
+          - {name: net.ipv4.ip_unprivileged_port_start, value: "0"}
+{%- endif %}
 {%- if not own_address %}
       topologySpreadConstraints:
         # {{ "Any zone may fail" if bft else "No zone gets a majority" }}. With fewer than {{ zones }} zones, some pods stay pending; to try it there, use ScheduleAnyway.

@@ -208,7 +208,7 @@ def test_systemd_accepts_the_unit(made: str, request: pytest.FixtureRequest, tmp
 def test_a_node_that_others_reach_at_an_outside_address_listens_on_all(tmp_path: Path) -> None:
     deploy(tmp_path / "c", "--to", "systemd", "--host", "10.0.0.1=A", "--host", "fd00::1=B", "--host", "db.example.org=C")
     found = [config_file.load(path)[0] for path in sorted((tmp_path / "c" / "nodes").glob("*/config.toml"))]
-    assert [str(config.listen) for config in found] == ["0.0.0.0:7101", "[::]:7101", "0.0.0.0:7101"]
+    assert [str(config.listen) for config in found] == ["0.0.0.0:7101", "[::]:7101", "*:7101"]
     assert [str(member.address) for member in found[0].members] == ["10.0.0.1:7101", "[fd00::1]:7101", "db.example.org:7101"]
 
 
