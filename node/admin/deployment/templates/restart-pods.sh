@@ -34,7 +34,9 @@ ask() {
 
 # Being ready is not enough: a node is also ready while it is cut off from the others, or far behind them.
 takes_part() {
-  [ "$(readiness "$1")" = True ] && ask "$1" write
+  ready=$(readiness "$1") || return
+  [ "$ready" = True ] || { echo "the pod is not ready" >&2; return 1; }
+  ask "$1" write
 }
 {% if own %}
 # The other members belong to other operators, so only the node itself can tell how they are.
@@ -44,12 +46,27 @@ can_be_spared() {
 }
 {%- else %}
 can_be_spared() {
-  others=0
+  others=0 causes='' has_failed=''
   for other in $pods; do
-    if [ "$other" != "$1" ] && takes_part "$other" 2>/dev/null; then others=$((others + 1)); fi
+    [ "$other" != "$1" ] || continue
+    if said=$(takes_part "$other" 2>&1); then
+      others=$((others + 1))
+      continue
+    fi
+    cause=${said%%"$nl"*}
+    causes="$causes; $other: $cause"
+    case $cause in
+      "the pod is not ready" | "the node is "*) ;;
+      *) has_failed=yes ;;
+    esac
   done
   [ "$others" -ge {{ quorum }} ] && return
-  echo "$others of the other pods take part, and a quorum is {{ quorum }}; README.txt says how to restart without one" >&2
+  if [ -n "$has_failed" ]; then
+    # These pods may be healthy, so do not send the operator to the command that stops them all.
+    echo "not all other pods can be asked$causes" >&2
+  else
+    echo "$others of the other pods take part, and a quorum is {{ quorum }}$causes; README.txt says how to restart without one" >&2
+  fi
   return 1
 }
 {%- endif %}
