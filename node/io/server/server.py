@@ -61,7 +61,7 @@ from node.io.server.peers import PeerLink, Peers
 from node.io.server.ports import HTTP_BACKLOG, bind, client_limits
 from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
-from node.io.server.watches import RemovalWatch, report_load, watch_battery, watch_certificates, watch_members
+from node.io.server.watches import RemovalWatch, RevocationWatch, report_load, watch_battery, watch_certificates, watch_members
 from node.machine import ApplyFailed
 from node.protocol import Answer, FromClient, SharedSettings
 from node.replica.finality import Proof
@@ -329,6 +329,9 @@ class Node:
         nursery.start_soon(watch_members, config, self.replica, self._peers, self._tls, self.leave)
         if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):
             nursery.start_soon(RemovalWatch(config, core, self.replica.process_status, book.find, self._dial, now_us).run)
+        elif config.committee is not None:
+            watch = RevocationWatch(config, config.committee.lie, self.replica.process_status, self._dial, self._is_fresh)
+            nursery.start_soon(watch.run)
         nursery.start_soon(self._incoming.run, listeners)
         nursery.start_soon(self._tls.watch)
         nursery.start_soon(watch_certificates, self.replica.process_status, self._tls, self.http_tls)
@@ -367,6 +370,9 @@ class Node:
                 again = effects.again
         except (DiskError, ApplyFailed, ProtocolError) as error:
             raise NodeFailed(explain(error)) from error
+
+    def _is_fresh(self) -> bool:
+        return self.replica.queries.tier(now_us()) == "fresh"
 
     def _snapshot_is_awaited(self) -> bool:
         """Called in the thread of snapshots."""

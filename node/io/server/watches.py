@@ -148,17 +148,8 @@ class RemovalWatch:
         self._status[NOT_A_MEMBER] = self._told or unnamed or None
 
     async def _ask(self, member: Member) -> None:
-        reason = ""
-        with trio.move_on_after(ASK_EVERY_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
-            async with contextlib.aclosing(await self._dial(member)) as frames:
-                # The oldest version, because the member may run an earlier release.
-                await frames.send(
-                    [wire.encode(Hello(wire.OLDEST, self._config.cluster, "client")), wire.encode(StatusRequest(1))]
-                )
-                while messages := await frames.receive():
-                    if answers := [message for message in messages if type(message) in (Status, Goodbye)]:
-                        reason = self._sign_of_removal(member.id, answers[0])
-                        break
+        answer = await _status_of(member, self._dial, self._config.cluster)
+        reason = "" if answer is None else self._sign_of_removal(member.id, answer)
         if reason and not self._told and not self._has_leader():
             self._told = reason
             log.error("not_a_member", reason=reason)
@@ -183,3 +174,66 @@ class RemovalWatch:
         if not knows or node in names:
             return ""
         return f"this node was removed from the cluster: {peer} has the members {', '.join(names)}. Stop it"
+
+
+class RevocationWatch:
+    """Finds out whether the other members of a BFT cluster refuse this node's certificate. Its state then only grows older.
+
+    A member that is not in touch with a quorum asks the others. A Byzantine one may refuse anybody, so this node reports that it
+    is not ready only while more of them refuse it than may lie."""
+
+    def __init__(
+        self, config: NodeConfig, lie: int, status: OptionalFields, dial: Callable[[Member], Awaitable[FrameStream]],
+        is_fresh: Callable[[], bool],
+    ) -> None:  # fmt: skip
+        """`lie`: how many members may be Byzantine. `is_fresh`: whether a quorum has confirmed this node's state a moment ago."""
+        self._config = config
+        self._lie = lie
+        self._status = status
+        self._dial = dial
+        self._is_fresh = is_fresh
+        self._refusing: set[str] = set()
+        """The members whose latest answer was that the certificate is revoked."""
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        ask_at = trio.current_time() + ASK_EVERY_S
+        async with trio.open_nursery() as nursery:
+            while True:
+                if self._is_fresh():
+                    self._refusing.clear()
+                    ask_at = trio.current_time() + ASK_EVERY_S
+                elif trio.current_time() >= ask_at:
+                    ask_at = trio.current_time() + ASK_EVERY_S
+                    for member in self._config.members:
+                        if member.id != self._config.node:
+                            nursery.start_soon(self._ask, member)
+                self._update()
+                await trio.sleep(WATCH_S)
+
+    async def _ask(self, member: Member) -> None:
+        answer = await _status_of(member, self._dial, self._config.cluster)
+        if isinstance(answer, Goodbye) and answer.reason == revoked_text(f"node/{self._config.node}"):
+            self._refusing.add(member.id)
+        elif answer is not None:
+            self._refusing.discard(member.id)
+
+    def _update(self) -> None:
+        reason = None
+        if len(self._refusing) > self._lie:
+            reason = f"{', '.join(sorted(self._refusing))} refuse the revoked certificate of this node; renew it"
+            if not self._status.get(NOT_A_MEMBER):
+                log.error("not_a_member", reason=reason)
+        self._status[NOT_A_MEMBER] = reason
+
+
+async def _status_of(member: Member, dial: Callable[[Member], Awaitable[FrameStream]], cluster: str) -> Status | Goodbye | None:
+    """Ask a member for its status, as a client would. Returns its answer, or None if there is none."""
+    answers: list[Any] = []
+    with trio.move_on_after(ASK_EVERY_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
+        async with contextlib.aclosing(await dial(member)) as frames:
+            # The oldest version, because the member may run an earlier release.
+            await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client")), wire.encode(StatusRequest(1))])
+            while not answers and (messages := await frames.receive()):
+                answers = [message for message in messages if type(message) in (Status, Goodbye)]
+    return answers[0] if answers else None

@@ -1,0 +1,60 @@
+"""Tests that a BFT member with a revoked certificate is not ready, and that neither a liar nor an outage has that effect."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from node.io.security.credentials import revoked_text
+from node.io.server import watches
+from node.io.server.watches import NOT_A_MEMBER, RevocationWatch
+from node.protocol import Goodbye, Status
+
+REVOKED = Goodbye(revoked_text("node/n1"))
+WELCOME = Status(1, {})
+
+
+class Member:
+    """The member n1 of four, of which one may lie. `answers`: what the others answer; the missing ones are down."""
+
+    def __init__(self, monkeypatch, nursery):
+        self.answers, self.is_fresh, self._status = {}, False, {}
+        config = SimpleNamespace(node="n1", cluster="c", members=[SimpleNamespace(id=f"n{number}") for number in range(1, 5)])
+        monkeypatch.setattr(watches, "_status_of", self._answer)
+        nursery.start_soon(RevocationWatch(config, 1, self._status, None, lambda: self.is_fresh).run)
+
+    async def _answer(self, member, *_):
+        return self.answers.get(member.id)
+
+    async def is_ready_after(self, answers):
+        self.answers = answers
+        await trio.sleep(10)
+        return not self._status[NOT_A_MEMBER]
+
+
+@pytest.fixture
+async def member(monkeypatch, nursery, autojump_clock):
+    return Member(monkeypatch, nursery)
+
+
+async def test_a_member_that_two_others_refuse_is_not_ready(member):
+    assert not await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
+
+
+@pytest.mark.parametrize("answers", [{}, {"n2": REVOKED}, {"n2": REVOKED, "n3": Goodbye("too many connections")}])
+async def test_a_member_without_a_quorum_stays_ready_whatever_one_liar_says(member, answers):
+    assert await member.is_ready_after(answers)
+
+
+async def test_a_member_is_ready_again_when_its_new_certificate_is_accepted(member):
+    await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
+
+    assert await member.is_ready_after({"n2": REVOKED, "n3": WELCOME})
+
+
+async def test_a_member_is_ready_again_when_it_is_in_touch_with_a_quorum(member):
+    await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
+
+    member.is_fresh = True
+
+    assert await member.is_ready_after({})
