@@ -14,7 +14,7 @@ from node.admin import blocking
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.folder import CONFIG
-from node.admin.members.rejoining import ask_members, rejoined, require_quorum
+from node.admin.members.rejoining import ask_members, rejoined, require_key, require_quorum
 from node.io.client.types import NodeUnavailable
 from node.io.config.abilities import abilities_of
 from node.replica.status import is_rejoining
@@ -46,6 +46,7 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
         raise ClusterError(f"{folder}: {name} runs on another machine; the command `replace {name}` says what to do there")
     cluster = layout.load(folder)
     domain = cluster.node(name).domain
+    require_key(cluster, name, cluster.public_keys()[name])
     control = Control(cluster.folder)
     if not control.running:
         # `up` would start this member on whatever its disk has.

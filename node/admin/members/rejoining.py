@@ -13,9 +13,11 @@ from node.admin import blocking, connection
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import SIGNING_KEY, ClusterFolder
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
+from node.io.security import keys
 from node.replica.status import StatusFields, is_rejoining
 
 ANSWER_SECONDS: Final = 3.0
@@ -36,6 +38,7 @@ def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
     own = {member.id: member for member in deployed.own_members}
     if name not in own:
         raise ClusterError(f"{deployed.folder} has the keys of {', '.join(own)}, not of {name!r}")
+    require_key(deployed, name, own[name].key)
 
     async def ask_others() -> dict[str, StatusFields | None]:
         async with connection.connected_to(client_file.load(deployed.client_folder(deployment.OPERATOR))) as client:
@@ -50,6 +53,23 @@ def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
         where = f"as root on {own[name].address.host}"
         commands = ["systemctl stop ridethrough", systemd.DECLARE_LOST, "systemctl start ridethrough"]
     return {"node": name, "where": where, "commands": commands}
+
+
+def require_key(cluster: ClusterFolder, name: str, public: bytes) -> None:
+    """Refuse to let `name` give up its files unless its folder has its signing key, without which it can never start again.
+    `public`: the key that the other members know. Raises ClusterError."""
+    path = cluster.node_folder(name) / SIGNING_KEY
+    try:
+        if keys.load_key(path).public == public:
+            return
+        problem = f"{path} is not the key that the other members know"
+    except keys.SigningKeyError as error:
+        problem = str(error)
+    raise ClusterError(
+        f"{name} is unchanged: {problem}. A member can rejoin only with its own key, so restore that file. If there is no copy,"
+        " make a new cluster with `backup` and `recover`, as docs/how-to/replace-a-node.md describes",
+        FAILED,
+    )
 
 
 def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum: int) -> None:

@@ -109,3 +109,31 @@ def test_a_member_on_a_restored_disk_rejoins_and_is_then_needed(tmp_path: Path) 
         cluster.restore(cluster.domain_of("n1"))
         cluster.wait_caught_up()
         assert cluster.verify().passed
+
+
+@pytest.mark.parametrize("content", [None, b"", "another key"])
+def test_a_member_without_its_key_is_refused_before_its_disk_is_touched(tmp_path: Path, content: bytes | str | None) -> None:
+    cluster = LocalCluster(tmp_path / "c", protocol="bft", machine="kv")
+    cluster.init()
+    key = cluster.folder / "nodes/n2/signing.pem"
+    key.unlink()
+    if content is not None:
+        key.write_bytes(content if isinstance(content, bytes) else (cluster.folder / "nodes/n3/signing.pem").read_bytes())
+
+    with pytest.raises(ClusterError, match=r"n2 is unchanged: .*signing.pem.*`recover`"):
+        cluster.replace("n2")
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_the_guides_way_after_a_lost_key_keeps_the_writes(tmp_path: Path) -> None:
+    with LocalCluster(tmp_path / "old", protocol="bft", machine="kv") as old:
+        old.kill("n2")
+        (old.folder / "nodes/n2/signing.pem").unlink()
+        old.client().submit(put(b"key", b"after the loss"))
+        old.backup(tmp_path / "backup")
+
+    with LocalCluster.recover(tmp_path / "backup", tmp_path / "new", trust=old.folder) as new:
+        found = new.client().query(get(b"key"), Consistency.LINEARIZABLE).result
+
+    assert b"after the loss" in found
