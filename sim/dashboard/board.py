@@ -5,7 +5,7 @@ This module has no clock and no I/O. Times are microseconds of the caller's cloc
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -19,6 +19,9 @@ KINDS: Final = ("writes", "reads")
 
 NO_ANSWER: Final = "no answer"
 """In a frame, the `state` of a node that runs and does not answer."""
+
+NO_QUORUM: Final = "No quorum: no node that answers is in touch with enough others. Writes wait, and answers grow older."
+"""What is shown while a frame's `no_quorum` is true."""
 
 _UNKNOWN: Final = {"term": 0, "commit": 0, "applied": 0, "tier": "stale"}
 """Values of a node that has not sent a complete status yet."""
@@ -48,7 +51,7 @@ class Board:
     faults: dict[str, list[Pair]] = field(default_factory=dict)
     """Label of each active partition -> the directions in which nothing is delivered."""
     phases: dict[str, str] = field(default_factory=dict)
-    """Node -> state of its process (`sim.local.supervisor.node_processes.Phase`), if it is known."""
+    """Node -> state of its process (`sim.local.results.Phase`), if it is known."""
     _samples: dict[str, Mapping[str, Any]] = field(default_factory=dict)
     _requests: dict[str, Requests] = field(default_factory=lambda: {kind: Requests() for kind in KINDS})
     _events: list[dict[str, Any]] = field(default_factory=list)
@@ -139,6 +142,7 @@ class Board:
             "silenced": sorted(self.silenced),
             "blocked": sorted({pair for pairs in self.faults.values() for pair in pairs}),
         }
+        frame["no_quorum"] = _has_no_quorum(frame["nodes"].values())
         for kind, requests in self._requests.items():
             mean = round(requests.total_us / requests.timed / 1000, 2) if requests.timed else None
             frame[kind] = {"per_s": round(requests.count / seconds, 1), "ms": mean}
@@ -165,6 +169,14 @@ class Board:
             "age_ms": None if age is None else round(age / 1000, 1),
             "disk_free": row.get("disk_free"),
         }
+
+
+def _has_no_quorum(nodes: Collection[Mapping[str, Any]]) -> bool:
+    """Return whether the nodes of a frame show that there is no quorum. Only a quorum can make a node's state fresh. Nodes of
+    other programs have no tier, and so show nothing."""
+    tiers = {node.get("tier") for node in nodes}
+    is_dark = {node["state"] for node in nodes} == {"no power"}
+    return is_dark or ("stale" in tiers and "fresh" not in tiers)
 
 
 def time_of(row: Mapping[str, Any]) -> int:

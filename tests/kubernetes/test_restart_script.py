@@ -1,4 +1,4 @@
-"""Tests of what restart-pods.sh says while it waits. A small script stands in for kubectl; test_control_plane.py has the real one."""
+"""Tests of what restart-pods.sh says while it waits. A script stands in for kubectl."""
 
 import os
 import subprocess

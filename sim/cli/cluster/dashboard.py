@@ -23,7 +23,7 @@ from node.io.terminal import echo
 from sim.cli import command_line, tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
 from sim.cli.tables import Grid
-from sim.dashboard.board import KINDS, NO_ANSWER, STEP_US, rates
+from sim.dashboard.board import KINDS, NO_ANSWER, NO_QUORUM, STEP_US, rates
 from sim.dashboard.feed import Feed
 from sim.dashboard.live import CONNECTING, LiveCluster
 from sim.dashboard.recording import play_back
@@ -171,6 +171,8 @@ def print_snapshot(feed: Feed, console: Console) -> None:
     """Print the current state once."""
     tables.show(node_table(feed), console)
     console.print(_request_line(feed))
+    if feed.latest(1)[0]["no_quorum"]:
+        console.print(Text(NO_QUORUM, style=_STYLES["bad"]))
 
 
 def screen(feed: Feed, console: Console) -> Group:
@@ -178,6 +180,8 @@ def screen(feed: Feed, console: Console) -> Group:
     parts: list[Any] = []
     if feed.latest(1):
         parts += [tables.fitted(node_table(feed), console), _request_line(feed), Text()]
+        if feed.latest(1)[0]["no_quorum"]:
+            parts.append(Text(NO_QUORUM, style=_STYLES["bad"]))
     for notice in (feed.info["problem"], feed.info["read_only"]):
         if notice:
             parts.append(Text(notice, style="bold yellow"))

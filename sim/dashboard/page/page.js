@@ -175,6 +175,7 @@ function refresh() {
     planned = false;
     showNotices();
     const frame = current();
+    byId("no-quorum").hidden = state.offline || !frame?.no_quorum;
     if (!frame || !charts) return;
     showNodes(frame);
     showLinks(frame);
