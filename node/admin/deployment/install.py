@@ -3,16 +3,21 @@
 Run it again, from a new copy of the folder, to upgrade the node or to renew its certificates. It restarts the node only if the
 program or the configuration has changed, and it never overwrites or deletes the node's data. After an interruption, run it again.
 
+Exit code 0 means that the node serves, and that it will start again after a crash or a power failure.
+
 This file is copied into each node's folder. It runs before anything is installed, so it uses only Python's standard library.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import fcntl
 import hashlib
 import os
+import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import time
@@ -39,6 +44,13 @@ FORMER = "former-"
 """The beginning of the name of a folder with the files of a node that was replaced."""
 START_SECONDS = 1800
 """How long to wait until the node serves. Reading a long journal takes a while."""
+STEADY_SECONDS = 3
+STEADY_AFTER_CRASH_SECONDS = 30
+"""A node counts as serving when its ports have been open for `STEADY_SECONDS`. If systemd has had to restart it, it must also
+have run for `STEADY_AFTER_CRASH_SECONDS`."""
+PREVIOUS = "previous"
+"""The folder in `VERSIONS` with the files of the last node that served, while its successor has not been seen to serve."""
+GO_BACK = "go-back.sh"
 
 
 class Refused(Exception):
@@ -52,6 +64,7 @@ class Identity(NamedTuple):
     node: str
     is_bft: bool
     has_model: bool
+    ports: frozenset[int]
 
     def __str__(self) -> str:
         return f"node {self.node} of the cluster {self.cluster}"
@@ -82,13 +95,19 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
 
     # All that takes long or may fail comes first, while the old node still serves.
     program = prepare_program(source / "program")
-    run_node(program, "--config", source / CONFIG, "--check")
+    check_program(program)
+    config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
+    new = check_node_files(program, source, home if other is None else None, config)
+    check_ports(new.ports)
     if new.has_model:
         run_node(program, "--compile")
-    config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
     unit = (source / UNIT).read_bytes()
     is_current = PROGRAM.resolve() == program.resolve() and content(UNITS / UNIT) == unit and content(home / CONFIG) == config
     if declare_lost or not (is_current and has_data):
+        if other is None and has_data and not declare_lost:
+            keep_way_back(home, new)
+        else:
+            shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)  # it belongs to another node, or to data that is gone
         stop()
 
     if other is not None:
@@ -102,7 +121,11 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
     if declare_lost:
         run_node(program, "--config", home / CONFIG, "--declare-lost")
     switch_to(program, unit)
-    start(new)
+    try:
+        start(new)
+    except Refused as error:
+        raise Refused(f"{error}{way_back()}") from None
+    shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)
     remove_unused(program)
 
 
@@ -141,9 +164,10 @@ def read_identity(config: Path) -> Identity:
     try:
         values = tomllib.loads(config.read_text(encoding="utf-8-sig"))
         is_bft, has_model = values.get("protocol") == "bft", values.get("machine", "ranking") == "ranking"
-        return Identity(values["cluster"], values["node"], is_bft, has_model)
+        ports = frozenset(int(str(values[key]).rpartition(":")[2]) for key in ("listen", "http") if key in values)
+        return Identity(values["cluster"], values["node"], is_bft, has_model, ports)
     except (KeyError, ValueError) as error:
-        raise Refused(f"{config} does not name a cluster and a node ({error}); correct it") from None
+        raise Refused(f"{config} does not name a cluster, a node and its ports ({error}); correct it") from None
 
 
 def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bool) -> None:
@@ -158,6 +182,45 @@ def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bo
         else f"If it is lost, replace the node by a new one: `ridethrough cluster replace {node.node} --host ADDRESS=DOMAIN`"
     )
     raise Refused(f"{node} has run before, but {HOME / DATA} is missing or empty. Is its disk mounted? {way_out}")
+
+
+def check_program(program: Path) -> None:
+    """Raise Refused unless the service's user can load the node's modules. Root could also read what that user cannot."""
+    sandbox = ("DynamicUser=yes", "ProtectHome=yes", f"WorkingDirectory={program}")
+    line = ("systemd-run", "--quiet", "--wait", "--pipe", "--collect", *(f"--property={one}" for one in sandbox))
+    advice = f"The service has a user of its own, who must be able to read {VERSIONS.resolve()} and the folders above it"
+    run(*line, program / "venv/bin/python", "-c", "import node.io.server.command", advice=advice)
+
+
+def check_node_files(program: Path, source: Path, home: Path | None, config: bytes) -> Identity:
+    """Let the new program check the configuration, with the keys and certificates that the node will find. `home`: the folder
+    whose files stay unless `source` has newer ones. Returns what the configuration says. Raises Refused."""
+    trial = VERSIONS / "to-be-installed"
+    shutil.rmtree(trial, ignore_errors=True)
+    trial.mkdir(0o700)
+    files = {path.name: path for path in home.iterdir()} if home is not None and home.is_dir() else {}
+    files |= {path.name: path for path in node_files(source)}
+    try:
+        for name in files.keys() - {CONFIG}:
+            (trial / name).symlink_to(files[name])
+        (trial / CONFIG).write_bytes(config)
+        run_node(program, "--config", trial / CONFIG, "--check")
+        return read_identity(trial / CONFIG)
+    except Refused:
+        origin = source / CONFIG if config == content(source / CONFIG) else HOME / CONFIG
+        raise Refused(f"the node would not start with {origin} and its files; correct that. Nothing has changed") from None
+    finally:
+        shutil.rmtree(trial)
+
+
+def check_ports(ports: frozenset[int]) -> None:
+    """Raise Refused if the node runs, and is to get a port on which another program listens."""
+    held = listening_ports(service_property("MainPID"))
+    for port in sorted(ports - held) if held else ():
+        try:
+            socket.create_server(("", port)).close()
+        except OSError as error:
+            raise Refused(f"the node could not listen on port {port}: {error.strerror}. Nothing has changed") from None
 
 
 def choose_config(source: Path, home: Path, node: Identity) -> bytes:
@@ -187,9 +250,13 @@ def prepare_program(source: Path) -> Path:
                 raise Refused(f"{source / name} is missing or has changed; copy the node's folder to this host again")
             (unfinished / name).parent.mkdir(parents=True, exist_ok=True)
             (unfinished / name).write_bytes(data)
-        (unfinished / "venv").symlink_to(prepare_packages(unfinished / "requirements.txt"))
         os.sync()
         unfinished.rename(folder)
+    # Also for a program that is there already, because the installer of release 0.5.0 could remove packages that were in use.
+    packages, link = prepare_packages(folder / "requirements.txt"), folder / "venv"
+    if link.resolve() != packages.resolve():
+        link.unlink(missing_ok=True)
+        link.symlink_to(packages)
     return folder
 
 
@@ -254,9 +321,12 @@ def place_node_files(source: Path, home: Path, config: bytes) -> None:
     home.parent.mkdir(0o700, exist_ok=True)
     home.mkdir(0o700, exist_ok=True)
     write(home / CONFIG, config, 0o600)
-    for path in sorted(source.iterdir()):
-        if path.is_file() and path.name not in NOT_COPIED:
-            write(home / path.name, path.read_bytes(), 0o600)
+    for path in node_files(source):
+        write(home / path.name, path.read_bytes(), 0o600)
+
+
+def node_files(source: Path) -> list[Path]:
+    return [path for path in sorted(source.iterdir()) if path.is_file() and path.name not in NOT_COPIED]
 
 
 def place_data(source: Path, home: Path) -> None:
@@ -306,6 +376,33 @@ def unused_name(wanted: Path) -> Path:
     return path
 
 
+# ----------------------------------------------------------------------------------------------------- the way back
+
+
+def keep_way_back(home: Path, node: Identity) -> None:
+    """If the node serves, write a script that restores its program, its unit and its configuration. Otherwise an earlier script
+    stays, because it leads to the last state that worked."""
+    if not PROGRAM.is_symlink() or not listening_ports(service_property("MainPID")):
+        return
+    kept = VERSIONS / PREVIOUS
+    shutil.rmtree(kept, ignore_errors=True)
+    kept.mkdir(0o700)
+    commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", PROGRAM.resolve(), PROGRAM)]
+    for path in (UNITS / UNIT, home / CONFIG, node.record):
+        if path.is_file():
+            commands.append(("cp", shutil.copyfile(path, kept / path.name), path))
+    commands += [("sync",), ("systemctl", "daemon-reload"), ("systemctl", "start", SERVICE)]
+    lines = ["set -e", *(shlex.join(map(str, command)) for command in commands)]
+    os.sync()
+    write(kept / GO_BACK, "".join(f"{line}\n" for line in lines).encode(), 0o600)
+
+
+def way_back() -> str:
+    """Return what to append to the message that the node does not serve."""
+    script = VERSIONS / PREVIOUS / GO_BACK
+    return f"\nTo go back to the program and the configuration that last served, run: sh {script}" if script.exists() else ""
+
+
 # ------------------------------------------------------------------------------------------------------ the service
 
 
@@ -316,45 +413,61 @@ def stop() -> None:
 
 
 def start(node: Identity) -> None:
-    """Start the service unless it runs, and wait until the node serves. Raises Refused if it ends instead."""
+    """Start the service unless it runs, and wait until the node serves. Raises Refused if it ends instead, or if systemd would
+    not start it again."""
     was_running = service_property("SubState") == "running"
     run("systemctl", "daemon-reload")
     run("systemctl", "enable", "--quiet", SERVICE)
     os.sync()  # the node must also start after a power failure in the next moment
-    if was_running:
-        say(f"{node} needed no restart, and now has the files of this folder")
-        return
-    say("starting the node")
-    run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")
-    if not comes_up(service_property("MainPID")):
+    if not was_running:
+        say("starting the node")
+        # Without this, an earlier crash would count against the new process.
+        subprocess.run(["systemctl", "reset-failed", SERVICE], capture_output=True, check=False)
+        run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")
+    if not comes_up(service_property("MainPID"), node.ports):
         log = run("journalctl", "--output=cat", "--lines=6", f"--unit={SERVICE}")
         raise Refused(f"the node is installed, but does not serve. systemd keeps trying. Its log ends with:\n{log}")
-    say(f"{node} serves")
+    if (policy := service_property("Restart")) not in ("on-failure", "always"):
+        raise Refused(f"the node would stay down after a crash; remove Restart={policy} with `systemctl edit {SERVICE}`")
+    say(f"{node} needed no restart, and now has the files of this folder" if was_running else f"{node} serves")
 
 
-def comes_up(pid: str) -> bool:
-    """Wait until the node with this process id has opened its ports, which it does when it has read its data. Its log would not
-    tell, because that may go to a file, or have only warnings."""
+def comes_up(pid: str, ports: frozenset[int]) -> bool:
+    """Wait until the node with this process id has opened its ports, which it does when it has read its data, and has kept them
+    open for a while. Its log would not tell, because that may go to a file, or have only warnings."""
     give_up_at = time.monotonic() + START_SECONDS
-    while time.monotonic() < give_up_at:
-        listened = is_listening(pid)
-        time.sleep(0.5)  # it may still fail at its second port
-        if pid == "0" or service_property("MainPID") != pid:
-            return False
-        if listened:
+    steady_at = None
+    while pid != "0" and service_property("MainPID") == pid and time.monotonic() < give_up_at:
+        if steady_at is not None and time.monotonic() >= steady_at:
             return True
+        # The ports themselves may differ, if the configuration was edited on the host while the node ran.
+        if steady_at is None and len(listening_ports(pid)) >= len(ports):
+            steady_at = max(time.monotonic() + STEADY_SECONDS, end_of_probation())
+        time.sleep(0.5)
     return False
 
 
-def is_listening(pid: str) -> bool:
+def end_of_probation() -> float:
+    """Return until when, by `time.monotonic`, the present process must run to show that the node does not keep crashing."""
+    if service_property("NRestarts") == "0":
+        return 0.0
+    return int(service_property("ExecMainStartTimestampMonotonic")) / 1e6 + STEADY_AFTER_CRASH_SECONDS
+
+
+def listening_ports(pid: str) -> frozenset[int]:
+    """Return the TCP ports on which a process listens."""
     process = Path("/proc", pid)
+    own = set()
     try:
-        own = {os.readlink(descriptor) for descriptor in (process / "fd").iterdir() if descriptor.is_symlink()}
+        for descriptor in (process / "fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # a busy node closes connections all the time
+                own.add(os.readlink(descriptor))
         rows = [line.split() for table in (process / "net").glob("tcp*") for line in table.read_text().splitlines()[1:]]
-    except OSError:  # it has just closed a file, or has ended
-        return False
-    state, inode, listening = 3, 9, "0A"  # see proc_net(5)
-    return any(row[state] == listening and f"socket:[{row[inode]}]" in own for row in rows)
+    except OSError:  # it has ended
+        return frozenset()
+    address, state, inode, listening = 1, 3, 9, "0A"  # see proc_net(5)
+    found = [row[address] for row in rows if row[state] == listening and f"socket:[{row[inode]}]" in own]
+    return frozenset(int(text.rpartition(":")[2], 16) for text in found)
 
 
 def service_property(name: str) -> str:

@@ -5,12 +5,16 @@ import os
 import shutil
 import socket
 import subprocess
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from click.testing import CliRunner
 from four_operators import run
 
 from node.admin.deployment import install
 from node.admin.deployment.install import Refused
+from node.io.server import command
 
 
 class Host:
@@ -19,8 +23,12 @@ class Host:
         places = {"UNITS": folder, "PROGRAM": folder / "opt", "VERSIONS": folder / "opt.d", "HOME": folder / "link"}
         for name, value in {**places, "PRIVATE_HOME": self.home}.items():
             monkeypatch.setattr(install, name, value)
-        for name in ("check_host", "lock_out_others", "start"):
+        for name in ("check_host", "lock_out_others", "check_program", "start"):
             monkeypatch.setattr(install, name, lambda *_: None)
+        self.ports = frozenset()
+        """Those on which the node listens."""
+        monkeypatch.setattr(install, "service_property", lambda name: "1")
+        monkeypatch.setattr(install, "listening_ports", lambda pid: self.ports)
         monkeypatch.setattr(os, "sync", lambda: None)
         monkeypatch.setattr(install, "stop", lambda: self.calls.append("stop"))
         monkeypatch.setattr(install, "run_node", lambda program, *options: self.calls.append(options[-1]))
@@ -164,10 +172,120 @@ def test_the_operators_configuration_is_installed_unless_the_hosts_was_edited(ho
     assert (host.home / "config.toml").read_text().endswith("# by the operator\n# on the host\n")
 
 
+def test_the_configuration_that_stays_on_the_host_is_checked_before_the_node_stops(host, node, monkeypatch):
+    edited = host.home / "config.toml"
+    edited.write_text(f"misspelled = 1\n{edited.read_text()}")
+    (node / install.UNIT).write_text("a new unit, which needs a restart")
+
+    def run_node(program, *options):
+        if CliRunner().invoke(command.main, [str(option) for option in options]).exit_code:
+            raise Refused("it has failed")
+
+    monkeypatch.setattr(install, "run_node", run_node)
+
+    with pytest.raises(Refused, match=f"would not start with {install.HOME}/config.toml"):
+        host.install(node)
+    assert "stop" not in host.calls
+
+    edited.write_text(edited.read_text().removeprefix("misspelled = 1\n"))
+    assert host.install(node)
+
+
+def test_a_new_port_that_another_program_has_is_refused_before_the_node_stops(host, node):
+    host.ports = frozenset({7101, 8101})
+
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        (node / "config.toml").write_text((node / "config.toml").read_text().replace(":8101", f":{port}"))
+        with pytest.raises(Refused, match=f"port {port}"):
+            host.install(node)
+
+    assert "stop" not in host.calls
+
+
+def test_packages_that_have_vanished_are_installed_again(host, node, monkeypatch):
+    again = host.folder / "opt.d" / "packages-2"
+    monkeypatch.setattr(install, "prepare_packages", lambda requirements: again.mkdir() or again)
+
+    host.install(node)
+
+    assert (install.PROGRAM / "venv").samefile(again)
+
+
+def does_not_serve(node):
+    raise Refused("it does not serve")
+
+
+def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch, tmp_path):
+    served = install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()
+    host.ports = frozenset({7101, 8101})
+    monkeypatch.setattr(install, "start", does_not_serve)
+    for version in ("8.0.0", "9.0.0"):
+        monkeypatch.setattr("node.admin.deployment.files.VERSION", version)
+        run("deploy", node.parents[1], "--update")
+        (node / "config.toml").write_text(f"{(node / 'config.toml').read_text()}# for {version}\n")
+        with pytest.raises(Refused, match="To go back") as refusal:
+            host.install(node)
+        host.ports = frozenset()
+
+    script = Path(str(refusal.value).split()[-1]).read_text()
+    subprocess.run(["sh", "-c", f"systemctl() {{ :; }}; sync() {{ :; }}; {script}"], check=True)
+
+    assert (install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()) == served
+    assert (install.PROGRAM / "node" / "version.py").exists()
+
+
+class Service:
+    """Stands in for systemd, with a node that was started ten seconds ago. Time passes only while the installer sleeps."""
+
+    def __init__(self, monkeypatch, crashes_at=1e9, **properties):
+        self._now, self._crashes_at = 10.0, crashes_at
+        usual = {"SubState": "running", "NRestarts": "0", "Restart": "on-failure", "ExecMainStartTimestampMonotonic": "0"}
+        self._properties = usual | properties
+        monkeypatch.setattr(install, "time", SimpleNamespace(monotonic=lambda: self._now, sleep=self._sleep))
+        monkeypatch.setattr(install, "service_property", self._property)
+        monkeypatch.setattr(install, "listening_ports", lambda pid: NODE.ports)
+        monkeypatch.setattr(install, "run", lambda *words, **_: "")
+        monkeypatch.setattr(os, "sync", lambda: None)
+
+    def _sleep(self, seconds):
+        self._now += seconds
+
+    def _property(self, name):
+        return {**self._properties, "MainPID": "7" if self._now < self._crashes_at else "0"}[name]
+
+
+NODE = install.Identity("c", "n1", is_bft=False, has_model=False, ports=frozenset({7101, 8101}))
+
+
+@pytest.mark.parametrize("service", [{"crashes_at": 12}, {"crashes_at": 25, "NRestarts": "4"}])
+def test_a_running_node_that_keeps_crashing_does_not_count_as_serving(monkeypatch, service):
+    Service(monkeypatch, **service)
+
+    with pytest.raises(Refused, match="does not serve"):
+        install.start(NODE)
+
+
+def test_a_node_that_has_crashed_once_and_runs_since_counts_as_serving(monkeypatch, capsys):
+    Service(monkeypatch, NRestarts="1")
+
+    install.start(NODE)
+
+    assert "needed no restart" in capsys.readouterr().out
+
+
+def test_an_override_that_would_leave_a_crashed_node_down_is_reported(monkeypatch):
+    Service(monkeypatch, Restart="no")
+
+    with pytest.raises(Refused, match="Restart=no"):
+        install.start(NODE)
+
+
 def test_a_process_counts_as_serving_only_while_it_listens_itself():
-    with subprocess.Popen(["sleep", "600"]) as other, socket.create_server(("127.0.0.1", 0)):
-        found = [install.is_listening(str(pid)) for pid in (other.pid, os.getpid())]
+    with subprocess.Popen(["sleep", "600"]) as other, socket.create_server(("127.0.0.1", 0)) as own:
+        found = [own.getsockname()[1] in install.listening_ports(str(pid)) for pid in (other.pid, os.getpid())]
         other.kill()
+
     assert found == [False, True]
 
 
