@@ -12,7 +12,8 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
 
 import msgpack
 import trio
@@ -35,6 +36,8 @@ QUEUE_S: Final = 0.03
 """The writes of other clients wait behind the commands in flight. So the window grows only while a command takes at most this
 much longer than the fastest one did, and shrinks otherwise. A distant cluster thus gets a wide window, and a busy one a narrow
 one (as in TCP Vegas)."""
+CHUNKS_AT_ONCE: Final = 4
+"""So many chunks of rows are read and encoded together, because each change to the reading thread and back costs CPU time."""
 DEADLINE_S: Final = 10.0
 """After this time without an outcome, the importer asks the cluster how many rows it has."""
 STALL_TIMEOUT_S: Final = 300.0
@@ -95,19 +98,50 @@ async def _query(client: Client, query: bytes) -> QueryResult:
     )
 
 
-@dataclass(slots=True)
-class _CommandInFlight:
-    """A command in flight."""
+class _Command(NamedTuple):
+    """An IMPORT command for the rows [first:stop] of a source."""
 
     first: int
-    """Number of its first row within the source, from 0."""
-    rows: Sequence[Interaction]
+    stop: int
+    encoded: bytes
+
+
+@dataclass(slots=True)
+class _CommandInFlight:
+    command: _Command
     pending: PendingCommand
-    at: float
+    sent_at: float
+
+
+def _commands(source: str, first: int, rows: Sequence[Interaction], recorded: int) -> list[_Command]:
+    """Return commands for consecutive rows, of which the first has the number `first`. Those among the first `recorded` rows of
+    the source are left out."""
+    first, rows = max(first, recorded), rows[max(0, recorded - first) :]
+
+    def encode(start: int, stop: int) -> bytes:
+        users, items, values = zip(*rows[start:stop], strict=True)
+        return commands.import_rows(source, first + start, users, items, values)
+
+    made, start = [], 0
+    for stop, encoded in batches(len(rows), encode):
+        made.append(_Command(first + start, first + stop, encoded))
+        start = stop
+    return made
+
+
+def _commands_by_chunk(source: str, chunks: Iterator[Sequence[Interaction]], recorded: int) -> Iterator[list[_Command]]:
+    """Yield the commands for each chunk of a source, without its first `recorded` rows."""
+    first = 0
+    for chunk in chunks:
+        yield _commands(source, first, chunk, recorded)
+        first += len(chunk)
 
 
 class Importer:
-    """Imports one source."""
+    """Imports one source.
+
+    Waking a task takes more CPU time than sending a command. So while all goes well, the callback of a command that is settled
+    sends the next one. The task that called `add` is woken only to read more rows, and to deal with failures."""
 
     def __init__(self, client: Client, source: str) -> None:
         self.recorded = 0
@@ -119,8 +153,12 @@ class Importer:
         self._client = client
         self._source = source
         self._sent: deque[_CommandInFlight] = deque()
-        self._unsent: deque[tuple[int, Sequence[Interaction], int]] = deque()
-        """(number of the first row, rows, how many of them are sent already) of what follows `_sent`."""
+        self._unsent: deque[_Command] = deque()
+        self._is_all_read = False
+        self._task_needed: trio.Event | None = None
+        """Wakes the task. None unless the task waits, and leaves the sending to the callbacks."""
+        self._failure: Exception | None = None
+        """What a callback has left for the task to raise."""
         self._window: float = MIN_WINDOW
         self._fastest_s = DEADLINE_S
         self._progress_at = trio.current_time()
@@ -145,62 +183,103 @@ class Importer:
         """Import all rows of the source, except those that are recorded already. Returns when a majority has them on disk. Raises
         ImportStopped, and whatever `chunks` raises."""
         self._progress_at = trio.current_time()
-        position = 0
-        # Chunks are read in another thread, so that the client's connections stay served meanwhile.
-        while chunk := await trio.to_thread.run_sync(next, chunks, ()):
-            self._unsent.append((position, chunk, 0))
-            position += len(chunk)
+        self._is_all_read = False
+        by_chunk = _commands_by_chunk(self._source, chunks, self.recorded)
+        while not self._is_all_read:
+            # Chunks are read in another thread, so that the client's connections stay served meanwhile.
+            with self._left_to_callbacks():
+                read = await trio.to_thread.run_sync(lambda: list(islice(by_chunk, CHUNKS_AT_ONCE)))
+            self._is_all_read = not read
+            self._unsent.extend(chain.from_iterable(read))
             await self._send_unsent()
-        while self._sent:
-            await self._confirm()
-            await self._send_unsent()
+
+    @property
+    def _must_wait(self) -> bool:
+        """Whether the task can neither read more rows nor return before a further command is settled."""
+        if self._is_all_read:
+            return bool(self._unsent or self._sent)
+        return len(self._unsent) > WINDOW  # the callbacks need a reserve while the task reads
 
     async def _send_unsent(self) -> None:
-        while self._unsent:
-            if len(self._sent) < int(self._window):
-                self._send(*self._unsent.popleft())
+        """Send commands until it is time to read more rows. After the last rows, go on until all commands are confirmed."""
+        while True:
+            if (problem := self._advance()) is not None:
+                await self._send_again(problem)
+            elif self._must_wait:
+                with self._left_to_callbacks() as task_needed:
+                    await task_needed.wait()
             else:
-                await self._confirm()
+                return
 
-    def _send(self, first: int, rows: Sequence[Interaction], done: int) -> None:
-        """Send one command with the first of these rows that are neither sent (`done`) nor recorded yet, and put the others
-        back."""
-        done = max(done, self.recorded - first)
-        if done >= len(rows):
-            return
-
-        def encode(start: int, stop: int) -> bytes:
-            users, items, values = zip(*rows[done + start : done + stop], strict=True)
-            return commands.import_rows(self._source, first + done + start, users, items, values)
-
-        count, command = next(batches(len(rows) - done, encode))
-        pending = self._client.begin(command, deadline_s=DEADLINE_S)
-        self._sent.append(_CommandInFlight(first + done, rows[done : done + count], pending, trio.current_time()))
-        if done + count < len(rows):
-            self._unsent.appendleft((first, rows, done + count))
-
-    async def _confirm(self) -> None:
-        """Wait for the outcome of the oldest command in flight."""
-        sent = self._sent[0]
+    @contextlib.contextmanager
+    def _left_to_callbacks(self) -> Iterator[trio.Event]:
+        """Let `_on_settled` go on sending during the block. Yields the event that it sets when it needs the task. At the end,
+        raises what went wrong there."""
+        self._task_needed = trio.Event()
         try:
-            outcome = await sent.pending.wait()
-        except BadCommand as error:
-            raise ImportStopped(f"a node refused the rows from number {sent.first + 1} on: {error}") from None
-        except ClientError as error:
-            await self._send_again(str(error))
+            yield self._task_needed
+        finally:
+            self._task_needed = None  # an import that was cancelled must send no more
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+
+    def _on_settled(self, _: PendingCommand) -> None:
+        if self._task_needed is None or self._failure is not None:
             return
+        try:
+            if self._advance() is None and self._must_wait:
+                return
+        except Exception as error:  # it would otherwise end the task of the client's connection
+            self._failure = error
+        self._task_needed.set()
+
+    def _advance(self) -> str | None:
+        """Confirm the oldest commands, as far as they are settled, and fill the window. If the oldest one must be sent again,
+        stop there and return the reason. Raises ImportStopped."""
+        while True:
+            if self._sent and self._sent[0].pending.done:
+                if (problem := self._confirm()) is not None:
+                    return problem
+            elif self._unsent and len(self._sent) < int(self._window):
+                self._send(self._unsent.popleft())
+            else:
+                return None
+
+    def _send(self, command: _Command) -> None:
+        """Send a command. If rows of it are recorded by now, put back a command for the remaining ones instead."""
+        if command.first < self.recorded:
+            if command.stop > self.recorded:  # another process has divided the same rows differently
+                *_, users, items, values = commands.decode(command.encoded)
+                rows = list(zip(users, items, values, strict=True))
+                self._unsent.extendleft(reversed(_commands(self._source, command.first, rows, self.recorded)))
+            return
+        pending = self._client.begin(command.encoded, deadline_s=DEADLINE_S, callback=self._on_settled)
+        self._sent.append(_CommandInFlight(command, pending, trio.current_time()))
+
+    def _confirm(self) -> str | None:
+        """Count the rows of the oldest command, which is settled. If they may not be recorded, return the reason instead. Raises
+        ImportStopped."""
+        sent = self._sent[0]
+        command = sent.command
+        try:
+            outcome = sent.pending.outcome()
+        except BadCommand as error:
+            raise ImportStopped(f"a node refused the rows from number {command.first + 1} on: {error}") from None
+        except ClientError as error:
+            return str(error)
         result = commands.decode_result(outcome.result)
         if not result.ok:
             advice = _TOO_MANY_SOURCES if outcome.result == commands.TOO_MANY_IMPORTS else ""
-            raise ImportStopped(f"the model refused the rows from number {sent.first + 1} on: {result.text}{advice}")
+            raise ImportStopped(f"the model refused the rows from number {command.first + 1} on: {result.text}{advice}")
         self.index = max(self.index, outcome.index)
         rows_in_state = result.fields[1]
-        if rows_in_state < sent.first + len(sent.rows):
-            await self._send_again("an earlier command was lost")
-            return
+        if rows_in_state < command.stop:
+            return "an earlier command was lost"
         self._sent.popleft()
-        self._reached(sent.first + len(sent.rows))
-        self._adapt_window(trio.current_time() - sent.at)
+        self._reached(command.stop)
+        self._adapt_window(trio.current_time() - sent.sent_at)
+        return None
 
     def _adapt_window(self, took_s: float) -> None:
         """Widen the window by one command in a round trip, or halve it in one."""
@@ -210,10 +289,11 @@ class Importer:
 
     async def _send_again(self, problem: str) -> None:
         """Wait until nothing is in flight, ask how many rows are recorded, and put the others back."""
-        first, rows = self._sent[0].first, [row for sent in self._sent for row in sent.rows]
+        first = self._sent[0].command.first
         for sent in self._sent:
             with contextlib.suppress(ClientError):
                 await sent.pending.wait()
+        self._unsent.extendleft(sent.command for sent in reversed(self._sent))
         self._sent.clear()
         recorded = await self._ask(problem)
         if recorded < first:
@@ -221,7 +301,6 @@ class Importer:
         if recorded <= self.recorded:
             await self._wait(problem)
         self._reached(recorded)
-        self._unsent.appendleft((first, rows, 0))
 
     async def _ask(self, problem: str) -> int:
         """Return how many rows of the source are recorded. `problem`: why this is asked again, for the progress display; may be

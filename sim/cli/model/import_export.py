@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
@@ -28,6 +29,7 @@ from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
 from node.io.client.types import ClientError
+from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
 from node.ranking.commands import SERVING
 from node.ranking.settings import ModelSettings
@@ -74,7 +76,9 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
     try:
         with ExitStack() as stack:
             job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
-            return job.show() if cluster is None else trio.run(job.run, cluster, again)
+            # The importer sends from callbacks, so in this loop neither an answer nor a timer of the client wakes a task.
+            run = run_hosted if sys.platform == "linux" else trio.run
+            return job.show() if cluster is None else run(job.run, cluster, again)
     except (UnreadableTable, NoRoom) as error:
         raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
     except ImportStopped as error:

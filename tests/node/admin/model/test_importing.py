@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -159,3 +159,113 @@ def test_an_import_keeps_a_cluster_busy_without_a_long_queue(distance_s: float) 
     waits = trio.run(main, clock=MockClock(autojump_threshold=0))
     assert max(waits) <= 2 * QUEUE_S
     assert sum(wait > 0 for wait in waits[-100:]) > 50
+
+
+class Delaying(Cluster):
+    """Tells the outcome of a command only after `begin` has returned, as a real client does."""
+
+    nursery: trio.Nursery
+
+    def begin(
+        self, command: bytes, deadline_s: float = 30, callback: Callable[[PendingCommand], None] | None = None
+    ) -> PendingCommand:
+        pending = super().begin(command, deadline_s)
+        pending.done, pending.callback = False, callback
+        self.nursery.start_soon(self._answer, pending)
+        return pending
+
+    async def _answer(self, pending: PendingCommand) -> None:
+        await trio.sleep(0.01)
+        pending.settle()
+
+
+def run_queueing(test: Callable[[Queueing, Importer], Awaitable[None]]) -> Queueing:
+    """Run a test with a cluster whose answers come later, so that the importer sends from callbacks."""
+
+    async def main() -> Queueing:
+        async with trio.open_nursery() as nursery:
+            cluster = Queueing(nursery, distance_s=0.0)
+            await test(cluster, Importer(cast(Client, cluster), "a file"))
+        return cluster
+
+    return trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+def test_an_answer_is_handled_without_waking_the_importing_task() -> None:
+    confirmed_by_task = []
+
+    async def test(cluster: Queueing, importer: Importer) -> None:
+        task = trio.lowlevel.current_task()
+        importer.watch = lambda *_: confirmed_by_task.append(trio.lowlevel.current_task() is task)
+        await importer.add(iter([ROWS * 10]))
+
+    run_queueing(test)
+
+    assert confirmed_by_task.count(True) < 0.1 * len(confirmed_by_task)
+
+
+def test_a_cancelled_import_sends_no_further_commands() -> None:
+    begun = []
+
+    async def test(cluster: Queueing, importer: Importer) -> None:
+        with trio.CancelScope() as scope:
+            importer.watch = lambda *_: scope.cancel()
+            await importer.add(iter([ROWS]))
+        begun.append(cluster.index)
+
+    cluster = run_queueing(test)
+
+    assert cluster.recorded.total() < len(ROWS)
+    assert [cluster.index] == begun
+
+
+def test_a_refusal_that_comes_later_is_raised_in_the_importing_task() -> None:
+    async def test(cluster: Queueing, importer: Importer) -> None:
+        cluster.machine = RankingMachine(RankingSettings(max_users=50))
+
+        with pytest.raises(ImportStopped, match="do not fit"):
+            await importer.add(iter(CHUNKS))
+
+    run_queueing(test)
+
+
+def test_an_error_of_the_progress_display_is_raised_in_the_importing_task() -> None:
+    def watch(recorded: int, problem: str) -> None:
+        if recorded == commands.MAX_ROWS:  # only once, so the task does not find the error again by itself
+            raise BrokenPipeError
+
+    async def test(cluster: Queueing, importer: Importer) -> None:
+        importer.watch = watch
+
+        with pytest.raises(BrokenPipeError):
+            await importer.add(iter(CHUNKS))
+
+    run_queueing(test)
+
+
+@settings(max_examples=20, deadline=None)
+@given(st.lists(st.sampled_from(FATES), max_size=60))
+def test_every_row_is_recorded_once_if_the_outcomes_come_later(fates: list[str]) -> None:
+    cluster = Delaying(fates)
+
+    async def main() -> None:
+        async with trio.open_nursery() as cluster.nursery:
+            await Importer(cast(Client, cluster), "a file").add(iter(CHUNKS))
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+    assert cluster.recorded == Counter(ROWS)
+
+
+def test_an_import_continues_inside_of_a_command_whose_first_rows_another_process_has_recorded() -> None:
+    cluster = Cluster([DONE, LOST])
+
+    async def main() -> None:
+        importer = Importer(cast(Client, cluster), "a file")
+        await importer.begin()
+        await Importer(cast(Client, cluster), "a file").add(iter([ROWS[:100]]))  # less than one command of the other importer
+        await importer.add(iter(CHUNKS))
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+    assert cluster.recorded == Counter(ROWS)
