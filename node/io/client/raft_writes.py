@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from node.io.client.commands import NEVER, Commands, PendingCommand
+from node.io.client.commands import NEVER, TICK_S, Commands, PendingCommand
 from node.io.client.link import Channel, Links, Sender, outdated_members
 from node.io.client.routes import Routes
 from node.io.client.types import (
@@ -60,6 +60,8 @@ class RaftWrites(Commands):
         super().__init__(settings, rng, sender, links, wake, events)
         self.term = 0
         """The highest term that a node has announced."""
+        self.tick_s = TICK_S
+        """The time between two ticks. A longer one saves CPU time, but retries and deadlines may come that much later."""
         self._hinted = False
         """Whether `leader` is a guess, and not from the announcement with the highest term."""
         self._claims: dict[Channel, int] = {}
@@ -371,8 +373,11 @@ class RaftWrites(Commands):
 
     # ------------------------------------------------------------------------------------------------- time
 
+    def _next_tick(self, now: float) -> float:
+        return now + self.tick_s
+
     def tick(self) -> None:
-        """Handle deadlines, retries, missing answers and a missing leader. Called about every 10 ms."""
+        """Handle deadlines, retries, missing answers and a missing leader. Called about every `tick_s`."""
         now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)

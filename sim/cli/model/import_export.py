@@ -28,6 +28,7 @@ from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
+from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import ClientError
 from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
@@ -41,6 +42,9 @@ from sim.cli.model.reading import given_options, name_of, no_room, read, reading
 from sim.local import access
 
 SHOWN_ROWS: Final = 10
+_TICK_S: Final = 0.05
+"""How often an import looks for commands to send again. Its commands are in flight all the time, so the usual interval would wake
+the process more often than the answers do. The client of a BFT cluster keeps that interval, because its ticks also pace it."""
 _EARLIER: Final = "an earlier release has begun this import, so its rows are taken as that release understood them"
 _AGAIN: Final = "give --again to record these rows in addition"
 
@@ -153,6 +157,8 @@ class _Import:
         # A refusal needs no cluster that answers. But a file that is taken must wait for one, or its rows might count twice.
         if self._refusal is None or await _has_interactions(cluster):
             async with requests.connected_to_model(cluster) as client:
+                if isinstance(client.writes, RaftWrites):
+                    client.writes.tick_s = _TICK_S
                 if self._survey is None or self._survey.has_passed_over:
                     await self._keep_trusting_reading(client, notes)
                 if self._survey is not None and self._refusal is None:

@@ -12,6 +12,7 @@ from client_peer import CHAIN, Peer, World, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, Overloaded, PendingCommand
+from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import Budget, SessionLost
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
 
@@ -99,6 +100,21 @@ async def test_callbacks_are_called_once_and_may_begin_the_next_command(autojump
             while len(seen) < 50:
                 await trio.sleep(0.01)
     assert seen == [b"did %d" % i for i in range(50)]
+
+
+@pytest.mark.parametrize(("tick_s", "has_failed"), [(0.01, True), (1.0, False)])
+async def test_a_deadline_is_noticed_at_the_next_tick(
+    autojump_clock: MockClock, world: World, tick_s: float, has_failed: bool
+) -> None:
+    world.leader = None
+    async with client_of(world) as client:
+        assert isinstance(client.writes, RaftWrites)
+        client.writes.tick_s = tick_s
+
+        pending = client.begin(b"x", deadline_s=0.1)
+        await trio.sleep(0.5)
+
+        assert pending.done == has_failed
 
 
 async def test_a_full_queue_refuses_at_once(autojump_clock: MockClock, world: World) -> None:
