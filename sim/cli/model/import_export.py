@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 import time
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
 from node.admin.interactions.earlier_imports import earlier_readings, plainer_options, trusting_survey
-from node.admin.interactions.reader import ReadOptions, Rows, Survey, Watch
+from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey, Watch
 from node.admin.model import requests
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
 from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats, source_of_round, unlearned
@@ -79,6 +80,7 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
     cluster = None if dry_run else requests.require_model(access.load(folder))
     try:
         with ExitStack() as stack:
+            _collect_less_garbage(stack)
             job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
             # The importer sends from callbacks, so in this loop neither an answer nor a timer of the client wakes a task.
             run = run_hosted if sys.platform == "linux" else trio.run
@@ -91,6 +93,15 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
         if command_line.interrupted(error):
             echo("interrupted; the same command continues where this one stopped", err=True)
         raise
+
+
+def _collect_less_garbage(stack: ExitStack) -> None:
+    """Spare the garbage collector work that finds nothing. `stack` restores its thresholds."""
+    # Each full collection, also those at the exit, would visit all that the modules have created.
+    gc.freeze()
+    # The rows of a chunk have no cycles and are freed together, so they should not start a collection.
+    stack.callback(gc.set_threshold, *gc.get_threshold())
+    gc.set_threshold(5 * CHUNK)
 
 
 def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
