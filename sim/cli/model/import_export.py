@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
@@ -19,7 +21,7 @@ from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.interactions.columns import ROLES
 from node.admin.interactions.earlier_imports import earlier_readings, plainer_options, trusting_survey
-from node.admin.interactions.reader import ReadOptions, Rows, Survey, Watch
+from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey, Watch
 from node.admin.model import requests
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
 from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats, source_of_round, unlearned
@@ -27,7 +29,9 @@ from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
 from node.io.client.client import Client
+from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import ClientError
+from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
 from node.ranking.commands import SERVING
 from node.ranking.settings import ModelSettings
@@ -39,6 +43,9 @@ from sim.cli.model.reading import given_options, name_of, no_room, read, reading
 from sim.local import access
 
 SHOWN_ROWS: Final = 10
+_TICK_S: Final = 0.05
+"""How often an import looks for commands to send again. Its commands are in flight all the time, so the usual interval would wake
+the process more often than the answers do. The client of a BFT cluster keeps that interval, because its ticks also pace it."""
 _EARLIER: Final = "an earlier release has begun this import, so its rows are taken as that release understood them"
 _AGAIN: Final = "give --again to record these rows in addition"
 
@@ -73,8 +80,11 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
     cluster = None if dry_run else requests.require_model(access.load(folder))
     try:
         with ExitStack() as stack:
+            _collect_less_garbage(stack)
             job = _Import(file, _for_model(reading, cluster), skip_invalid, stack)
-            return job.show() if cluster is None else trio.run(job.run, cluster, again)
+            # The importer sends from callbacks, so in this loop neither an answer nor a timer of the client wakes a task.
+            run = run_hosted if sys.platform == "linux" else trio.run
+            return job.show() if cluster is None else run(job.run, cluster, again)
     except (UnreadableTable, NoRoom) as error:
         raise click.UsageError(str(error)) from None  # no ClusterError, because backquotes in it are the file's
     except ImportStopped as error:
@@ -83,6 +93,15 @@ def import_file(file: Path, folder: Path, dry_run: bool, skip_invalid: bool, aga
         if command_line.interrupted(error):
             echo("interrupted; the same command continues where this one stopped", err=True)
         raise
+
+
+def _collect_less_garbage(stack: ExitStack) -> None:
+    """Spare the garbage collector work that finds nothing. `stack` restores its thresholds."""
+    # Each full collection, also those at the exit, would visit all that the modules have created.
+    gc.freeze()
+    # The rows of a chunk have no cycles and are freed together, so they should not start a collection.
+    stack.callback(gc.set_threshold, *gc.get_threshold())
+    gc.set_threshold(5 * CHUNK)
 
 
 def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
@@ -149,6 +168,8 @@ class _Import:
         # A refusal needs no cluster that answers. But a file that is taken must wait for one, or its rows might count twice.
         if self._refusal is None or await _has_interactions(cluster):
             async with requests.connected_to_model(cluster) as client:
+                if isinstance(client.writes, RaftWrites):
+                    client.writes.tick_s = _TICK_S
                 if self._survey is None or self._survey.has_passed_over:
                     await self._keep_trusting_reading(client, notes)
                 if self._survey is not None and self._refusal is None:
