@@ -21,3 +21,11 @@ def hosts(image, tmp_path):
     """Four hosts that are switched off."""
     with closing(Hosts(tmp_path, image, 4)) as made:
         yield made
+
+
+@pytest.fixture(scope="session")
+def other_image(image, tmp_path_factory):
+    """A host that differs from the usual ones: it has Debian 13, and its /opt is a link."""
+    made = host_image.Image(tmp_path_factory.mktemp("other-image"), "trixie", image.key, linked_opt=True)
+    yield made
+    made.disk.unlink()

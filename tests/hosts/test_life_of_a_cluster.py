@@ -1,5 +1,5 @@
-"""Follows the guides for one operator through the life of a cluster, under load: it is deployed with release 0.4.0, upgraded,
-loses power and a disk, gets new certificates, and is backed up and recovered."""
+"""Follows the guides for one operator through the life of a cluster, under load: it is deployed with an earlier release,
+upgraded, loses power and a disk, gets new certificates, and is backed up and recovered."""
 
 import json
 import shutil
@@ -17,15 +17,15 @@ pytestmark = pytest.mark.slow
 
 HOSTS, UPGRADE, BACKUP = "run-on-several-machines.md", "upgrade-a-cluster.md", "back-up-and-recover.md"
 CLUSTER, RESTORED = "clusters/production", "clusters/restored"
-RELEASE = "1f3032a7"
+RELEASES = {"0.4.0": "1f3032a7", "0.5.0": "2ac7050b"}
 FOURTH_HOST = with_addresses(" --host 10.0.0.4=D")
 
 
 class Operator:
     """Does what the guides say. They show the command for the first host, which is repeated for the others."""
 
-    def __init__(self, hosts, protocol, machine):
-        self.hosts, self.protocol, self.machine = hosts, protocol, machine
+    def __init__(self, hosts, protocol, machine, release):
+        self.hosts, self.protocol, self.machine, self.release = hosts, protocol, machine, release
         self.numbers = [1, 2, 3, 4] if protocol == "bft" else [1, 2, 3]
         """Node nN runs on host N."""
 
@@ -51,13 +51,15 @@ class Operator:
         return wait_until(all_have_applied, "all nodes have caught up", 300)
 
 
-@pytest.mark.parametrize(("protocol", "machine"), [("raft", "ranking"), ("bft", "kv")])
-def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts, tmp_path, protocol, machine):
-    operator, application = Operator(hosts, protocol, machine), Application(hosts, machine)
+@pytest.mark.parametrize(("protocol", "machine", "release"), [("raft", "ranking", "0.5.0"), ("bft", "kv", "0.4.0")])
+def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts, tmp_path, request, protocol, machine, release):
+    operator, application = Operator(hosts, protocol, machine, release), Application(hosts, machine)
+    if release == "0.5.0":  # the guide of 0.4.0 needs the operator's version of Python
+        hosts[3].image = request.getfixturevalue("other_image")
     hosts.boot(1, 2, 3, 4)
     deploy_the_release(operator, tmp_path / "release")
     with application.writing(CLUSTER):
-        for step in (upgrade, lose_power, lose_a_disk, renew_certificates):
+        for step in (upgrade, lose_power, go_back_after_a_failed_start, lose_a_disk, renew_certificates):
             step(operator, application)
             operator.wait_caught_up()
             application.wait_for_writes()
@@ -70,9 +72,9 @@ def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts
 
 
 def deploy_the_release(operator, release):
-    """Do what the guide of release 0.4.0 said, and mend its unit as today's guide says."""
+    """Do what the guide of the earlier release said."""
     hosts = operator.hosts
-    archive = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=False)
+    archive = subprocess.run(["git", "archive", RELEASES[operator.release]], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip("needs a clone with the commit of the release")
     release.mkdir()
@@ -80,6 +82,16 @@ def deploy_the_release(operator, release):
     page = release / "docs/how-to" / HOSTS
     options = f" --machine {operator.machine}" + (f" --protocol bft{FOURTH_HOST}" if operator.protocol == "bft" else "")
     hosts.operate(f"PYTHONPATH={release} " + command(page, f"ridethrough cluster deploy {CLUSTER}") + options)
+    if operator.release == "0.4.0":
+        install_by_hand(operator, page)
+    else:
+        hosts.side_by_side(hosts.operate, [operator.install(number, page) for number in operator.numbers])
+        hosts.operate(command(page, f"rm -r {CLUSTER}"))
+
+
+def install_by_hand(operator, page):
+    """Install the nodes as release 0.4.0 did, and mend their unit as today's guide says."""
+    hosts = operator.hosts
     on_host = ["cp -r /var/lib", "/opt/ridethrough/venv/bin/pip", *["cd /opt"] * (operator.machine == "ranking"), "cp /var/lib"]
     for number in operator.numbers:
         hosts.operate(f"cd {CLUSTER}\n" + operator.for_host(number, command(page, "scp -r nodes/n1")))
@@ -92,12 +104,12 @@ def deploy_the_release(operator, release):
 
 def upgrade(operator, application):
     hosts = operator.hosts
-    assert {status["version"] for status in operator.wait_caught_up().values()} == {"0.4.0"}
+    assert {status["version"] for status in operator.wait_caught_up().values()} == {operator.release}
     hosts.on_host(1, "echo '# edited on the host' >> /var/lib/ridethrough/config.toml")
     hosts.operate(command(UPGRADE, f"ridethrough cluster deploy {CLUSTER} --update"))
     for number in operator.numbers:
         printed = hosts.operate(operator.install(number, UPGRADE))
-        assert printed.index("installing its packages") < printed.index("stopping the node")
+        assert printed.rindex("installing") < printed.index("stopping the node")
         assert ("is kept" in printed) == (number == 1)
         operator.wait_caught_up()
     assert {status["version"] for status in operator.wait_caught_up().values()} == {VERSION}
@@ -114,6 +126,19 @@ def lose_power(operator, application):
         hosts[number].cut_power()
     hosts.boot(*operator.numbers)
     application.wait_for_writes()
+
+
+def go_back_after_a_failed_start(operator, application):
+    hosts = operator.hosts
+    config = hosts.operator / CLUSTER / "nodes/n3/config.toml"
+    working = config.read_text()
+    config.write_text(f'{working}\n[log]\nfile = "/usr/node.log"\n')  # valid, but the service may not write there
+    refusal = hosts.refusal(operator.install(3))
+    config.write_text(working)
+    assert "does not serve" in refusal
+    hosts.on_host(3, refusal.rpartition("run: ")[2].strip())
+    operator.wait_caught_up()
+    assert "needed no restart" in hosts.operate(operator.install(3))
 
 
 def lose_a_disk(operator, application):

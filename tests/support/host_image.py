@@ -19,8 +19,8 @@ PROGRAMS = {
 """Program -> Debian package that contains it."""
 WHEELS = "/srv/wheels"
 """Where a host finds the folder that is its package index."""
-PYTHON = "3.11"
-"""The version in the image, and the oldest that the guide allows."""
+PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
+"""Debian's release -> the version of its Python. The first is the oldest that the guide allows."""
 
 
 def missing() -> str:
@@ -42,11 +42,16 @@ def run(*words: object) -> None:
 class Image:
     """`disk`: the file system of a new host. `key`: lets root log in there. `wheels`: the packages that its pip can install."""
 
-    def __init__(self, folder: Path) -> None:
-        self.disk, self.key, self.wheels = folder / "disk.img", folder / "key", folder / "wheels"
+    def __init__(self, folder: Path, debian: str = "bookworm", key: Path | None = None, *, linked_opt: bool = False) -> None:
+        """`key`: that of another image; None makes a new one. `linked_opt`: /opt is a link to /var/opt, as on CoreOS."""
+        self.disk, self.key, self.wheels = folder / "disk.img", key or folder / "key", folder / "wheels"
         root = folder / "root"
-        run("mmdebstrap", "--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", "bookworm", root)
-        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
+        run("mmdebstrap", "--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", debian, root)
+        if linked_opt:
+            (root / "opt").rmdir()
+            (root / "opt").symlink_to("var/opt")
+        if key is None:
+            run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
         (root / "root/.ssh").mkdir(0o700, exist_ok=True)
         shutil.copy(f"{self.key}.pub", root / "root/.ssh/authorized_keys")
         (root / "root/.bashrc").write_text("umask 077\n")  # as on a hardened host
@@ -56,6 +61,7 @@ class Image:
         shutil.rmtree(root)
         # Release 0.4.0 asks for the versions of this machine, and they meet today's requirements, too.
         names = [requirement.partition(">=")[0] for requirement in PACKAGES]
-        wanted = [f"{name}=={metadata.version(name)}" for name in names] if sys.version.startswith(PYTHON) else PACKAGES
-        download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", f"--python-version={PYTHON}")
+        python = PYTHONS[debian]
+        wanted = [f"{name}=={metadata.version(name)}" for name in names] if sys.version.startswith(python) else PACKAGES
+        download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", f"--python-version={python}")
         run(*download, "--dest", self.wheels, *wanted)

@@ -51,7 +51,9 @@ class Host:
 
     def __init__(self, number: int, folder: Path, image: Image, links: NamespaceLinks) -> None:
         self.address = address(number)
-        self._name, self._image, self._links = f"n{number}", image, links
+        self._name, self._links = f"n{number}", links
+        self.image = image
+        """It may be replaced while the host has no disk."""
         self._disk, self._root, self._log = (folder / f"host{number}{suffix}" for suffix in (".img", "", ".log"))
         self._machine = f"ridethrough-{os.getpid()}-{number}"
         self._process: subprocess.Popen[bytes] | None = None
@@ -60,13 +62,15 @@ class Host:
     def power_on(self) -> None:
         """Begin to boot, from a new disk if there is none."""
         if not self._disk.exists():
-            run("cp", "--sparse=always", self._image.disk, self._disk)
+            run("cp", "--sparse=always", self.image.disk, self._disk)
         groups = [tree / self._machine for tree in CONTROL_GROUPS]
         script = [f"mkdir {group} && echo $$ > {group}/cgroup.procs" for group in groups]
         script += [
             f"mount -o loop {self._disk} {self._root}",
             f"exec systemd-nspawn --boot --directory {self._root} --machine {self._machine} --register=no --keep-unit"
-            f" --console=passive --network-namespace-path {self._links.path(self._name)} --bind-ro {self._image.wheels}:{WHEELS}",
+            f" --console=passive --network-namespace-path {self._links.path(self._name)} --bind-ro {self.image.wheels}:{WHEELS}"
+            # From version 256 on, systemd must be told if the machine still has the first version of control groups.
+            + (" SYSTEMD_CGROUP_ENABLE_LEGACY_FORCE=1" if Path("/sys/fs/cgroup/systemd").exists() else ""),
         ]
         # The mount is private, and the container ends with this process. So even a killed test leaves neither behind.
         own = ["setpriv", "--pdeathsig", "KILL", "unshare", "--mount-proc", "--pid", "--kill-child"]
