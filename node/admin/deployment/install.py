@@ -186,10 +186,24 @@ def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bo
 
 def check_program(program: Path) -> None:
     """Raise Refused unless the service's user can load the node's modules. Root could also read what that user cannot."""
-    sandbox = ("DynamicUser=yes", "ProtectHome=yes", f"WorkingDirectory={program}")
-    line = ("systemd-run", "--quiet", "--wait", "--pipe", "--collect", *(f"--property={one}" for one in sandbox))
-    advice = f"The service has a user of its own, who must be able to read {VERSIONS.resolve()} and the folders above it"
-    run(*line, program / "venv/bin/python", "-c", "import node.io.server.command", advice=advice)
+    errors = VERSIONS / "errors"
+    errors.unlink(missing_ok=True)
+    # The start of a `oneshot` unit lasts until its end. The options --wait and --pipe would need D-Bus, which a host may lack.
+    settings = (
+        "Type=oneshot",
+        "DynamicUser=yes",
+        "ProtectHome=yes",
+        f"WorkingDirectory={program}",
+        f"StandardError=file:{errors}",
+    )
+    line = ("systemd-run", "--quiet", "--collect", *(f"--property={setting}" for setting in settings))
+    try:
+        run(*line, program / "venv/bin/python", "-c", "import node.io.server.command")
+    except Refused as error:
+        raise Refused(
+            f"{error}\n{(content(errors) or b'').decode(errors='replace')}The service has a user of its own, who must be able to"
+            f" read {VERSIONS.resolve()} and the folders above it. Nothing has changed"
+        ) from None
 
 
 def check_node_files(program: Path, source: Path, home: Path | None, config: bytes) -> Identity:
