@@ -17,14 +17,19 @@ from node.replica.status import StatusFields, UsageFields, known_usage
 class JsonResult:
     """Base of all results."""
 
+    @classmethod
+    def read(cls, values: Mapping[str, Any]) -> Self:
+        """Return the result whose `as_json` gives `values`. They may come from a process of another release, so unknown keys are
+        ignored, and missing ones get their defaults."""
+        return cls(**{name: from_json(hint, values[name]) for name, hint in _hints(cls).items() if name in values})
+
     def as_json(self) -> dict[str, Any]:
         """Return the result as plain data."""
         return {name: _plain(value) for name, value in vars(self).items()}
 
 
 def from_json(kind: Any, value: Any) -> Any:
-    """Return the plain data `value` as the type `kind`: a result, or a list or dict of results. The data may come from a process
-    of another release, so unknown keys are ignored, and missing ones get their defaults."""
+    """Return the plain data `value` as the type `kind`: a result, one of its fields, or a list or dict of these."""
     origin, parts = get_origin(kind), get_args(kind)
     if value is None:
         return None
@@ -36,8 +41,10 @@ def from_json(kind: Any, value: Any) -> Any:
         return [from_json(parts[0], item) for item in value]
     if origin is tuple:
         return tuple(value)
+    if isinstance(kind, type) and issubclass(kind, JsonResult):
+        return kind.read(value)
     if isinstance(kind, type) and dataclasses.is_dataclass(kind):
-        return kind(**{name: from_json(hint, value[name]) for name, hint in _hints(kind).items() if name in value})
+        return kind(**value)
     return kind(value) if isinstance(kind, type) and issubclass(kind, Enum | Path) else value
 
 

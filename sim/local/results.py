@@ -289,11 +289,10 @@ class ReplicaStatus(JsonResult):
     """All fields of the answer, including those that depend on the protocol and on the node's version."""
 
     @classmethod
-    def read(cls, answer: Mapping[str, Any]) -> Self:
+    def read(cls, values: Mapping[str, Any]) -> Self:
         """Convert a node's answer."""
-        named = {item.name: answer.get(item.name) for item in dataclasses.fields(cls)}
-        values: dict[str, Any] = named | {"witness": bool(named["witness"]), "fields": answer}
-        return cls(**values)
+        named: dict[str, Any] = {item.name: values.get(item.name) for item in dataclasses.fields(cls)}
+        return cls(**named | {"witness": bool(named["witness"]), "fields": values})
 
     @property
     def rejoining(self) -> bool:

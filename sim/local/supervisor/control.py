@@ -283,7 +283,7 @@ class Control:
         """Stop the cluster and check that no process is left. Raises ClusterError if there is one."""
         state = self._state()
         pid = int(state["pid"])
-        result: ClusterStopped = from_json(ClusterStopped, self.call("down", DOWN_SECONDS))
+        result = ClusterStopped.read(self.call("down", DOWN_SECONDS))
         self._await_end(pid)
         left = [node for node in result.pids if is_alive(node)]
         if left:
