@@ -104,7 +104,12 @@ def install_by_hand(operator, page):
 
 def upgrade(operator, application):
     hosts = operator.hosts
-    assert {status["version"] for status in operator.wait_caught_up().values()} == {operator.release}
+    if operator.release == "0.5.0":
+        # Behind the linked /opt, that installer has removed the packages of its own node. So the upgrade begins there.
+        hosts.on_host(3, "test ! -e /opt/ridethrough/venv/bin/python")
+        operator.numbers = [3, 1, 2]
+    application.wait_for_writes()
+    assert {status["version"] for status in operator.statuses().values()} == {operator.release}
     hosts.on_host(1, "echo '# edited on the host' >> /var/lib/ridethrough/config.toml")
     hosts.operate(command(UPGRADE, f"ridethrough cluster deploy {CLUSTER} --update"))
     for number in operator.numbers:
