@@ -175,7 +175,8 @@ def _has_no_quorum(nodes: Collection[Mapping[str, Any]]) -> bool:
     """Return whether the nodes of a frame show that there is no quorum. Only a quorum can make a node's state fresh. Nodes of
     other programs have no tier, and so show nothing."""
     tiers = {node.get("tier") for node in nodes}
-    is_dark = {node["state"] for node in nodes} == {"no power"}
+    states = {node["state"] for node in nodes}
+    is_dark = "no power" in states and states <= {"no power", "stopped", "exited"}
     return is_dark or ("stale" in tiers and "fresh" not in tiers)
 
 

@@ -171,7 +171,7 @@ def print_snapshot(feed: Feed, console: Console) -> None:
     """Print the current state once."""
     tables.show(node_table(feed), console)
     console.print(_request_line(feed))
-    if feed.latest(1)[0]["no_quorum"]:
+    if feed.latest(1)[0].get("no_quorum"):
         console.print(Text(NO_QUORUM, style=_STYLES["bad"]))
 
 
@@ -180,7 +180,7 @@ def screen(feed: Feed, console: Console) -> Group:
     parts: list[Any] = []
     if feed.latest(1):
         parts += [tables.fitted(node_table(feed), console), _request_line(feed), Text()]
-        if feed.latest(1)[0]["no_quorum"]:
+        if feed.latest(1)[0].get("no_quorum"):
             parts.append(Text(NO_QUORUM, style=_STYLES["bad"]))
     for notice in (feed.info["problem"], feed.info["read_only"]):
         if notice:
