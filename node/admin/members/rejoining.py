@@ -66,8 +66,9 @@ def require_key(cluster: ClusterFolder, name: str, public: bytes) -> None:
     except keys.SigningKeyError as error:
         problem = str(error)
     raise ClusterError(
-        f"{name} is unchanged: {problem}. A member can rejoin only with its own key, so restore that file. If there is no copy,"
-        " make a new cluster with `backup` and `recover`, as docs/how-to/replace-a-node.md describes",
+        f"{name} is unchanged: {problem}. A member can rejoin only with its own key, so restore that file from a backup, or"
+        " from the member's host or Secret. If there is no copy, make a new cluster with `backup` and `recover`, as"
+        " docs/how-to/replace-a-node.md describes",
         FAILED,
     )
 

@@ -330,8 +330,8 @@ class Node:
         if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):
             nursery.start_soon(RemovalWatch(config, core, self.replica.process_status, book.find, self._dial, now_us).run)
         elif config.committee is not None:
-            watch = RevocationWatch(config, config.committee.lie, self.replica.process_status, self._dial, self._is_fresh)
-            nursery.start_soon(watch.run)
+            lie, status = config.committee.lie, self.replica.process_status
+            nursery.start_soon(RevocationWatch(config, lie, status, self._dial, self._is_fresh, self._certificate_lives).run)
         nursery.start_soon(self._incoming.run, listeners)
         nursery.start_soon(self._tls.watch)
         nursery.start_soon(watch_certificates, self.replica.process_status, self._tls, self.http_tls)
@@ -373,6 +373,9 @@ class Node:
 
     def _is_fresh(self) -> bool:
         return self.replica.queries.tier(now_us()) == "fresh"
+
+    def _certificate_lives(self) -> object:
+        return dict(self._tls.lives)
 
     def _snapshot_is_awaited(self) -> bool:
         """Called in the thread of snapshots."""

@@ -36,6 +36,9 @@ FIRST_S: Final = 0.3
 """Time from the start to the first question. Usually, a leader is known by then."""
 ASK_EVERY_S: Final = 2.0
 """Time between two questions to the same member. Also the time limit of a question."""
+MAX_ANSWER_BYTES: Final = 256 << 10
+MAX_READS: Final = 8
+"""Limits on what is read in answer to one question, because a Byzantine member could go on sending other messages."""
 SILENT_US: Final = 1_000_000
 """A node asks if it has heard no leader for this long, or none since its start."""
 
@@ -184,23 +187,26 @@ class RevocationWatch:
 
     def __init__(
         self, config: NodeConfig, lie: int, status: OptionalFields, dial: Callable[[Member], Awaitable[FrameStream]],
-        is_fresh: Callable[[], bool],
+        is_fresh: Callable[[], bool], certificate: Callable[[], object],
     ) -> None:  # fmt: skip
-        """`lie`: how many members may be Byzantine. `is_fresh`: whether a quorum has confirmed this node's state a moment ago."""
+        """`lie`: how many members may be Byzantine. `is_fresh`: whether a quorum has confirmed this node's state a moment ago.
+        `certificate` returns a value that changes when the node's certificate is renewed."""
         self._config = config
         self._lie = lie
         self._status = status
         self._dial = dial
         self._is_fresh = is_fresh
+        self._certificate = certificate
         self._refusing: set[str] = set()
         """The members whose latest answer was that the certificate is revoked."""
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        ask_at = trio.current_time() + ASK_EVERY_S
+        ask_at, judged = trio.current_time() + ASK_EVERY_S, self._certificate()
         async with trio.open_nursery() as nursery:
             while True:
-                if self._is_fresh():
+                if self._is_fresh() or self._certificate() != judged:
+                    judged = self._certificate()
                     self._refusing.clear()
                     ask_at = trio.current_time() + ASK_EVERY_S
                 elif trio.current_time() >= ask_at:
@@ -229,11 +235,13 @@ class RevocationWatch:
 
 async def _status_of(member: Member, dial: Callable[[Member], Awaitable[FrameStream]], cluster: str) -> Status | Goodbye | None:
     """Ask a member for its status, as a client would. Returns its answer, or None if there is none."""
-    answers: list[Any] = []
     with trio.move_on_after(ASK_EVERY_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
         async with contextlib.aclosing(await dial(member)) as frames:
             # The oldest version, because the member may run an earlier release.
             await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client")), wire.encode(StatusRequest(1))])
-            while not answers and (messages := await frames.receive()):
-                answers = [message for message in messages if type(message) in (Status, Goodbye)]
-    return answers[0] if answers else None
+            frames.max_frame = MAX_ANSWER_BYTES
+            for _ in range(MAX_READS):
+                for message in await frames.receive():
+                    if isinstance(message, Status | Goodbye):
+                        return message
+    return None

@@ -18,10 +18,10 @@ class Member:
     """The member n1 of four, of which one may lie. `answers`: what the others answer; the missing ones are down."""
 
     def __init__(self, monkeypatch, nursery):
-        self.answers, self.is_fresh, self._status = {}, False, {}
+        self.answers, self.is_fresh, self.certificate, self._status = {}, False, 1, {}
         config = SimpleNamespace(node="n1", cluster="c", members=[SimpleNamespace(id=f"n{number}") for number in range(1, 5)])
         monkeypatch.setattr(watches, "_status_of", self._answer)
-        nursery.start_soon(RevocationWatch(config, 1, self._status, None, lambda: self.is_fresh).run)
+        nursery.start_soon(RevocationWatch(config, 1, self._status, None, lambda: self.is_fresh, lambda: self.certificate).run)
 
     async def _answer(self, member, *_):
         return self.answers.get(member.id)
@@ -56,5 +56,13 @@ async def test_a_member_is_ready_again_when_it_is_in_touch_with_a_quorum(member)
     await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
 
     member.is_fresh = True
+
+    assert await member.is_ready_after({})
+
+
+async def test_refusals_of_a_former_certificate_do_not_count(member):
+    await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
+
+    member.certificate = 2
 
     assert await member.is_ready_after({})
