@@ -14,10 +14,12 @@ import argparse
 import contextlib
 import fcntl
 import hashlib
+import ipaddress
 import os
 import shlex
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -34,6 +36,7 @@ VERSIONS = Path("/opt/ridethrough.d")
 HOME = Path("/var/lib/ridethrough")
 PRIVATE_HOME = Path("/var/lib/private/ridethrough")
 """Where systemd keeps the node's files. `HOME` is a link to it."""
+FIRST_FREE_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 CONFIG = "config.toml"
 DATA = "data"
 CHECKSUMS = "SHA256SUMS"
@@ -44,13 +47,16 @@ FORMER = "former-"
 """The beginning of the name of a folder with the files of a node that was replaced."""
 START_SECONDS = 1800
 """How long to wait until the node serves. Reading a long journal takes a while."""
+ANSWER_SECONDS = 2
 STEADY_SECONDS = 3
 STEADY_AFTER_CRASH_SECONDS = 30
-"""A node counts as serving when its ports have been open for `STEADY_SECONDS`. If systemd has had to restart it, it must also
+"""A node counts as serving `STEADY_SECONDS` after its first answer. If systemd has had to restart it, it must also
 have run for `STEADY_AFTER_CRASH_SECONDS`."""
 PREVIOUS = "previous"
 """The folder in `VERSIONS` with the files of the last node that served, while its successor has not been seen to serve."""
 GO_BACK = "go-back.sh"
+SERVED = "config-that-served.toml"
+"""The file in `VERSIONS` with the configuration of the last installation that succeeded. The node's own may be edited since."""
 
 
 class Refused(Exception):
@@ -64,7 +70,8 @@ class Identity(NamedTuple):
     node: str
     is_bft: bool
     has_model: bool
-    ports: frozenset[int]
+    addresses: tuple[tuple[str, int], ...]
+    """The hosts and ports on which it listens."""
 
     def __str__(self) -> str:
         return f"node {self.node} of the cluster {self.cluster}"
@@ -98,33 +105,36 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
     check_program(program)
     config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
     new = check_node_files(program, source, home if other is None else None, config)
-    check_ports(new.ports)
+    unit = (source / UNIT).read_bytes()
+    check_addresses(new, unit)
     if new.has_model:
         run_node(program, "--compile")
-    unit = (source / UNIT).read_bytes()
     is_current = PROGRAM.resolve() == program.resolve() and content(UNITS / UNIT) == unit and content(home / CONFIG) == config
     if declare_lost or not (is_current and has_data):
         if other is None and has_data and not declare_lost:
             keep_way_back(home, new)
         else:
-            shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)  # it belongs to another node, or to data that is gone
+            # They belong to another node, or to data that is gone.
+            shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)
+            (VERSIONS / SERVED).unlink(missing_ok=True)
         stop()
 
-    if other is not None:
-        set_aside(home, other)
-    place_node_files(source, home, config)
-    if not has_data and not declare_lost:
-        place_data(source / DATA, home)
-    # A node must never start from this journal a second time, because it would have forgotten its votes.
-    shutil.rmtree(source / DATA, ignore_errors=True)
-    write(new.record, (source / CONFIG).read_bytes(), 0o600)
-    if declare_lost:
-        run_node(program, "--config", home / CONFIG, "--declare-lost")
-    switch_to(program, unit)
     try:
+        if other is not None:
+            set_aside(home, other)
+        place_node_files(source, home, config)
+        if not has_data and not declare_lost:
+            place_data(source / DATA, home)
+        # A node must never start from this journal a second time, because it would have forgotten its votes.
+        shutil.rmtree(source / DATA, ignore_errors=True)
+        write(new.record, (source / CONFIG).read_bytes(), 0o600)
+        if declare_lost:
+            run_node(program, "--config", home / CONFIG, "--declare-lost")
+        switch_to(program, unit)
         start(new)
-    except Refused as error:
+    except (Refused, OSError) as error:
         raise Refused(f"{error}{way_back()}") from None
+    write(VERSIONS / SERVED, config, 0o600)
     shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)
     remove_unused(program)
 
@@ -164,8 +174,9 @@ def read_identity(config: Path) -> Identity:
     try:
         values = tomllib.loads(config.read_text(encoding="utf-8-sig"))
         is_bft, has_model = values.get("protocol") == "bft", values.get("machine", "ranking") == "ranking"
-        ports = frozenset(int(str(values[key]).rpartition(":")[2]) for key in ("listen", "http") if key in values)
-        return Identity(values["cluster"], values["node"], is_bft, has_model, ports)
+        parts = [str(values[key]).rpartition(":") for key in ("listen", "http") if key in values]
+        addresses = tuple((host.strip("[]"), int(port)) for host, _, port in parts)
+        return Identity(values["cluster"], values["node"], is_bft, has_model, addresses)
     except (KeyError, ValueError) as error:
         raise Refused(f"{config} does not name a cluster, a node and its ports ({error}); correct it") from None
 
@@ -227,14 +238,22 @@ def check_node_files(program: Path, source: Path, home: Path | None, config: byt
         shutil.rmtree(trial)
 
 
-def check_ports(ports: frozenset[int]) -> None:
-    """Raise Refused if the node runs, and is to get a port on which another program listens."""
-    held = listening_ports(service_property("MainPID"))
-    for port in sorted(ports - held) if held else ():
+def check_addresses(node: Identity, unit: bytes) -> None:
+    """Raise Refused if a node runs, and could not listen on the addresses of the new configuration."""
+    held = {port for _, port in listening_addresses(service_property("MainPID"))}
+    may_use_low_ports = b"CAP_NET_BIND_SERVICE" in unit or "net_bind_service" in service_property("AmbientCapabilities")
+    for host, port in node.addresses if held else ():
+        problem = f"the node could not listen on port {port} of {host}"
+        if port not in held and port < int(content(FIRST_FREE_PORT) or 1024) and not may_use_low_ports:
+            raise Refused(f"{problem}, because its unit lacks CAP_NET_BIND_SERVICE. Nothing has changed")
+        is_dual = host == "*" and socket.has_dualstack_ipv6()
+        family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
         try:
-            socket.create_server(("", port)).close()
+            # If the node itself has the port, any other one shows whether this machine has the address.
+            address = ("" if host == "*" else host, 0 if port in held else port)
+            socket.create_server(address, family=family, dualstack_ipv6=is_dual).close()
         except OSError as error:
-            raise Refused(f"the node could not listen on port {port}: {error.strerror}. Nothing has changed") from None
+            raise Refused(f"{problem}: {error.strerror}. Nothing has changed") from None
 
 
 def choose_config(source: Path, home: Path, node: Identity) -> bytes:
@@ -394,17 +413,20 @@ def unused_name(wanted: Path) -> Path:
 
 
 def keep_way_back(home: Path, node: Identity) -> None:
-    """If the node serves, write a script that restores its program, its unit and its configuration. Otherwise an earlier script
-    stays, because it leads to the last state that worked."""
-    if not PROGRAM.is_symlink() or not listening_ports(service_property("MainPID")):
-        return
+    """Write a script that restores the node's program, its unit and its configuration. If the last installation has failed and
+    its node does not serve, the script of that installation stays."""
     kept = VERSIONS / PREVIOUS
+    if not PROGRAM.is_symlink() or not (answers(service_property("MainPID")) or (VERSIONS / SERVED).exists()):
+        return
+    if (kept / GO_BACK).exists() and not is_steady():
+        return
     shutil.rmtree(kept, ignore_errors=True)
     kept.mkdir(0o700)
     commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", PROGRAM.resolve(), PROGRAM)]
-    for path in (UNITS / UNIT, home / CONFIG, node.record):
-        if path.is_file():
-            commands.append(("cp", shutil.copyfile(path, kept / path.name), path))
+    config = VERSIONS / SERVED if (VERSIONS / SERVED).exists() else home / CONFIG
+    for origin, place in ((UNITS / UNIT, UNITS / UNIT), (config, home / CONFIG), (node.record, node.record)):
+        if origin.is_file():
+            commands.append(("cp", shutil.copyfile(origin, kept / place.name), place))
     commands += [("sync",), ("systemctl", "daemon-reload"), ("systemctl", "start", SERVICE)]
     lines = ["set -e", *(shlex.join(map(str, command)) for command in commands)]
     os.sync()
@@ -412,9 +434,12 @@ def keep_way_back(home: Path, node: Identity) -> None:
 
 
 def way_back() -> str:
-    """Return what to append to the message that the node does not serve."""
+    """Return what to append to the message of an installation that has failed after its checks."""
     script = VERSIONS / PREVIOUS / GO_BACK
-    return f"\nTo go back to the program and the configuration that last served, run: sh {script}" if script.exists() else ""
+    advice = "" if service_property("MainPID") != "0" else "\nThe node is down. Correct the cause, and run install.py again."
+    if script.exists():
+        advice += f"\nTo go back to the program and the configuration that last served, run: sh {script}"
+    return advice
 
 
 # ------------------------------------------------------------------------------------------------------ the service
@@ -438,7 +463,7 @@ def start(node: Identity) -> None:
         # Without this, an earlier crash would count against the new process.
         subprocess.run(["systemctl", "reset-failed", SERVICE], capture_output=True, check=False)
         run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")
-    if not comes_up(service_property("MainPID"), node.ports):
+    if not comes_up(service_property("MainPID")):
         log = run("journalctl", "--output=cat", "--lines=6", f"--unit={SERVICE}")
         raise Refused(f"the node is installed, but does not serve. systemd keeps trying. Its log ends with:\n{log}")
     if (policy := service_property("Restart")) not in ("on-failure", "always"):
@@ -446,19 +471,23 @@ def start(node: Identity) -> None:
     say(f"{node} needed no restart, and now has the files of this folder" if was_running else f"{node} serves")
 
 
-def comes_up(pid: str, ports: frozenset[int]) -> bool:
-    """Wait until the node with this process id has opened its ports, which it does when it has read its data, and has kept them
-    open for a while. Its log would not tell, because that may go to a file, or have only warnings."""
+def comes_up(pid: str) -> bool:
+    """Wait until the node with this process id answers, which it does when it has read its data and applied its log, and has run
+    for a while since. Its log would not tell, because that may go to a file, or have only warnings."""
     give_up_at = time.monotonic() + START_SECONDS
     steady_at = None
     while pid != "0" and service_property("MainPID") == pid and time.monotonic() < give_up_at:
         if steady_at is not None and time.monotonic() >= steady_at:
             return True
-        # The ports themselves may differ, if the configuration was edited on the host while the node ran.
-        if steady_at is None and len(listening_ports(pid)) >= len(ports):
+        if steady_at is None and answers(pid):
             steady_at = max(time.monotonic() + STEADY_SECONDS, end_of_probation())
         time.sleep(0.5)
     return False
+
+
+def is_steady() -> bool:
+    """Return whether the node answers, and has not crashed a moment ago."""
+    return answers(service_property("MainPID")) and time.monotonic() >= end_of_probation()
 
 
 def end_of_probation() -> float:
@@ -468,8 +497,24 @@ def end_of_probation() -> float:
     return int(service_property("ExecMainStartTimestampMonotonic")) / 1e6 + STEADY_AFTER_CRASH_SECONDS
 
 
-def listening_ports(pid: str) -> frozenset[int]:
-    """Return the TCP ports on which a process listens."""
+def answers(pid: str) -> bool:
+    """Return whether a process reacts to the beginning of a TLS connection. A node opens its ports before it is able to."""
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE  # nothing is sent, and any reaction will do
+    for host, port in listening_addresses(pid):
+        reachable = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+        try:
+            with socket.create_connection((reachable, port), timeout=ANSWER_SECONDS) as connection, tls.wrap_socket(connection):
+                return True
+        except ssl.SSLError:
+            return True
+        except OSError:
+            continue
+    return False
+
+
+def listening_addresses(pid: str) -> list[tuple[str, int]]:
+    """Return the IP addresses and TCP ports on which a process listens."""
     process = Path("/proc", pid)
     own = set()
     try:
@@ -478,10 +523,17 @@ def listening_ports(pid: str) -> frozenset[int]:
                 own.add(os.readlink(descriptor))
         rows = [line.split() for table in (process / "net").glob("tcp*") for line in table.read_text().splitlines()[1:]]
     except OSError:  # it has ended
-        return frozenset()
+        return []
     address, state, inode, listening = 1, 3, 9, "0A"  # see proc_net(5)
     found = [row[address] for row in rows if row[state] == listening and f"socket:[{row[inode]}]" in own]
-    return frozenset(int(text.rpartition(":")[2], 16) for text in found)
+    return sorted(parse_kernel_address(text) for text in found)
+
+
+def parse_kernel_address(text: str) -> tuple[str, int]:
+    """Parse an address of /proc/net/tcp or tcp6. It is hexadecimal, with each four bytes in the machine's byte order."""
+    host, _, port = text.partition(":")
+    words = [int(host[start : start + 8], 16).to_bytes(4, sys.byteorder) for start in range(0, len(host), 8)]
+    return str(ipaddress.ip_address(b"".join(words))), int(port, 16)
 
 
 def service_property(name: str) -> str:

@@ -1,6 +1,7 @@
 """Tests of what install.py does with a host's files. Programs such as pip and systemctl are only noted here; tests/hosts runs it
 with the real ones."""
 
+import errno
 import os
 import shutil
 import socket
@@ -27,8 +28,9 @@ class Host:
             monkeypatch.setattr(install, name, lambda *_: None)
         self.ports = frozenset()
         """Those on which the node listens."""
-        monkeypatch.setattr(install, "service_property", lambda name: "1")
-        monkeypatch.setattr(install, "listening_ports", lambda pid: self.ports)
+        monkeypatch.setattr(install, "service_property", lambda name: "0")
+        monkeypatch.setattr(install, "listening_addresses", lambda pid: [("0.0.0.0", port) for port in self.ports])
+        monkeypatch.setattr(install, "answers", lambda pid: bool(self.ports))
         monkeypatch.setattr(os, "sync", lambda: None)
         monkeypatch.setattr(install, "stop", lambda: self.calls.append("stop"))
         monkeypatch.setattr(install, "run_node", lambda program, *options: self.calls.append(options[-1]))
@@ -193,10 +195,11 @@ def test_the_configuration_that_stays_on_the_host_is_checked_before_the_node_sto
 
 def test_a_new_port_that_another_program_has_is_refused_before_the_node_stops(host, node):
     host.ports = frozenset({7101, 8101})
+    (node / "config.toml").write_text((node / "config.toml").read_text().replace("0.0.0.0:7101", "127.0.0.1:7101"))
 
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        (node / "config.toml").write_text((node / "config.toml").read_text().replace(":8101", f":{port}"))
+        (node / "config.toml").write_text((node / "config.toml").read_text().replace("0.0.0.0:8101", f"127.0.0.1:{port}"))
         with pytest.raises(Refused, match=f"port {port}"):
             host.install(node)
 
@@ -219,7 +222,9 @@ def does_not_serve(node):
 def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch, tmp_path):
     served = install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()
     host.ports = frozenset({7101, 8101})
+    (host.home / "config.toml").write_bytes(served[1] + b"# an edit on the host, which no node has run with")
     monkeypatch.setattr(install, "start", does_not_serve)
+    monkeypatch.setattr(install, "check_addresses", lambda *_: None)
     for version in ("8.0.0", "9.0.0"):
         monkeypatch.setattr("node.admin.deployment.files.VERSION", version)
         run("deploy", node.parents[1], "--update")
@@ -238,13 +243,13 @@ def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch
 class Service:
     """Stands in for systemd, with a node that was started ten seconds ago. Time passes only while the installer sleeps."""
 
-    def __init__(self, monkeypatch, crashes_at=1e9, **properties):
+    def __init__(self, monkeypatch, crashes_at=1e9, answers_at=0, **properties):
         self._now, self._crashes_at = 10.0, crashes_at
         usual = {"SubState": "running", "NRestarts": "0", "Restart": "on-failure", "ExecMainStartTimestampMonotonic": "0"}
         self._properties = usual | properties
         monkeypatch.setattr(install, "time", SimpleNamespace(monotonic=lambda: self._now, sleep=self._sleep))
         monkeypatch.setattr(install, "service_property", self._property)
-        monkeypatch.setattr(install, "listening_ports", lambda pid: NODE.ports)
+        monkeypatch.setattr(install, "answers", lambda pid: self._now >= answers_at)
         monkeypatch.setattr(install, "run", lambda *words, **_: "")
         monkeypatch.setattr(os, "sync", lambda: None)
 
@@ -255,10 +260,12 @@ class Service:
         return {**self._properties, "MainPID": "7" if self._now < self._crashes_at else "0"}[name]
 
 
-NODE = install.Identity("c", "n1", is_bft=False, has_model=False, ports=frozenset({7101, 8101}))
+NODE = install.Identity("c", "n1", is_bft=False, has_model=False, addresses=())
 
 
-@pytest.mark.parametrize("service", [{"crashes_at": 12}, {"crashes_at": 25, "NRestarts": "4"}])
+@pytest.mark.parametrize(
+    "service", [{"crashes_at": 12}, {"crashes_at": 61, "answers_at": 60}, {"crashes_at": 25, "NRestarts": "4"}]
+)
 def test_a_running_node_that_keeps_crashing_does_not_count_as_serving(monkeypatch, service):
     Service(monkeypatch, **service)
 
@@ -283,10 +290,29 @@ def test_an_override_that_would_leave_a_crashed_node_down_is_reported(monkeypatc
 
 def test_a_process_counts_as_serving_only_while_it_listens_itself():
     with subprocess.Popen(["sleep", "600"]) as other, socket.create_server(("127.0.0.1", 0)) as own:
-        found = [own.getsockname()[1] in install.listening_ports(str(pid)) for pid in (other.pid, os.getpid())]
+        found = [own.getsockname() in install.listening_addresses(str(pid)) for pid in (other.pid, os.getpid())]
         other.kill()
 
     assert found == [False, True]
+
+
+def test_an_open_port_is_no_answer(monkeypatch):
+    monkeypatch.setattr(install, "ANSWER_SECONDS", 0.05)
+
+    with socket.create_server(("127.0.0.1", 0)) as unserved:
+        monkeypatch.setattr(install, "listening_addresses", lambda pid: [unserved.getsockname()])
+        assert not install.answers("7")
+
+
+def test_an_error_after_the_stop_says_that_the_node_is_down(host, node, monkeypatch):
+    def fail(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(install, "switch_to", fail)
+    (node / install.UNIT).write_text("a new unit, which needs a restart")
+
+    with pytest.raises(Refused, match=r"(?s)No space.*The node is down.*To go back"):
+        host.install(node)
 
 
 def test_update_needs_a_deployed_cluster_and_changes_only_its_program(tmp_path):
