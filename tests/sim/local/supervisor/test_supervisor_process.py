@@ -62,8 +62,8 @@ def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: Clus
     assert client.pid == pid
     pids = wait_serving(client)
     result = client.down()
-    assert result["killed"] == []
-    assert result["exit_codes"] == {"n1": 0, "n2": 0, "n3": 0}
+    assert result.killed == []
+    assert result.exit_codes == {"n1": 0, "n2": 0, "n3": 0}
     assert not any(map(is_alive, [pid, *pids.values()]))
     assert not (cluster.folder / "control.sock").exists()
     layout.check_ports(cluster)
