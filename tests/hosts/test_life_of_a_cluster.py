@@ -59,7 +59,7 @@ def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts
     hosts.boot(1, 2, 3, 4)
     deploy_the_release(operator, tmp_path / "release")
     with application.writing(CLUSTER):
-        for step in (upgrade, lose_power, go_back_after_a_failed_start, lose_a_disk, renew_certificates):
+        for step in (upgrade, lose_power, log_to_a_file, go_back_after_a_failed_start, lose_a_disk, renew_certificates):
             step(operator, application)
             operator.wait_caught_up()
             application.wait_for_writes()
@@ -133,13 +133,28 @@ def lose_power(operator, application):
     application.wait_for_writes()
 
 
+def log_to_a_file(operator, application):
+    hosts, overrides = operator.hosts, "/etc/systemd/system/ridethrough.service.d"
+    config = hosts.operator / CLUSTER / "nodes/n3/config.toml"
+    config.write_text(f'{config.read_text()}\n[log]\nfile = "/var/log/ridethrough/node.log"\n')
+    process = hosts.service(3, "MainPID")
+
+    # Root could write that file, but the service cannot, until the operator allows it.
+    assert "cannot open the log" in hosts.refusal(operator.install(3))
+    assert hosts.service(3, "MainPID") == process
+
+    hosts.on_host(3, f"mkdir {overrides}\nprintf '[Service]\\nLogsDirectory=ridethrough\\n' > {overrides}/override.conf")
+    hosts.operate(operator.install(3))
+    assert "serving" in hosts.on_host(3, "cat /var/log/ridethrough/node.log")
+
+
 def go_back_after_a_failed_start(operator, application):
     hosts = operator.hosts
-    config = hosts.operator / CLUSTER / "nodes/n3/config.toml"
-    working = config.read_text()
-    config.write_text(f'{working}\n[log]\nfile = "/usr/node.log"\n')  # valid, but the service may not write there
+    unit = hosts.operator / CLUSTER / "nodes/n3/ridethrough.service"
+    working = unit.read_text()
+    unit.write_text(working.replace(" --config ", " --misspelled "))  # the installer does not try the unit's own command
     refusal = hosts.refusal(operator.install(3))
-    config.write_text(working)
+    unit.write_text(working)
     assert "does not serve" in refusal
     hosts.on_host(3, refusal.rpartition("run: ")[2].strip())
     operator.wait_caught_up()

@@ -29,6 +29,10 @@ from typing import NamedTuple
 SERVICE = "ridethrough"
 UNIT = "ridethrough.service"
 UNITS = Path("/etc/systemd/system")
+REHEARSAL = Path("/run/systemd/system/ridethrough-rehearsal.service")
+"""A unit that exists while the new program is tried beside the running node."""
+TRIAL = "to-be-installed"
+"""The folder in which the new configuration and keys are checked."""
 PROGRAM = Path("/opt/ridethrough")
 """A link to the program that the unit starts. The files of a running node never change: a new program gets a new folder."""
 VERSIONS = Path("/opt/ridethrough.d")
@@ -54,6 +58,8 @@ STEADY_AFTER_CRASH_SECONDS = 30
 have run for `STEADY_AFTER_CRASH_SECONDS`."""
 PREVIOUS = "previous"
 """The folder in `VERSIONS` with the files of the last node that served, while its successor has not been seen to serve."""
+BY_HAND = "installed-by-hand"
+"""The folder in `VERSIONS` to which a program is moved that was installed with the commands of release 0.4.0."""
 GO_BACK = "go-back.sh"
 SERVED = "config-that-served.toml"
 """The file in `VERSIONS` with the configuration of the last installation that succeeded. The node's own may be edited since."""
@@ -102,10 +108,9 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
 
     # All that takes long or may fail comes first, while the old node still serves.
     program = prepare_program(source / "program")
-    check_program(program)
     config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
-    new = check_node_files(program, source, home if other is None else None, config)
     unit = (source / UNIT).read_bytes()
+    new = check_start(program, unit, config, source, home, keeps_files=other is None)
     check_addresses(new, unit)
     if new.has_model:
         run_node(program, "--compile")
@@ -195,47 +200,86 @@ def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bo
     raise Refused(f"{node} has run before, but {HOME / DATA} is missing or empty. Is its disk mounted? {way_out}")
 
 
-def check_program(program: Path) -> None:
-    """Raise Refused unless the service's user can load the node's modules. Root could also read what that user cannot."""
-    errors = VERSIONS / "errors"
-    errors.unlink(missing_ok=True)
-    # The start of a `oneshot` unit lasts until its end. The options --wait and --pipe would need D-Bus, which a host may lack.
-    settings = (
-        "Type=oneshot",
-        "DynamicUser=yes",
-        "ProtectHome=yes",
-        f"WorkingDirectory={program}",
-        f"StandardError=file:{errors}",
-    )
-    line = ("systemd-run", "--quiet", "--collect", *(f"--property={setting}" for setting in settings))
-    try:
-        run(*line, program / "venv/bin/python", "-c", "import node.io.server.command")
-    except Refused as error:
-        raise Refused(
-            f"{error}\n{(content(errors) or b'').decode(errors='replace')}The service has a user of its own, who must be able to"
-            f" read {VERSIONS.resolve()} and the folders above it. Nothing has changed"
-        ) from None
-
-
-def check_node_files(program: Path, source: Path, home: Path | None, config: bytes) -> Identity:
-    """Let the new program check the configuration, with the keys and certificates that the node will find. `home`: the folder
-    whose files stay unless `source` has newer ones. Returns what the configuration says. Raises Refused."""
-    trial = VERSIONS / "to-be-installed"
+def check_start(program: Path, unit: bytes, config: bytes, source: Path, home: Path, *, keeps_files: bool) -> Identity:
+    """Let the new program check the configuration, with the keys and certificates that the node will find. `keeps_files`: the
+    files in `home` stay, unless `source` has newer ones. Returns what the configuration says. Raises Refused."""
+    is_running = service_property("MainPID") != "0"
+    trial = (home if is_running else VERSIONS) / TRIAL
     shutil.rmtree(trial, ignore_errors=True)
-    trial.mkdir(0o700)
-    files = {path.name: path for path in home.iterdir()} if home is not None and home.is_dir() else {}
-    files |= {path.name: path for path in node_files(source)}
     try:
-        for name in files.keys() - {CONFIG}:
-            (trial / name).symlink_to(files[name])
-        (trial / CONFIG).write_bytes(config)
-        run_node(program, "--config", trial / CONFIG, "--check")
+        fill_trial_folder(trial, config, source, home if keeps_files else None)
+        if is_running:
+            rehearse(program, unit, HOME / TRIAL / CONFIG)
+        else:  # there is no node to protect, and the start itself will show the rest
+            run_node(program, "--config", trial / CONFIG, "--check")
         return read_identity(trial / CONFIG)
-    except Refused:
+    except Refused as error:
         origin = source / CONFIG if config == content(source / CONFIG) else HOME / CONFIG
-        raise Refused(f"the node would not start with {origin} and its files; correct that. Nothing has changed") from None
+        cause = str(error).replace(f"/{TRIAL}", "")
+        raise Refused(f"{cause}\nThe node would not start with {origin}; correct that. Nothing has changed") from None
     finally:
-        shutil.rmtree(trial)
+        shutil.rmtree(trial, ignore_errors=True)
+
+
+def fill_trial_folder(trial: Path, config: bytes, source: Path, home: Path | None) -> None:
+    """Make a folder that looks as the node's will after the installation. What stays in `home` is only linked."""
+    staying = list(home.iterdir()) if home is not None and home.is_dir() else []
+    make_folder(trial)
+    write(trial / CONFIG, config, 0o600)
+    for path in node_files(source):
+        write(trial / path.name, path.read_bytes(), 0o600)
+    for path in staying:
+        if not (trial / path.name).exists():
+            (trial / path.name).symlink_to(path)
+    if not (trial / DATA).exists():
+        make_folder(trial / DATA)
+
+
+def rehearse(program: Path, unit: bytes, config: Path) -> None:
+    """Raise Refused unless the new program finds all that it needs, when systemd runs it as it will run the node. Root could
+    also read and write what the service cannot."""
+    output = VERSIONS / "rehearsal.log"
+    output.unlink(missing_ok=True)
+    run("systemctl", "daemon-reload")
+    overrides = [Path(path).read_bytes() for path in shlex.split(service_property("DropInPaths"))]
+    settings = [line for text in (unit, *overrides) for line in service_section(text.decode(errors="replace"))]
+    settings += [f"{command}=" for command in ("ExecStartPre", "ExecStart", "ExecStartPost", "ExecStop", "ExecStopPost")]
+    settings += [
+        # With another user than that of the running node, systemd would take the node's files away from it.
+        f"User={service_property('User')}",
+        f"DynamicUser={service_property('DynamicUser')}",
+        "RuntimeDirectoryPreserve=yes",
+        "Type=oneshot",  # so that `systemctl start` waits for the end
+        "Restart=no",
+        f"WorkingDirectory={program}",
+        f"ExecStart={program}/venv/bin/python -m node.io.server.rehearsal {config}",
+        f"StandardError=file:{output}",
+    ]
+    write(REHEARSAL, "".join(f"{line}\n" for line in ("[Service]", *settings)).encode(), 0o600)
+    try:
+        run("systemctl", "daemon-reload")
+        run("systemctl", "start", REHEARSAL.name)
+    except Refused:
+        said = (content(output) or b"").decode(errors="replace").strip()
+        raise Refused(
+            f"{said or run('journalctl', '--output=cat', '--lines=6', f'--unit={REHEARSAL.name}')}\n"
+            f"The service has a user of its own, who must be able to read {VERSIONS.resolve()} and the node's files. It may write"
+            f" only in {HOME}, unless `systemctl edit {SERVICE}` allows more."
+        ) from None
+    finally:
+        REHEARSAL.unlink()
+        reset_failed(REHEARSAL.name)
+
+
+def service_section(unit: str) -> list[str]:
+    """Return the lines of a unit's section [Service]. The other sections could start or stop other units."""
+    lines, section = [], ""
+    for line in unit.splitlines():
+        if line.strip().startswith("[") and line.strip().endswith("]"):
+            section = line.strip()
+        elif section == "[Service]":
+            lines.append(line)
+    return lines
 
 
 def check_addresses(node: Identity, unit: bytes) -> None:
@@ -315,8 +359,8 @@ def short_hash(data: bytes) -> str:
 
 def switch_to(program: Path, unit: bytes) -> None:
     """Let the next start run this program, with this unit."""
-    if PROGRAM.is_dir() and not PROGRAM.is_symlink():  # as the commands of earlier releases have made it
-        PROGRAM.rename(unused_name(VERSIONS / "installed-by-hand"))
+    if PROGRAM.is_dir() and not PROGRAM.is_symlink():
+        PROGRAM.rename(unused_name(VERSIONS / BY_HAND))
     link = VERSIONS / "link"
     link.unlink(missing_ok=True)
     link.symlink_to(program)
@@ -375,6 +419,13 @@ def place_data(source: Path, home: Path) -> None:
     os.sync()
 
 
+def make_folder(path: Path) -> None:
+    """Make a folder that only the owner of its parent can use."""
+    owner = path.parent.stat()
+    path.mkdir(0o700)
+    os.chown(path, owner.st_uid, owner.st_gid)
+
+
 def write(path: Path, data: bytes, mode: int) -> None:
     """Replace a file atomically and durably, unless it has this content. It gets the owner of its folder."""
     if content(path) == data:
@@ -416,13 +467,14 @@ def keep_way_back(home: Path, node: Identity) -> None:
     """Write a script that restores the node's program, its unit and its configuration. If the last installation has failed and
     its node does not serve, the script of that installation stays."""
     kept = VERSIONS / PREVIOUS
-    if not PROGRAM.is_symlink() or not (answers(service_property("MainPID")) or (VERSIONS / SERVED).exists()):
+    if not PROGRAM.exists() or not (answers(service_property("MainPID")) or (VERSIONS / SERVED).exists()):
         return
     if (kept / GO_BACK).exists() and not is_steady():
         return
     shutil.rmtree(kept, ignore_errors=True)
     kept.mkdir(0o700)
-    commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", PROGRAM.resolve(), PROGRAM)]
+    program = PROGRAM.resolve() if PROGRAM.is_symlink() else unused_name(VERSIONS / BY_HAND)
+    commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", program, PROGRAM)]
     config = VERSIONS / SERVED if (VERSIONS / SERVED).exists() else home / CONFIG
     for origin, place in ((UNITS / UNIT, UNITS / UNIT), (config, home / CONFIG), (node.record, node.record)):
         if origin.is_file():
@@ -461,7 +513,7 @@ def start(node: Identity) -> None:
     if not was_running:
         say("starting the node")
         # Without this, an earlier crash would count against the new process.
-        subprocess.run(["systemctl", "reset-failed", SERVICE], capture_output=True, check=False)
+        reset_failed(SERVICE)
         run("systemctl", "restart", SERVICE, advice=f"`journalctl -u {SERVICE}` says more")
     if not comes_up(service_property("MainPID")):
         log = run("journalctl", "--output=cat", "--lines=6", f"--unit={SERVICE}")
@@ -534,6 +586,11 @@ def parse_kernel_address(text: str) -> tuple[str, int]:
     host, _, port = text.partition(":")
     words = [int(host[start : start + 8], 16).to_bytes(4, sys.byteorder) for start in range(0, len(host), 8)]
     return str(ipaddress.ip_address(b"".join(words))), int(port, 16)
+
+
+def reset_failed(unit: str) -> None:
+    with contextlib.suppress(Refused):  # systemd has already forgotten the unit
+        run("systemctl", "reset-failed", unit)
 
 
 def service_property(name: str) -> str:

@@ -28,10 +28,11 @@ import trio
 from consensus.raft import SafetyViolation
 from node import cache
 from node.disk import DiskError
-from node.io.config.config import ConfigError, NodeConfig
+from node.io.config.config import ConfigError, Log, NodeConfig
 from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
 from node.io.security.certificates import CertificateError
+from node.io.security.credentials import Credentials
 from node.io.server.ports import client_limits
 from node.io.server.recovery import NodeFailed, declare_lost
 from node.io.server.server import Node
@@ -142,6 +143,23 @@ def compile_model() -> None:
     echo(f"the compiled ranking model is in {folder}")
 
 
+def check_http_certificates(config: NodeConfig) -> None:
+    """Exit the process with code 2 if the HTTP server could not use the files of [http_tls]."""
+    if config.http_tls is not None:
+        try:
+            Credentials(config.http_tls)
+        except CertificateError as error:
+            fail(2, f"[http_tls] {error}")
+
+
+def open_log(settings: Log) -> Callable[[], None]:
+    """Like `set_up_logging`, but exits the process with code 2 if the file cannot be opened."""
+    try:
+        return set_up_logging(settings)
+    except OSError as error:
+        fail(2, f"{settings.file}: cannot open the log ({(error.strerror or str(error)).lower()}); see [log]")
+
+
 MakeNode = Callable[[NodeConfig, Callable[[], None]], Node]
 """Creates a node from its configuration. The node calls the second argument when it has loaded everything."""
 
@@ -158,6 +176,7 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     if check:
+        check_http_certificates(config)
         try:
             warnings += filter(None, [client_limits(config).warning])
         except NodeFailed as error:
@@ -166,10 +185,7 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
             echo(f"warning: {warning}")
         echo(f"{path}: valid, {len(warnings)} warnings")
         return
-    try:
-        reopen_log = set_up_logging(config.log)
-    except OSError as error:
-        fail(2, f"{config.log.file}: cannot open the log ({(error.strerror or str(error)).lower()}); see [log]")
+    reopen_log = open_log(config.log)
 
     def reopen_quietly(*_: object) -> None:  # until `serve` handles these signals; the interrupted code may be logging
         with contextlib.suppress(OSError):

@@ -6,6 +6,7 @@ import os
 import shutil
 import socket
 import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -24,7 +25,7 @@ class Host:
         places = {"UNITS": folder, "PROGRAM": folder / "opt", "VERSIONS": folder / "opt.d", "HOME": folder / "link"}
         for name, value in {**places, "PRIVATE_HOME": self.home}.items():
             monkeypatch.setattr(install, name, value)
-        for name in ("check_host", "lock_out_others", "check_program", "start"):
+        for name in ("check_host", "lock_out_others", "start"):
             monkeypatch.setattr(install, name, lambda *_: None)
         self.ports = frozenset()
         """Those on which the node listens."""
@@ -215,8 +216,64 @@ def test_packages_that_have_vanished_are_installed_again(host, node, monkeypatch
     assert (install.PROGRAM / "venv").samefile(again)
 
 
+@pytest.fixture
+def rehearsed(host, node, monkeypatch, tmp_path):
+    """Lets the node run. Returns the lines of the unit that the installer starts beside it."""
+    lines, override = [], tmp_path / "override.conf"
+    override.write_text("[Unit]\nOnFailure=alarm.service\n[Service]\nLogsDirectory=ridethrough\nExecStopPost=/bin/umount /mnt\n")
+    properties = {"MainPID": "7", "User": "ridethrough", "DynamicUser": "yes", "DropInPaths": str(override)}
+
+    def systemctl(*words, **_):
+        if words[1] == "start":
+            lines[:] = install.REHEARSAL.read_text().splitlines()
+            config = Path(next(line for line in lines if "rehearsal" in line and "python" in line).split()[-1])
+            if subprocess.run([sys.executable, "-m", "node.io.server.rehearsal", config], check=False).returncode:
+                raise Refused("it has failed")
+
+    install.HOME.symlink_to(host.home)
+    monkeypatch.setattr(install, "REHEARSAL", tmp_path / "rehearsal.service")
+    monkeypatch.setattr(install, "service_property", lambda name: properties.get(name, ""))
+    monkeypatch.setattr(install, "run", systemctl)
+    return lines
+
+
+def test_the_rehearsal_has_the_settings_of_the_service_but_none_of_its_other_commands(host, node, rehearsed):
+    host.install(node)
+
+    last = dict(line.split("=", 1) for line in rehearsed if "=" in line)
+    assert (last["User"], last["ProtectSystem"], last["LogsDirectory"]) == ("ridethrough", "strict", "ridethrough")
+    assert (last["ExecStopPost"], last.get("OnFailure")) == ("", None)
+    assert not (host.home / install.TRIAL).exists()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("edit", "cause"),
+    [
+        (lambda text: f'{text}\n[log]\nfile = "no-such-folder/node.log"\n', "[log]"),
+        (lambda text: text.replace('data = "data"', 'data = "dtaa"'), "`data`"),
+        (lambda text: text.replace('[http_tls]\nca = "ca.pem"', '[http_tls]\nca = "config.toml"'), "[http_tls]"),
+    ],
+    ids=["log", "data", "http_tls"],
+)
+def test_a_file_that_the_new_node_could_not_use_is_found_before_the_old_one_stops(host, node, rehearsed, capfd, edit, cause):
+    (node / "config.toml").write_text(edit((node / "config.toml").read_text()))
+
+    with pytest.raises(Refused, match="Nothing has changed"):
+        host.install(node)
+
+    assert cause in capfd.readouterr().err
+    assert "stop" not in host.calls
+
+
 def does_not_serve(node):
     raise Refused("it does not serve")
+
+
+def go_back(refusal):
+    """Run the script that the installer's message names."""
+    script = Path(str(refusal).split()[-1]).read_text()
+    subprocess.run(["sh", "-c", f"systemctl() {{ :; }}; sync() {{ :; }}; {script}"], check=True)
 
 
 def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch, tmp_path):
@@ -233,11 +290,23 @@ def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch
             host.install(node)
         host.ports = frozenset()
 
-    script = Path(str(refusal.value).split()[-1]).read_text()
-    subprocess.run(["sh", "-c", f"systemctl() {{ :; }}; sync() {{ :; }}; {script}"], check=True)
+    go_back(refusal.value)
 
     assert (install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()) == served
     assert (install.PROGRAM / "node" / "version.py").exists()
+
+
+def test_the_way_back_also_leads_to_a_program_that_was_installed_by_hand(host, node, monkeypatch):
+    install.PROGRAM.unlink()
+    install.PROGRAM.mkdir()
+    (install.PROGRAM / "older.py").touch()
+    monkeypatch.setattr(install, "start", does_not_serve)
+    with pytest.raises(Refused, match="To go back") as refusal:
+        host.install(node)
+
+    go_back(refusal.value)
+
+    assert (install.PROGRAM / "older.py").exists()
 
 
 class Service:
