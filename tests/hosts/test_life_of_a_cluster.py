@@ -110,7 +110,9 @@ def upgrade(operator, application):
         operator.numbers = [3, 1, 2]
     application.wait_for_writes()
     assert {status["version"] for status in operator.statuses().values()} == {operator.release}
-    hosts.on_host(1, "echo '# edited on the host' >> /var/lib/ridethrough/config.toml")
+    # Some editors replace the file, which then belongs to root.
+    edited = "/var/lib/ridethrough/config.toml"
+    hosts.on_host(1, f"echo '# edited on the host' >> {edited}\nchown root {edited}\nchmod 600 {edited}")
     hosts.operate(command(UPGRADE, f"ridethrough cluster deploy {CLUSTER} --update"))
     for number in operator.numbers:
         printed = hosts.operate(operator.install(number, UPGRADE))

@@ -51,3 +51,10 @@ def test_if_the_nodes_lack_a_quorum_the_way_out_is_named(first_line):
     said = first_line("the node is not in touch with a quorum")
 
     assert "README.txt" in said
+
+
+def test_a_warning_of_kubectl_does_not_hide_the_answer_of_the_node(first_line):
+    said = first_line("E1231 memcache.go:287] no resource list for metrics.k8s.io\nthe node is not in touch with a quorum")
+
+    assert "not in touch" in said
+    assert "README.txt" in said

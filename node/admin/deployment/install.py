@@ -31,6 +31,11 @@ UNIT = "ridethrough.service"
 UNITS = Path("/etc/systemd/system")
 REHEARSAL = Path("/run/systemd/system/ridethrough-rehearsal.service")
 """A unit that exists while the new program is tried beside the running node."""
+NOT_REHEARSED = (
+    "ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecStop", "ExecStopPost", "SuccessExitStatus",
+    "RestartForceExitStatus",
+)  # fmt: skip
+"""Settings of the service that could disturb the running node, or hide a failure of the rehearsal."""
 TRIAL = "to-be-installed"
 """The folder in which the new configuration and keys are checked."""
 PROGRAM = Path("/opt/ridethrough")
@@ -40,7 +45,6 @@ VERSIONS = Path("/opt/ridethrough.d")
 HOME = Path("/var/lib/ridethrough")
 PRIVATE_HOME = Path("/var/lib/private/ridethrough")
 """Where systemd keeps the node's files. `HOME` is a link to it."""
-FIRST_FREE_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 CONFIG = "config.toml"
 DATA = "data"
 CHECKSUMS = "SHA256SUMS"
@@ -76,8 +80,6 @@ class Identity(NamedTuple):
     node: str
     is_bft: bool
     has_model: bool
-    addresses: tuple[tuple[str, int], ...]
-    """The hosts and ports on which it listens."""
 
     def __str__(self) -> str:
         return f"node {self.node} of the cluster {self.cluster}"
@@ -111,11 +113,11 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
     config = (source / CONFIG).read_bytes() if other is not None else choose_config(source, home, new)
     unit = (source / UNIT).read_bytes()
     new = check_start(program, unit, config, source, home, keeps_files=other is None)
-    check_addresses(new, unit)
     if new.has_model:
         run_node(program, "--compile")
     is_current = PROGRAM.resolve() == program.resolve() and content(UNITS / UNIT) == unit and content(home / CONFIG) == config
-    if declare_lost or not (is_current and has_data):
+    restarts = declare_lost or not (is_current and has_data)
+    if restarts:
         if other is None and has_data and not declare_lost:
             keep_way_back(home, new)
         else:
@@ -139,7 +141,8 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
         start(new)
     except (Refused, OSError) as error:
         raise Refused(f"{error}{way_back()}") from None
-    write(VERSIONS / SERVED, config, 0o600)
+    if restarts or node_has_read(home / CONFIG):
+        write(VERSIONS / SERVED, config, 0o600)
     shutil.rmtree(VERSIONS / PREVIOUS, ignore_errors=True)
     remove_unused(program)
 
@@ -179,11 +182,9 @@ def read_identity(config: Path) -> Identity:
     try:
         values = tomllib.loads(config.read_text(encoding="utf-8-sig"))
         is_bft, has_model = values.get("protocol") == "bft", values.get("machine", "ranking") == "ranking"
-        parts = [str(values[key]).rpartition(":") for key in ("listen", "http") if key in values]
-        addresses = tuple((host.strip("[]"), int(port)) for host, _, port in parts)
-        return Identity(values["cluster"], values["node"], is_bft, has_model, addresses)
+        return Identity(values["cluster"], values["node"], is_bft, has_model)
     except (KeyError, ValueError) as error:
-        raise Refused(f"{config} does not name a cluster, a node and its ports ({error}); correct it") from None
+        raise Refused(f"{config} does not name a cluster and a node ({error}); correct it") from None
 
 
 def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bool) -> None:
@@ -204,6 +205,9 @@ def check_start(program: Path, unit: bytes, config: bytes, source: Path, home: P
     """Let the new program check the configuration, with the keys and certificates that the node will find. `keeps_files`: the
     files in `home` stay, unless `source` has newer ones. Returns what the configuration says. Raises Refused."""
     is_running = service_property("MainPID") != "0"
+    if is_running:
+        run("systemctl", "daemon-reload")
+        check_user()
     trial = (home if is_running else VERSIONS) / TRIAL
     shutil.rmtree(trial, ignore_errors=True)
     try:
@@ -215,24 +219,38 @@ def check_start(program: Path, unit: bytes, config: bytes, source: Path, home: P
         return read_identity(trial / CONFIG)
     except Refused as error:
         origin = source / CONFIG if config == content(source / CONFIG) else HOME / CONFIG
-        cause = str(error).replace(f"/{TRIAL}", "")
-        raise Refused(f"{cause}\nThe node would not start with {origin}; correct that. Nothing has changed") from None
+        raise Refused(f"{error}\nThe node would not start with {origin}; correct that. Nothing has changed") from None
     finally:
         shutil.rmtree(trial, ignore_errors=True)
+
+
+def check_user() -> None:
+    """Raise Refused if the service has got another user since the node started. For a rehearsal, systemd would then take the
+    node's files away from the running process."""
+    is_dynamic = service_property("DynamicUser") == "yes"
+    is_same = is_dynamic == HOME.is_symlink()
+    if is_same and not is_dynamic:
+        running_as = Path("/proc", service_property("MainPID")).stat().st_uid
+        is_same = run("id", "--user", service_property("User") or "root") == str(running_as)
+    if not is_same:
+        raise Refused(f"the service's user has changed; run `systemctl restart {SERVICE}`, and then install.py again")
 
 
 def fill_trial_folder(trial: Path, config: bytes, source: Path, home: Path | None) -> None:
     """Make a folder that looks as the node's will after the installation. What stays in `home` is only linked."""
     staying = list(home.iterdir()) if home is not None and home.is_dir() else []
     make_folder(trial)
-    write(trial / CONFIG, config, 0o600)
+    # systemd gives each unit its credentials in a folder with the unit's name.
+    write(trial / CONFIG, config.replace(f"/credentials/{UNIT}/".encode(), f"/credentials/{REHEARSAL.name}/".encode()), 0o600)
     for path in node_files(source):
         write(trial / path.name, path.read_bytes(), 0o600)
     for path in staying:
         if not (trial / path.name).exists():
             (trial / path.name).symlink_to(path)
-    if not (trial / DATA).exists():
+    if not is_filled(trial / DATA):  # the node gets its first journal only after the checks
+        (trial / DATA).unlink(missing_ok=True)
         make_folder(trial / DATA)
+        (trial / DATA / "journal").touch()
 
 
 def rehearse(program: Path, unit: bytes, config: Path) -> None:
@@ -240,35 +258,40 @@ def rehearse(program: Path, unit: bytes, config: Path) -> None:
     also read and write what the service cannot."""
     output = VERSIONS / "rehearsal.log"
     output.unlink(missing_ok=True)
-    run("systemctl", "daemon-reload")
+    held_ports = sorted({str(port) for _, port in listening_addresses(service_property("MainPID"))})
     overrides = [Path(path).read_bytes() for path in shlex.split(service_property("DropInPaths"))]
     settings = [line for text in (unit, *overrides) for line in service_section(text.decode(errors="replace"))]
-    settings += [f"{command}=" for command in ("ExecStartPre", "ExecStart", "ExecStartPost", "ExecStop", "ExecStopPost")]
+    settings += [f"{name}=" for name in NOT_REHEARSED]
     settings += [
-        # With another user than that of the running node, systemd would take the node's files away from it.
-        f"User={service_property('User')}",
+        f"User={service_property('User')}",  # a dynamic user is otherwise named after its unit
         f"DynamicUser={service_property('DynamicUser')}",
         "RuntimeDirectoryPreserve=yes",
         "Type=oneshot",  # so that `systemctl start` waits for the end
+        "ExitType=main",
         "Restart=no",
         f"WorkingDirectory={program}",
-        f"ExecStart={program}/venv/bin/python -m node.io.server.rehearsal {config}",
+        f"ExecStart={program}/venv/bin/python -m node.io.server.rehearsal {config} {' '.join(held_ports)}",
         f"StandardError=file:{output}",
     ]
-    write(REHEARSAL, "".join(f"{line}\n" for line in ("[Service]", *settings)).encode(), 0o600)
+    write(REHEARSAL, "".join(f"{line}\n" for line in ("[Service]", *settings)).encode(), 0o644)
+
+    def printed() -> str:
+        return (content(output) or b"").decode(errors="replace").replace(f"/{TRIAL}", "").strip()
+
     try:
         run("systemctl", "daemon-reload")
         run("systemctl", "start", REHEARSAL.name)
     except Refused:
-        said = (content(output) or b"").decode(errors="replace").strip()
+        cause = printed() or run("journalctl", "--output=cat", "--lines=6", f"--unit={REHEARSAL.name}")
         raise Refused(
-            f"{said or run('journalctl', '--output=cat', '--lines=6', f'--unit={REHEARSAL.name}')}\n"
-            f"The service has a user of its own, who must be able to read {VERSIONS.resolve()} and the node's files. It may write"
-            f" only in {HOME}, unless `systemctl edit {SERVICE}` allows more."
+            f"{cause}\nThis was tried as the service's user, who must be able to read {VERSIONS.resolve()}, and may write only in"
+            f" {HOME} unless `systemctl edit {SERVICE}` allows more."
         ) from None
     finally:
         REHEARSAL.unlink()
         reset_failed(REHEARSAL.name)
+    if warnings := printed():
+        say(warnings)
 
 
 def service_section(unit: str) -> list[str]:
@@ -280,24 +303,6 @@ def service_section(unit: str) -> list[str]:
         elif section == "[Service]":
             lines.append(line)
     return lines
-
-
-def check_addresses(node: Identity, unit: bytes) -> None:
-    """Raise Refused if a node runs, and could not listen on the addresses of the new configuration."""
-    held = {port for _, port in listening_addresses(service_property("MainPID"))}
-    may_use_low_ports = b"CAP_NET_BIND_SERVICE" in unit or "net_bind_service" in service_property("AmbientCapabilities")
-    for host, port in node.addresses if held else ():
-        problem = f"the node could not listen on port {port} of {host}"
-        if port not in held and port < int(content(FIRST_FREE_PORT) or 1024) and not may_use_low_ports:
-            raise Refused(f"{problem}, because its unit lacks CAP_NET_BIND_SERVICE. Nothing has changed")
-        is_dual = host == "*" and socket.has_dualstack_ipv6()
-        family = socket.AF_INET6 if is_dual or ":" in host else socket.AF_INET
-        try:
-            # If the node itself has the port, any other one shows whether this machine has the address.
-            address = ("" if host == "*" else host, 0 if port in held else port)
-            socket.create_server(address, family=family, dualstack_ipv6=is_dual).close()
-        except OSError as error:
-            raise Refused(f"{problem}: {error.strerror}. Nothing has changed") from None
 
 
 def choose_config(source: Path, home: Path, node: Identity) -> bytes:
@@ -427,10 +432,10 @@ def make_folder(path: Path) -> None:
 
 
 def write(path: Path, data: bytes, mode: int) -> None:
-    """Replace a file atomically and durably, unless it has this content. It gets the owner of its folder."""
-    if content(path) == data:
-        return
+    """Replace a file atomically and durably, unless it has this content and the owner of its folder already."""
     unfinished, owner = path.with_name(f".{path.name}.new"), path.parent.stat()
+    if content(path) == data and path.stat().st_uid == owner.st_uid:
+        return
     unfinished.unlink(missing_ok=True)
     with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
         os.fchown(file.fileno(), owner.st_uid, owner.st_gid)
@@ -475,7 +480,9 @@ def keep_way_back(home: Path, node: Identity) -> None:
     kept.mkdir(0o700)
     program = PROGRAM.resolve() if PROGRAM.is_symlink() else unused_name(VERSIONS / BY_HAND)
     commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", program, PROGRAM)]
-    config = VERSIONS / SERVED if (VERSIONS / SERVED).exists() else home / CONFIG
+    is_proven = is_steady() and node_has_read(home / CONFIG)
+    config = home / CONFIG if is_proven or not (VERSIONS / SERVED).exists() else VERSIONS / SERVED
+    commands.append(("cp", "--preserve", home / CONFIG, home / f"{CONFIG}.failed"))  # it may have edits that exist nowhere else
     for origin, place in ((UNITS / UNIT, UNITS / UNIT), (config, home / CONFIG), (node.record, node.record)):
         if origin.is_file():
             commands.append(("cp", shutil.copyfile(origin, kept / place.name), place))
@@ -540,6 +547,12 @@ def comes_up(pid: str) -> bool:
 def is_steady() -> bool:
     """Return whether the node answers, and has not crashed a moment ago."""
     return answers(service_property("MainPID")) and time.monotonic() >= end_of_probation()
+
+
+def node_has_read(path: Path) -> bool:
+    """Return whether the present process of the node started after the last change of a file."""
+    seconds_ago = time.monotonic() - int(service_property("ExecMainStartTimestampMonotonic")) / 1e6
+    return path.stat().st_mtime < time.time_ns() / 1e9 - seconds_ago
 
 
 def end_of_probation() -> float:

@@ -48,8 +48,8 @@ def can_be_spared() -> bool:
     return (status.get("spare") or 0) > 0 or status["node"] in (status.get("failed") or ())
 
 
-if __name__ == "__main__":
-    question = sys.argv[1]
+def answer(question: str) -> None:
+    """Exit the process with the reason unless the answer is yes. Raises OSError."""
     if question == "live":
         ask("/livez")
     elif question == "ready" and ask("/readyz/serve")[0] == 503:
@@ -58,3 +58,10 @@ if __name__ == "__main__":
         sys.exit("the node is not in touch with a quorum")
     elif question == "spare" and not can_be_spared():
         sys.exit("the other members are no quorum")
+
+
+if __name__ == "__main__":
+    try:
+        answer(sys.argv[1])
+    except (ConnectionError, TimeoutError) as error:
+        sys.exit(f"the node is not answering: {error}")

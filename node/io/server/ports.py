@@ -4,6 +4,7 @@ The file descriptors of the process are divided, so that clients cannot use up t
 
 from __future__ import annotations
 
+import errno
 import resource
 import socket
 from dataclasses import dataclass
@@ -33,6 +34,12 @@ LATER_MEMBERS: Final = 2
 LEAST_FOR_CLIENTS: Final = 64
 """A node does not start if fewer descriptors are left for clients."""
 
+_ADVICE: Final[dict[int | None, str]] = {
+    errno.EACCES: "A port below 1024 needs CAP_NET_BIND_SERVICE. With systemd, add it to both AmbientCapabilities and"
+    " CapabilityBoundingSet",
+    errno.EADDRNOTAVAIL: "Name an address of this machine, or * for all of them",
+}
+
 
 async def bind(address: Address, key: str, backlog: int = BACKLOG) -> list[trio.SocketListener]:
     """Listen on an address. `key`: the name of the setting that contains it, for the error message. Raises NodeFailed."""
@@ -45,11 +52,9 @@ async def bind(address: Address, key: str, backlog: int = BACKLOG) -> list[trio.
             code=2,
         ) from None
     except OSError as error:
-        raise NodeFailed(
-            f"cannot listen on {address} ({key}): {(error.strerror or str(error)).lower()}. "
-            "Is another node running with this configuration? Choose another port if not",
-            code=2,
-        ) from None
+        reason = (error.strerror or str(error)).lower()
+        advice = _ADVICE.get(error.errno, "Is another node running with this configuration? Choose another port if not")
+        raise NodeFailed(f"cannot listen on {address} ({key}): {reason}. {advice}", code=2) from error
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,6 +32,12 @@ ask() {
   kube exec -i "$1" -c node -- python - "$2" <"$probe"
 }
 
+# Prints the line of a text in which a pod says why it takes no part. kubectl may have printed warnings before that line. Fails
+# if there is none, which means that the pod could not be asked.
+own_answer() {
+  printf '%s\n' "$1" | grep -E -m 1 '^the (pod|node) is |^Error from server \(NotFound\): pods '
+}
+
 # Being ready is not enough: a node is also ready while it is cut off from the others, or far behind them.
 takes_part() {
   ready=$(readiness "$1") || return
@@ -53,12 +59,10 @@ can_be_spared() {
       others=$((others + 1))
       continue
     fi
-    cause=${said%%"$nl"*}
+    if ! cause=$(own_answer "$said"); then
+      cause=${said##*"$nl"} has_failed=yes
+    fi
     causes="$causes; $other: $cause"
-    case $cause in
-      "the pod is not ready" | "the node is "*) ;;
-      *) has_failed=yes ;;
-    esac
   done
   [ "$others" -ge {{ quorum }} ] && return
   if [ -n "$has_failed" ]; then

@@ -3,10 +3,12 @@ with the real ones."""
 
 import errno
 import os
+import re
 import shutil
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -194,19 +196,6 @@ def test_the_configuration_that_stays_on_the_host_is_checked_before_the_node_sto
     assert host.install(node)
 
 
-def test_a_new_port_that_another_program_has_is_refused_before_the_node_stops(host, node):
-    host.ports = frozenset({7101, 8101})
-    (node / "config.toml").write_text((node / "config.toml").read_text().replace("0.0.0.0:7101", "127.0.0.1:7101"))
-
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        port = other.getsockname()[1]
-        (node / "config.toml").write_text((node / "config.toml").read_text().replace("0.0.0.0:8101", f"127.0.0.1:{port}"))
-        with pytest.raises(Refused, match=f"port {port}"):
-            host.install(node)
-
-    assert "stop" not in host.calls
-
-
 def test_packages_that_have_vanished_are_installed_again(host, node, monkeypatch):
     again = host.folder / "opt.d" / "packages-2"
     monkeypatch.setattr(install, "prepare_packages", lambda requirements: again.mkdir() or again)
@@ -220,21 +209,48 @@ def test_packages_that_have_vanished_are_installed_again(host, node, monkeypatch
 def rehearsed(host, node, monkeypatch, tmp_path):
     """Lets the node run. Returns the lines of the unit that the installer starts beside it."""
     lines, override = [], tmp_path / "override.conf"
+    listening = [socket.create_server(("127.0.0.1", 0)) for _ in ("listen", "http")]
+    host.ports = frozenset(listener.getsockname()[1] for listener in listening)
+    ports = iter(host.ports)
     override.write_text("[Unit]\nOnFailure=alarm.service\n[Service]\nLogsDirectory=ridethrough\nExecStopPost=/bin/umount /mnt\n")
     properties = {"MainPID": "7", "User": "ridethrough", "DynamicUser": "yes", "DropInPaths": str(override)}
+    config = node / "config.toml"
+    config.write_text(re.sub(r"0\.0\.0\.0:\d+", lambda _: f"127.0.0.1:{next(ports)}", config.read_text()))
 
     def systemctl(*words, **_):
         if words[1] == "start":
             lines[:] = install.REHEARSAL.read_text().splitlines()
-            config = Path(next(line for line in lines if "rehearsal" in line and "python" in line).split()[-1])
-            if subprocess.run([sys.executable, "-m", "node.io.server.rehearsal", config], check=False).returncode:
+            _, *arguments = [line for line in lines if line.startswith("ExecStart=")][-1].split()
+            if subprocess.run([sys.executable, *arguments], check=False).returncode:
                 raise Refused("it has failed")
 
     install.HOME.symlink_to(host.home)
     monkeypatch.setattr(install, "REHEARSAL", tmp_path / "rehearsal.service")
-    monkeypatch.setattr(install, "service_property", lambda name: properties.get(name, ""))
+    monkeypatch.setattr(install, "service_property", lambda name: properties.get(name, "0"))
     monkeypatch.setattr(install, "run", systemctl)
-    return lines
+    yield lines
+    for listener in listening:
+        listener.close()
+
+
+@pytest.mark.medium
+def test_a_port_that_another_program_has_is_found_before_the_node_stops(host, node, rehearsed, capfd):
+    host.ports = frozenset()
+
+    with pytest.raises(Refused, match="Nothing has changed"):
+        host.install(node)
+
+    assert "already in use" in capfd.readouterr().err
+    assert "stop" not in host.calls
+
+
+def test_nothing_is_rehearsed_while_the_node_runs_as_another_user_than_the_service_has_now(host, node, rehearsed):
+    install.HOME.unlink()  # only for a dynamic user does systemd make this link
+
+    with pytest.raises(Refused, match="systemctl restart"):
+        host.install(node)
+
+    assert rehearsed == []
 
 
 def test_the_rehearsal_has_the_settings_of_the_service_but_none_of_its_other_commands(host, node, rehearsed):
@@ -281,7 +297,6 @@ def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch
     host.ports = frozenset({7101, 8101})
     (host.home / "config.toml").write_bytes(served[1] + b"# an edit on the host, which no node has run with")
     monkeypatch.setattr(install, "start", does_not_serve)
-    monkeypatch.setattr(install, "check_addresses", lambda *_: None)
     for version in ("8.0.0", "9.0.0"):
         monkeypatch.setattr("node.admin.deployment.files.VERSION", version)
         run("deploy", node.parents[1], "--update")
@@ -294,6 +309,23 @@ def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch
 
     assert (install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()) == served
     assert (install.PROGRAM / "node" / "version.py").exists()
+
+
+def test_the_way_back_keeps_an_edit_on_the_host_with_which_the_node_has_served(host, node, monkeypatch):
+    edited = host.home / "config.toml"
+    edited.write_text(f"{edited.read_text()}# an edit on the host")
+    os.utime(edited, (0, edited.stat().st_mtime - 60))
+    started = {"ExecMainStartTimestampMonotonic": str(int(time.monotonic() * 1e6))}
+    host.ports = frozenset({7101, 8101})
+    monkeypatch.setattr(install, "service_property", lambda name: started.get(name, "0"))
+    monkeypatch.setattr(install, "start", does_not_serve)
+    (node / install.UNIT).write_text("a new unit, which needs a restart")
+    with pytest.raises(Refused, match="To go back") as refusal:
+        host.install(node)
+
+    go_back(refusal.value)
+
+    assert edited.read_text().endswith("# an edit on the host")
 
 
 def test_the_way_back_also_leads_to_a_program_that_was_installed_by_hand(host, node, monkeypatch):
@@ -329,7 +361,7 @@ class Service:
         return {**self._properties, "MainPID": "7" if self._now < self._crashes_at else "0"}[name]
 
 
-NODE = install.Identity("c", "n1", is_bft=False, has_model=False, addresses=())
+NODE = install.Identity("c", "n1", is_bft=False, has_model=False)
 
 
 @pytest.mark.parametrize(
