@@ -45,6 +45,7 @@ _PACKAGES: Final = {
     "sim.virtual": "base_world environment healing host network observers power result streams timeline trace world",
     "sim.virtual.clients": "bft_client client connection tunnel",
     "sim.virtual.disk": "memory_disk rot",
+    "sim.virtual.host_parts": "base describe disk_lanes lies recovery sender turn_queue",
     "sim.virtual.oracles": (
         "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules bft_slow_members "
         "byzantine oracle raft raft_evidence raft_features "

@@ -7,9 +7,11 @@ Start with `world.py`, then read `host.py`, a simulated machine with its node. E
 - `healing`, `lasting_rounds` and `final_checks` are the parts of a run after the scheduled faults.
 - `faults/` act on the cluster, and `oracles/` watch it.
 - `base_world` is the cluster as all of these see it.
-- `clients/`, `host`, `network` and `disk/` are its parts.
+- `clients/`, `host` with its `host_parts/`, `network` and `disk/` are its parts.
 - `environment` is what the parts share: a `plan` with its `subjects`, the `timeline`, random `streams`, `power`, the `trace`, and
   the `observers`.
+
+`cluster` and `scenario_plan` are not part of a campaign. They let drills and scripts use a simulated cluster.
 
 The same seed gives the same run for these reasons:
 
@@ -17,7 +19,8 @@ The same seed gives the same run for these reasons:
 - Each link, disk, clock, client and fault has its own stream of random numbers, which is derived from the seed and its name. So
   removing one fault does not change the random choices of the others. Shrinking depends on that.
 - Nothing depends on the order of a set, or on the `hash` of a string.
-- Nothing in a run reads the real clock, the environment, or data that an earlier run has left in the process.
+- Nothing in a run reads the real clock, the environment, or data that an earlier run has left in the process. The one exception
+  comes after the run: the general checker has a time limit (`final_checks.GENERAL_BUDGET_S`).
 
 Each run has a *trace hash*, which covers every delivered message and the complete history of the clients. Tests check that it is
 the same in a fresh process, after other seeds, with another `PYTHONHASHSEED`, and with or without recording a trace.

@@ -11,7 +11,7 @@ from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client, ClientWorld
 from sim.virtual.environment import ActiveFault, Course
-from sim.virtual.host import of_host
+from sim.virtual.host_parts.describe import describe_host
 
 
 class BaseWorld(ClientWorld):
@@ -144,4 +144,4 @@ class BaseWorld(ClientWorld):
 
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""
-        return "\n".join([*map(of_host, self.hosts.values()), *[client.explain() for client in self.any_clients()]])
+        return "\n".join([*map(describe_host, self.hosts.values()), *[client.explain() for client in self.any_clients()]])

@@ -11,7 +11,9 @@ from consensus.core import EntryKind, Record, entry_position
 from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
-from sim.virtual.host import DiskLanes, Host, leader_in, obstacles, of_host
+from sim.virtual.host import Host
+from sim.virtual.host_parts.describe import describe_host, leader_in, obstacles
+from sim.virtual.host_parts.disk_lanes import DiskLanes
 from sim.virtual.network import Link
 from sim.virtual.trace import Moment, note_of
 
@@ -73,7 +75,7 @@ def state_of(run: PausedRun, node: str) -> dict[str, Any]:
         "running": host.running,
         "unsynced_bytes": host.disk.unsynced_bytes,
         "sync_ends_at": min(syncs, default=None),
-        "explanation": of_host(host),
+        "explanation": describe_host(host),
     }
     if host.replica is not None:
         view = host.replica.core.observe()

@@ -337,7 +337,8 @@ class MemoryDisk:
 
     def delay(self, op: Op) -> int:
         """Returns the microseconds that `op` would take now, drawn anew by each call; at least `disk_faults.FOREVER` during a
-        stall. For programs that drive a disk themselves: a `World` has its own queues (`sim.virtual.host.DiskLanes`)."""
+        stall. For programs that drive a disk themselves: a `World` has its own queues
+        (`sim.virtual.host_parts.disk_lanes.DiskLanes`)."""
         took = 0 if self._pace is None else self._pace(op)
         for condition in self._conditions:
             if hasattr(condition, "delay"):

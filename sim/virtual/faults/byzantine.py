@@ -16,7 +16,8 @@ from sim.virtual.disk.memory_disk import MemoryDisk
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.twins import run_twice
-from sim.virtual.host import RESERVE_BYTES, Host
+from sim.virtual.host import Host
+from sim.virtual.host_parts.recovery import RESERVE_BYTES
 
 
 def _corruptible(world: BaseWorld, running: ActiveFault) -> Host | None:

@@ -201,7 +201,7 @@ def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     host.boot()
     if host.lost:
         running.took_effect("refused to start")
-    elif host.healing:
+    elif host.started_with_damage:
         running.took_effect("healed")
 
 

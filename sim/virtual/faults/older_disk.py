@@ -36,7 +36,8 @@ from sim.virtual.disk.memory_disk import Image, MemoryDisk
 from sim.virtual.environment import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.faults.rejoining import must_rejoin, replace_disk
-from sim.virtual.host import RESERVE_BYTES, Host
+from sim.virtual.host import Host
+from sim.virtual.host_parts.recovery import RESERVE_BYTES
 from sim.virtual.oracles.raft_evidence import entry_at_risk
 from sim.virtual.oracles.raft_quorums import can_commit, is_quorum, voters_of
 

@@ -13,7 +13,8 @@ from node.storage.snapshot import SnapshotError
 from sim.faults.byzantine.base import Send
 from sim.virtual.disk.memory_disk import MemoryDisk
 from sim.virtual.environment import Verdict
-from sim.virtual.host import RESERVE_BYTES, Host
+from sim.virtual.host import Host
+from sim.virtual.host_parts.recovery import RESERVE_BYTES
 
 
 class SecondCore:

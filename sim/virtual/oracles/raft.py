@@ -214,7 +214,7 @@ class RaftLog(JournalOracle):
             self.violated(f"{name} had term {known.term} on its disk and comes back in term {found.term}", name)
         if found.term == known.term and known.voted and found.voted != known.voted:
             self.violated(f"{name} had voted for {known.voted} in term {known.term} and comes back without this vote", name)
-        if host.healing or name in self._rolled_back:
+        if host.started_with_damage or name in self._rolled_back:
             self._rolled_back.discard(name)
             self._wiped.append((name, known))
         else:

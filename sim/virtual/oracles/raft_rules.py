@@ -76,7 +76,7 @@ class AcknowledgementsKept(Oracle):
         self.formatted(host)
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
-        if host.healing:
+        if host.started_with_damage:
             self.formatted(host)
 
     def said(self, host: Host, dest: str, message: Any) -> None:

@@ -20,7 +20,8 @@ from sim.virtual.faults.aimed.liar import Liar
 from sim.virtual.faults.aimed.signatures import Signatures
 from sim.virtual.faults.aimed.switchboard import Switchboard
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
-from sim.virtual.host import SLOW_JOURNAL_SYNC_US, Host
+from sim.virtual.host import Host
+from sim.virtual.host_parts.disk_lanes import SLOW_JOURNAL_SYNC_US
 from sim.virtual.network import Link
 from sim.virtual.result import AIMED_RESTARTS
 

@@ -16,7 +16,8 @@ from sim.faults.byzantine.forger import RecentMessages
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.environment import ActiveFault
 from sim.virtual.faults.aimed.signatures import Signatures
-from sim.virtual.host import JOURNAL_SYNC_US, TURN_US
+from sim.virtual.host import TURN_US
+from sim.virtual.host_parts.disk_lanes import JOURNAL_SYNC_US
 from sim.virtual.network import Link
 
 MAX_HELD: Final = 24
