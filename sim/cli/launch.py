@@ -22,15 +22,17 @@ from sim.cli import command_line
 from sim.cli.groups import Entry, TaskGroup, entries
 
 SECTIONS: Final = {
-    "Test a program or a protocol": (
-        Entry("crash-test", "sim.cli.crash_test", "Test whether a program's files survive power cuts."),
-        Entry("drill", "sim.cli.drill.command", "Test a cluster under load with power cuts and network faults."),
-        Entry("partition", "sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
-        Entry("check-history", "sim.cli.check_history", "Check whether a recorded history is linearizable."),
-    ),
-    "Run a cluster": (
+    "Run a replicated model": (
         Entry("cluster", "sim.cli.cluster.command", "Start or deploy a cluster, watch it, and cause faults in it."),
         Entry("model", "sim.cli.model.command", "Train, query and manage a cluster's ranking model."),
+    ),
+    "Test a cluster or a protocol, ours or yours": (
+        Entry("drill", "sim.cli.drill.command", "Test a cluster under load with power cuts and network faults."),
+        Entry("partition", "sim.cli.partition.command", "Test protocols in thousands of simulated runs with faults."),
+    ),
+    "Test any program": (
+        Entry("crash-test", "sim.cli.crash_test", "Test whether a program's files survive power cuts."),
+        Entry("check-history", "sim.cli.check_history", "Check whether a recorded history is linearizable."),
     ),
     "Measure": (Entry("bench", "sim.cli.bench.command", "Measure throughput and failover, and compare protocols."),),
     "Housekeeping": (
@@ -47,17 +49,17 @@ COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
 @click.group(cls=TaskGroup, sections=SECTIONS, linux_only=["clean"])
 @click.version_option(VERSION, message="ridethrough %(version)s")
 def ridethrough() -> None:
-    """Test whether programs and replicated systems keep their data through power cuts and network faults.
+    """Run a replicated recommendation model that keeps learning and serving when some of its servers lose power.
 
-    Ridethrough also has a cluster of its own, which replicates a recommendation model with Raft or a Byzantine protocol. Here are
-    some commands to begin with:
+    A harness shows that no acknowledged write is lost, by cutting the power and the network of real or simulated nodes. The same
+    tools test your own programs and protocols. Here are some commands to begin with:
 
     \b
+    Start a cluster:       ridethrough cluster up
+    Cut a domain's power:  ridethrough cluster cut A
     A first drill:         ridethrough drill run quick
-    Crash-test a program:  ridethrough crash-test --system sqlite
-    Partition a cluster:   ridethrough cluster partition n1,n2
-    Roll a model back:     ridethrough model rollback VERSION
-    Compare protocols:     ridethrough bench protocols"""
+    Simulate 100 runs:     ridethrough partition explore --seeds 100
+    Crash-test a program:  ridethrough crash-test --system sqlite"""
 
 
 @click.command()

@@ -44,7 +44,6 @@ NOT_RUN: Final = {
 """Commands that are not run -> why."""
 
 SMALLER: Final = {
-    r"^make bench$": r"\g<0> QUICK=1",
     r"^make drill$": r"\g<0> SCENARIO=tests/support/one-cut.toml",
     r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
