@@ -68,13 +68,18 @@ def shown(interval: Interval) -> str:
     return f"{text} ± {half:,.{digits}f}" if isfinite(half) else text
 
 
+def _shown_if_telling(interval: Interval) -> str:
+    """Like `shown`, but returns a dash if the repetitions differed so much that the interval of a positive figure includes 0."""
+    return "-" if isfinite(interval.low) and interval.low <= 0 < interval.middle else shown(interval)
+
+
 def rows(runs: Sequence[Run]) -> list[tuple[str, ...]]:
     """Returns one row of `COLUMNS` for each load of each system."""
     return [
         (
             figure.name,
             figure.runs[0].load,
-            *(shown(figure.interval(name)) for name in FIGURES),
+            *(_shown_if_telling(figure.interval(name)) for name in FIGURES),
             str(sum(run.failed for run in figure.runs)),
             *(f"{figure.interval(name).middle:.0%}" for name in ("client_cores", "server_cores")),
         )
@@ -234,6 +239,7 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
             f"Settings: {settings_text(result['settings'])}",
         ),
         f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
+        "A dash stands for a figure that varied so much that its interval includes 0. "
         "`gap ms` is the longest time without an acknowledgement. CPU is the share of one core; a client near "
         "100 % would be the limit. The systems do not do the same work:",
         "\n".join(f"- **{name}** {text}" for name, text in _DIFFERENCES.items() if name in measured),

@@ -5,7 +5,7 @@ There is one TOML file for each source file that has such changes: `node/queries
 function has this condition several times: which one is meant, from 1; `after`, a list of texts that may replace the condition;
 `reason`, why no user and no other node can notice a harmful difference. Line breaks and indentation in the texts do not count.
 
-`python -m sim.selfcheck.mutants.equivalent` lists them in the README.md of that folder.
+`python -m sim.selfcheck.mutants.equivalent` prints them as tables in Markdown.
 """
 
 from __future__ import annotations
@@ -16,21 +16,12 @@ from itertools import groupby
 from typing import Final
 
 from node.io.documents import MissingFile, read_toml
+from node.io.terminal import echo
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import MutantError
 from sim.selfcheck.mutants.conditions import Change
 
 FOLDER: Final = ROOT / "tests" / "mutants" / "equivalent"
-PAGE: Final = FOLDER / "README.md"
-_INTRODUCTION: Final = """\
-# Changes of conditions that are no bugs
-
-No check fails if one of these conditions is changed as shown, and none should. Each row says why. A language model wrote
-and checked these arguments; they are not proofs.
-[Random mutants](../../../docs/reference/mutants.md#random-mutants) explains where the changes come from.
-
-`python -m sim.selfcheck.mutants.equivalent` writes this page from the files in this folder, one for each source file.
-"""
 
 
 def _plain(text: str) -> str:
@@ -83,8 +74,8 @@ def reason(change: Change) -> str:
 
 
 def page() -> str:
-    """Returns the text of `PAGE`."""
-    lines = [_INTRODUCTION.rstrip()]
+    """Returns the whole list as tables in Markdown."""
+    lines = ["# Changes of conditions that are no bugs"]
     for file, items in groupby(load(), lambda item: item.file):
         lines += ["", f"## {file}", "", "| condition | changed to | why this is no bug |", "|---|---|---|"]
         for item in items:
@@ -95,4 +86,4 @@ def page() -> str:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    echo(page())

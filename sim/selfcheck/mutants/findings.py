@@ -328,7 +328,7 @@ def objections(table: Table) -> dict[str, int]:
 
 
 def markdown(table: Table) -> list[str]:
-    """Returns the table for tables/README.md."""
+    """Returns the results as tables in Markdown."""
     if table.protocol == LOCAL:
         return [*_of_probes(table), "", *summary(table)]
     lines = [

@@ -301,11 +301,6 @@ def test_every_equivalent_change_is_still_possible() -> None:
         assert covered == set(item.after), f"{item.file}: {item.before}"
 
 
-def test_the_page_of_equivalent_changes_is_up_to_date() -> None:
-    page = equivalent.PAGE.read_text()
-    assert page == equivalent.page(), "write it with: python -m sim.selfcheck.mutants.equivalent"
-
-
 def test_an_equivalent_change_is_reported_with_its_argument(monkeypatch: pytest.MonkeyPatch) -> None:
     (item, *_) = equivalent.load()
     change = next(change for change in conditions.in_source((ROOT / item.file).read_text(), item.file) if item.covers(change))
