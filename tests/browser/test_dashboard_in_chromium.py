@@ -104,6 +104,26 @@ def test_the_leader_moves_when_its_domain_is_switched_off_and_a_cut_link_is_show
         stop(process)
 
 
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_the_dashboard_says_that_there_is_no_quorum_only_while_there_is_none(protocol: str, tmp_path: Path) -> None:
+    is_hidden = "document.querySelector('#no-quorum').hidden"
+    with LocalCluster(tmp_path / "c", nodes=4, domains=4, protocol=protocol, machine="kv") as cluster:
+        process, url = start_dashboard("--folder", tmp_path / "c")
+        try:
+            with chromium_page(tmp_path / "profile") as page:
+                page.open(url)
+                page.wait_for(f"document.querySelectorAll('.node').length === 4 && {is_hidden}")
+
+                cluster.cut("A")
+                cluster.cut("B")
+                page.wait_for(f"!{is_hidden}", 30)
+
+                cluster.restore("A")
+                page.wait_for(is_hidden, 60)
+        finally:
+            stop(process)
+
+
 def test_the_dashboard_shows_a_running_drill_but_its_switches_are_disabled(tmp_path: Path, pytestconfig: pytest.Config) -> None:
     run = tmp_path / "quick-drill"
     command = [sys.executable, "scripts/drill.py", "run", "quick", "--synthetic", "--seed", "7", "--out", str(run)]
