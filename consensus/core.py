@@ -3,28 +3,41 @@ types that cores share.
 
 A core is the state machine of a consensus protocol on one node. Its methods tell it what happened: a message arrived, a
 deadline passed, a write became durable. It answers by filling an `Out`. It never reads a clock, does no I/O, and takes random
-numbers only from the `random.Random` that it is given. The same code runs in the simulator and on a real node.
+numbers only from the sources that it is given. The same code runs in the simulator and on a real node.
 
 A core writes everything that must survive a restart to the journal, the node's write-ahead log. It numbers these writes. The
 numbers are called *tickets*.
 
 Ordering rules. Comments, tests and documents refer to them by number.
 
-1. A message that asserts the sender's own term, vote or log goes to `Out.wait`: it is sent only when everything that it asserts
-   is durable. In the BFT protocol these are all messages that the sender signs. In Raft, only these go to `Out.now`: a leader's
-   appends, heartbeats, snapshot offers and requests to take over; pre-votes ("would you vote for me?") and the answers to them;
-   lent entries; pings, pulses and their answers; and the messages of read barriers. A candidate's vote request waits,
-   too. Suppose that it did not, and the candidate lost power just after sending it. The new term and the last log entry would be
-   lost, because they were not synced yet. After the restart, the candidate would ask for votes in the same term again. A late
-   vote for its first request would then count, and could elect a leader that lacks a committed entry.
+1. A message that others rely on as a promise about the sender's disk goes to `Out.wait`: it is sent only when everything that it
+   asserts is durable. All others go to `Out.now`. `tests/consensus/test_sync_rule.py` compares these lists with both cores.
+
+   - Raft waits with `RequestVote`, `RequestVoteReply` and `AppendEntriesReply`.
+   - Raft sends at once: `AppendEntries` and `InstallSnapshot`, because a leader's term is durable already, and it does not count
+     its own copy of an entry too early (rule 3); `PreVote` and `PreVoteReply`, which bind nobody; `LentEntries`, which the
+     borrower checks; `Confirmed`, which repeats what its receiver has promised; `ReadRequest` and `ReadReply`; and `TimeoutNow`,
+     `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
+   - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`. `ProbeReply` waits too, but only to measure the disk.
+   - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
+     `Consent`, which is signed, but states only the sender's configuration; `ReadRequest` and `ReadReply`; and `BatchRequest`,
+     `BlockRequest` and `Probe`, which only ask.
+
+   It is easy to overlook that a candidate's vote request must wait. Suppose that it did not, and the candidate lost power just
+   after sending it. The new term and the last log entry would be lost, because they were not synced yet. After the restart, the
+   candidate would ask for votes in the same term again. A late vote for its first request would then count, and could elect a
+   leader that lacks a committed entry.
 2. A message in `Out.wait` that needs no new records waits for the latest ticket, too: the records that it depends on may not be
    durable yet.
-3. A node counts itself towards a quorum only after `Core.persisted` has reported its own records as durable. A core hands out
-   committed entries only once they are durable on this node.
-4. The code that delays the messages in `Out.wait` is part of `node.replica.replica.Replica`, which does no I/O either. The I/O
-   layer only writes, syncs and sends. So the simulator tests the code that runs on real nodes.
-5. Entries stay in memory until a snapshot covers them. A peer that needs older ones gets a snapshot. The queues between a core
-   and its peers are bounded and may drop, duplicate or reorder messages, so protocols must resend.
+3. A node counts its own vote, timeout or copy of an entry only after `Core.persisted` has reported it as durable. A core hands
+   out committed entries only once they are durable on this node. For pre-votes, read barriers, consents and check-quorum, a node
+   counts itself at once. It counts its own vote for a checkpoint as soon as that snapshot is durable, so a certificate with this
+   vote can leave before the vote's record is synced. That is safe, because a restart resumes from the snapshot.
+4. `node.storage.durability_gate.Gate`, a part of the replica, delays the messages in `Out.wait`. It neither writes, syncs nor
+   sends; the I/O layer does only that. So the simulator tests the code that runs on real nodes.
+5. Committed entries stay in memory at least until a snapshot covers them, and with BFT until a certified checkpoint does. A peer
+   that needs older ones gets a snapshot. Any message may be dropped, duplicated or reordered, also one in `Out.wait`, so
+   protocols must resend.
 """
 
 from __future__ import annotations
@@ -42,7 +55,8 @@ Record = tuple[int, bytes]
 """A journal record: (kind, data). Each protocol has its own kinds (`consensus.raft.records`, `consensus.bft.records`)."""
 
 Token = int
-"""Identifies one read barrier (see `Core.read`). The caller chooses it and never uses it twice."""
+"""Identifies one read barrier (see `Core.read`). The caller chooses it and never uses it twice, unless the node is started on an
+older copy of its disk."""
 
 NEVER: Final = 1 << 61
 """A deadline that never comes (microseconds). The number is small enough for compiled code to keep it in a machine word."""
@@ -116,20 +130,20 @@ class RefusalCode(IntEnum):
     """Why a core refused a proposal or a read."""
 
     NOT_LEADER = 1
-    """This node does not lead. `Refusal.leader` names the leader if it is known."""
+    """This node does not lead. `Refusal.leader` names the leader. If none is known, Raft refuses with NO_QUORUM instead."""
     NO_QUORUM = 2
     """This node cannot confirm that a quorum agrees: it knows no leader, got no answer in time, hears from too few power domains
     (if a commit needs several), or is handing over its leadership."""
     BUSY = 3
-    """A limit on pending work is reached, or an earlier change of the members is not finished. Try again later. The BFT core also
-    uses this code for a payload of a wrong kind or size."""
+    """A limit on pending work is reached, an earlier change of the members is not finished, or a chosen successor is not ready.
+    Try again later. The BFT core also uses this code for a payload of a wrong kind or size."""
     NO_SPACE = 4
     """No majority has disk space for another entry, or this node has none."""
 
 
 @dataclass(slots=True, frozen=True)
 class Refusal:
-    """A refused proposal or read. A refused proposal was not appended and will never be committed. `leader` is None if the leader
+    """A refused proposal or read. A refused call of `Core.propose` has added nothing to the log. `leader` is None if the leader
     is not known."""
 
     code: RefusalCode
@@ -163,12 +177,12 @@ class CoreView:
     """The member that accepts proposals; None if it is not known. With BFT every member accepts them, so it is this node."""
     commit_index: int
     durable_index: int
-    """Up to which index this node has the log on disk."""
+    """Up to which index this node has the log on disk. With BFT: the last entry that is also committed."""
     first_index: int
     """First entry still in memory. Earlier entries, if there are any, are covered by a snapshot."""
     last_index: int
-    """The last entry that this node holds, committed or not. A restart recovers it. On a follower it may stay beyond the end of
-    the leader's log, in a protocol that overwrites entries and never truncates them."""
+    """The last entry that this node holds, committed or not. A restart may lose it if it is not durable yet. On a follower it may
+    stay beyond the end of the leader's log, in a protocol that overwrites entries and never truncates them."""
     members: tuple[NodeId, ...]
     """All members, also those that do not vote."""
     match_index: dict[NodeId, int]
@@ -176,7 +190,7 @@ class CoreView:
     storage_stalled: bool
     """Whether a write to this node's disk has taken too long and is still not finished."""
     heard: dict[NodeId, int] = field(default_factory=dict)
-    """When this node last heard from others: a leader from each follower, a follower from its leader."""
+    """When this node last heard from others: a leader from each follower, a follower from its leader. With BFT: empty."""
     quorums: tuple[tuple[NodeId, ...], ...] = ()
     """With Raft: groups of members. Each decision needs a majority of every group (`consensus.quorum`). With BFT: empty."""
     membership: tuple[str, ...] = ()
@@ -191,10 +205,11 @@ class CoreView:
     """Whether this node refuses proposals for lack of disk space: on a Raft leader, because no majority has space; with BFT,
     because this node has none."""
     lost_up_to: int = 0
-    """If a damaged disk has lost entries that this node had confirmed: index of the last one. 0 if nothing is missing."""
+    """If a damaged or older disk has lost entries that this node had confirmed: index of the last one. 0 if nothing is
+    missing."""
     certified_snapshot: int = 0
     """Index of the newest snapshot whose hash a quorum has signed (BFT only); 0 if there is none. Peers are told to fetch this
-    snapshot, so it must be kept even when this node has newer ones."""
+    snapshot, so if this node has it, it must keep it even when it has newer ones."""
     rolled_back_from: int = 0
     """If this node has learned since its start that it runs on an older copy of its disk: index of an entry that it had confirmed
     and then lacked. Otherwise 0."""
@@ -208,24 +223,27 @@ class CoreView:
     round_trips: dict[NodeId, int] = field(default_factory=dict)
     """Peer that answers -> the shortest recent round trip to it, in microseconds. Empty if the core does not measure them."""
     stands_aside: bool = False
-    """Without a leader: this node accepts writes, but is so slow that clients should prefer another."""
+    """In a protocol in which every member accepts writes: this node is so slow that clients should prefer another."""
 
 
 class Out:
     """What a core asks the node to do. The object is reused: `node.replica.replica.Replica`, which runs the core, empties each
     field after it has processed it.
 
-    records, ticket  records to persist, in this order. `ticket` is the number that the core gave the latest of them. The replica
-                     calls `Core.persisted(ticket)` once they and all earlier records are durable.
+    records, ticket  records to persist, in this order. The core must increase `ticket` whenever it adds records. The replica
+                     calls `Core.persisted(ticket)` once they and all earlier records are durable, and may skip tickets.
     now              (destination, message) pairs to send at once.
     wait             (destination, message) pairs to send once the latest ticket is durable (rules 1 and 2).
-    committed        encoded entries to apply, with consecutive indexes. No entry is handed out twice.
+    committed        encoded entries to apply, with consecutive indexes, beginning after the recovered or installed snapshot.
+                     Between two starts of the node, no entry is handed out twice.
     reads            (token, index): the read may be answered once this replica has applied `index`.
     refused_reads    (token, refusal): the read cannot be answered.
     install          (peer, meta): fetch this snapshot from the peer, install it, then call `Core.snapshot_installed`.
     lender           a peer or None: ask it for its newest snapshot, install that, then call `Core.snapshot_installed`.
+                     This request and `install` may have no effect, so the core repeats them until it has the entries.
     certified        0, or the index of a snapshot that a quorum has signed; `Core.state_records` now begins later than before.
-    changed          the role, term, leader or members changed; the replica then calls `Core.observe`.
+    changed          the role, Raft's term, the leader, the members or another value that the replica acts on has changed; it
+                     then calls `Core.observe`. A new BFT round does not count.
     """
 
     __slots__ = (
@@ -279,8 +297,9 @@ class Core(Protocol):
         """Handle the expiry of `deadline`. Calling it early does nothing."""
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
-        """Append entries (kind, payload) to the log, in order. Returns None if they were accepted; a later change of
-        leader may still drop them. Otherwise returns a refusal, and none of them will ever be committed."""
+        """Offer entries (kind, payload) for the log. Returns None if they were accepted, after which they may still be lost. Raft
+        appends them in order. BFT may reorder them, merge equal payloads, or commit one twice. If a refusal is returned, this
+        call has added nothing."""
 
     def read(self, token: Token, now: int, out: Out, lazy: bool = False) -> None:
         """Request a read barrier: a log index that covers every write acknowledged before this call. A read that is
@@ -293,17 +312,18 @@ class Core(Protocol):
         """Called when all records up to `ticket` are durable."""
 
     def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
-        """Called when the replica has applied a DIGEST or CHECKPOINT entry. `digest` is the hash of the replica's state after
-        this entry. With BFT, the members sign this hash at each CHECKPOINT."""
+        """Called when the digest for a DIGEST or CHECKPOINT entry is ready. `digest` is the hash of the replica's state after
+        this entry. Later entries may have been applied already, and a busy or quarantined replica skips some digests. A BFT
+        member signs the hash of a CHECKPOINT once it has written that snapshot."""
 
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        """Called when a local snapshot is durable. The core may drop the entries that it covers. Until the next snapshot is
-        taken, peers can fetch this one and the one before it. Of the older ones, they can fetch only
-        `CoreView.certified_snapshot`."""
+        """Called when a snapshot is durable whose entries the core has already handed out. It may be this node's own, or one that
+        the replica has fetched to repair its state. The core may drop the entries that it covers. Peers can fetch this snapshot
+        and `CoreView.certified_snapshot`, and normally also the previous one and those that are in transfer."""
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        """Called when a peer's snapshot is durable and restored. `Out.install` or `Out.lender` has requested it, or the replica
-        has fetched it to repair its state. From now on, hand out only the entries after it."""
+        """Called when a snapshot that `Out.install` or `Out.lender` has requested is durable and restored, if it ends after the
+        last entry that was handed out. From now on, hand out only the entries after it."""
 
     def resign(self, now: int, out: Out) -> None:
         """Stop leading, and do not try to lead again until `rejoin`. The node still votes and follows. Safe to call at any
@@ -335,21 +355,25 @@ class RecordsPromises(Protocol):
 
     def promise(self) -> Record:
         """Return a record of what this node has promised to others, such as its term and vote. The node appends it to every
-        batch of records, and writes one when it starts. `Core.recover` gets these records, too."""
+        batch of records, and writes one when it starts. `Core.recover` gets these records, too. `Core.state_records` must include
+        one itself."""
 
 
 class RecoversFromDamage(Protocol):
-    """With this, a node starts although a durable part of its journal, or its snapshot, is damaged. Otherwise it refuses to."""
+    """With this, a node starts although a durable part of its journal, or its snapshot, is damaged. Otherwise it refuses to,
+    unless its core can give up its files and rejoin, as that of BFT can."""
 
     def recover_damaged(
         self, records: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record], /
     ) -> None:
-        """Called instead of `Core.recover`. `after_damage`: the intact records after the damaged part. The node keeps the damaged
-        segment as long as `CoreView.lost_up_to` is not 0. Raises ValueError if it is not safe to take part."""
+        """Called instead of `Core.recover`. `after_damage`: the intact records after the damaged part; all records if only the
+        snapshot is damaged. The node keeps the damaged segment as long as `CoreView.lost_up_to` is not 0. Raises ValueError if it
+        is not safe to take part."""
 
 
 class ChangesMembers(Protocol):
-    """With this, an operator can add and remove members. Otherwise the node refuses such requests."""
+    """With this, an operator can add and remove members. Otherwise the node refuses such requests. The node also treats such a
+    core as one with a single leader and members that it can trust."""
 
     def change_members(self, wanted: Any, now: int, out: Out, /) -> Refusal | None:
         """Begin to change the members to `wanted`, a `consensus.raft.membership.Membership`. Returns None if the change has
@@ -392,8 +416,8 @@ class HasTimeouts(Protocol):
     """With this, a core gets the times of a node's configuration, or of a benchmark. Otherwise it keeps its own."""
 
     def set_timeouts(self, heartbeat: int, election: int, /) -> None:
-        """Called before `Core.recover`, but not in simulated campaigns. In microseconds: the time between two heartbeats, and the
-        shortest silence of a leader after which another node may take over."""
+        """Called for a plugin before `Core.recover`, but not in simulated campaigns. In microseconds: the time between two
+        heartbeats, and the shortest silence of a leader after which another node may take over."""
 
 
 class TracksTransfers(Protocol):
@@ -410,7 +434,8 @@ class ChecksOffers(Protocol):
 
     def snapshot_offered(self, index: int, term: int, now: int, out: Out, /) -> None:
         """A peer offers a snapshot that ends with the entry at `index`, of `term`. If that contradicts a committed entry, the
-        core sets `CoreView.conflict_index` and `Out.changed`."""
+        core sets `CoreView.conflict_index` and `Out.changed`. It must itself check the snapshots that it requests with
+        `Out.install`."""
 
 
 class TakesAttendance(Protocol):
