@@ -43,7 +43,7 @@ class Code(IntEnum):
     """The client has declared this sequence number settled before, or the number is too far above the settled ones."""
     LOST = 11
     """The node lost its leadership before the request was answered. The outcome is unknown: retry with the same sequence
-    number."""
+    number. Nodes do not send this code at present: they announce the new leader, and the client sends its commands again."""
     FULL = 12
     """There is no room for another result, because this session, or all sessions together, remember too many. Declare received
     results settled, then retry with the same sequence number."""

@@ -47,9 +47,9 @@ from consensus.raft.leader import LeaderState
 from consensus.raft.lending import borrow
 from consensus.raft.membership import Membership, read_texts
 from consensus.raft.messages import (
-    Able,
     AppendEntries,
     AppendEntriesReply,
+    CanLead,
     Confirmed,
     Echo,
     InstallSnapshot,
@@ -63,7 +63,7 @@ from consensus.raft.messages import (
     ReadRequest,
     RequestVote,
     RequestVoteReply,
-    Succeed,
+    TimeoutNow,
 )
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
@@ -127,11 +127,11 @@ class RaftCore:
             InstallSnapshot: self._on_install_snapshot,
             ReadRequest: self._on_read_request,
             ReadReply: self._on_read_reply,
-            Succeed: self._on_succeed,
+            TimeoutNow: self._on_timeout_now,
             LentEntries: self._on_lent_entries,
             Ping: self._on_ping,
             Pong: self._on_pong,
-            Able: self._on_able,
+            CanLead: self._on_can_lead,
             Confirmed: self._on_confirmed,
             Pulse: self._on_pulse,
             Echo: self._on_echo,
@@ -275,7 +275,7 @@ class RaftCore:
         self._set_deadline(now)
 
     def persisted(self, ticket: int, now: int, out: Out) -> None:
-        self.state.time_sync(now)
+        self.state.note_write_finished(now)
         if not self.state.persisted(ticket, out):
             return
         if self.election.persisted(now):
@@ -329,9 +329,7 @@ class RaftCore:
         # A lent snapshot can have entries that an outdated leader lacks. It would take the reply for a match with its own log.
         leader_has_it = meta.term == self.state.term or (self.state.term, meta.index) <= self._offered
         if self.role == FOLLOWER and leader is not None and leader_has_it:
-            state = self.state
-            reply = AppendEntriesReply(state.term, True, meta.index, 0, 0, 0, state.full, state.priority)
-            out.wait.append((leader, reply))
+            out.wait.append((leader, follower.acknowledgement(self.state, meta.index, read_round=0)))
 
     def disk_space(self, room: int, now: int, out: Out) -> None:
         self.state.set_room(room, now)
@@ -420,7 +418,7 @@ class RaftCore:
         if term != own_term or election.leader != sender or election.role is not FOLLOWER:
             if term < own_term:
                 sometimes("a leader of an earlier term is told of a later one")
-                out.wait.append((sender, AppendEntriesReply(own_term, False, 0, 0, 0, 0)))
+                out.wait.append((sender, follower.later_term_reply(own_term)))
                 return False
             if term == own_term:
                 if election.role is LEADER:
@@ -463,7 +461,7 @@ class RaftCore:
         elif self.election.on_request_vote_reply(sender, message, now):
             self._become_leader(now, out)
 
-    def _on_succeed(self, sender: NodeId, message: Succeed, now: int, out: Out) -> None:
+    def _on_timeout_now(self, sender: NodeId, message: TimeoutNow, now: int, out: Out) -> None:
         if message.term != self.state.term or self.election.leader != sender or self.role != FOLLOWER:
             sometimes("a request to take over is ignored: it comes from an earlier leader")
         elif message.last_index > self.state.log.last_index:
@@ -493,7 +491,7 @@ class RaftCore:
             if message.able:
                 self.leading.handover.able(sender, now, out)
 
-    def _on_able(self, sender: NodeId, message: Able, now: int, out: Out) -> None:
+    def _on_can_lead(self, sender: NodeId, message: CanLead, now: int, out: Out) -> None:
         if self.leading is not None and message.term == self.state.term and message.node in self.leading.progress:
             self.leading.handover.able(message.node, now, out)
 

@@ -28,7 +28,7 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         # All these entries are committed and durable on this server, and may have been dropped from memory.
         if entries:
             sometimes("entries come that are committed here already")
-        return AppendEntriesReply(state.term, True, last, 0, 0, message.round, state.full, state.priority)
+        return acknowledgement(state, last, message.round)
     log = state.log
     if previous < log.base_index:
         # All entries up to `base_index` are committed and were dropped from memory. If the logs agree there, they agree before.
@@ -44,7 +44,15 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
             sometimes("an append is refused: the entry before it is a different one here")
         lost = state.lost != (0, 0) or state.rolled_back_from > 0
         return AppendEntriesReply(
-            state.term, False, previous, hint, log.term_at(hint), message.round, state.full, state.priority, lost
+            term=state.term,
+            success=False,
+            index=previous,
+            hint_index=hint,
+            hint_term=log.term_at(hint),
+            round=message.round,
+            full=state.full,
+            priority=state.priority,
+            lost=lost,
         )
     if entries and state.room < UNLIMITED_SPACE:
         last = state.last_fitting(previous, entries, terms, now)
@@ -56,7 +64,26 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         sometimes("a leader's commit index is beyond the last entry of its message")
         commit = last
     state.commit_to(commit, out)
-    return AppendEntriesReply(state.term, True, last, 0, 0, message.round, state.full, state.priority)
+    return acknowledgement(state, last, message.round)
+
+
+def acknowledgement(state: PersistentState, index: int, read_round: int) -> AppendEntriesReply:
+    """Return the reply that says that this log agrees with the leader's up to `index`."""
+    return AppendEntriesReply(
+        state.term,
+        success=True,
+        index=index,
+        hint_index=0,
+        hint_term=0,
+        round=read_round,
+        full=state.full,
+        priority=state.priority,
+    )
+
+
+def later_term_reply(term: int) -> AppendEntriesReply:
+    """Return the reply that tells an outdated leader of `term`, and nothing about this log."""
+    return AppendEntriesReply(term, success=False, index=0, hint_index=0, hint_term=0, round=0)
 
 
 def entry_terms(message: AppendEntries) -> list[int] | None:
@@ -93,4 +120,4 @@ def install_snapshot(state: PersistentState, sender: NodeId, message: InstallSna
         sometimes("a snapshot is offered that the log has overtaken")
     # Acknowledge only delivered entries, which are committed and durable. An outdated leader may lack those after its snapshot.
     agreed = min(state.delivered_index, message.index)
-    return AppendEntriesReply(state.term, True, agreed, 0, 0, message.round, state.full, state.priority)
+    return acknowledgement(state, agreed, message.round)

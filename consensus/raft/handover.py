@@ -21,7 +21,7 @@ from typing import Final
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 from consensus.raft.health import Health
-from consensus.raft.messages import Ping, Succeed
+from consensus.raft.messages import Ping, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.timing import Timing
@@ -166,7 +166,7 @@ class Handover:
     def ask_last(self, peers: Mapping[NodeId, Progress], now: int, out: Out) -> None:
         """Ask the best peer to take over without a survey, because this server stops leading in any case."""
         for peer in self.ready_peers(peers, 0, now)[:1]:
-            out.now.append((peer, Succeed(self._state.term, self._state.log.last_index)))
+            out.now.append((peer, TimeoutNow(self._state.term, self._state.log.last_index)))
 
     def ready_peers(self, peers: Mapping[NodeId, Progress], above: int, now: int) -> Sequence[NodeId]:
         """Return the voters with a priority above `above` that could take over immediately: they answer, have disk space, and
@@ -195,5 +195,5 @@ class Handover:
         self._backoff.attempt(peer, now)
         out.now.append((peer, self._request(peer)))
 
-    def _request(self, peer: NodeId) -> Succeed:
-        return Succeed(self._state.term, self._state.log.last_index, pinned=self._by_operator and peer == self._chosen)
+    def _request(self, peer: NodeId) -> TimeoutNow:
+        return TimeoutNow(self._state.term, self._state.log.last_index, pinned=self._by_operator and peer == self._chosen)

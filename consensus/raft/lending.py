@@ -71,15 +71,17 @@ def borrow(state: PersistentState, lender: NodeId, message: LentEntries, now: in
             out.lender = lender
         return
     last = previous + len(terms)
-    end = (terms[-1] if terms else 0, last)
+    end_term = terms[-1] if terms else 0
+    end = (end_term, last)
+    lost_term, _ = state.lost
     replaces = previous < log.last_index
     # Entries that a damaged disk has lost may be missing in a log that ends in a later term than they do.
-    drops_confirmed = replaces or 0 < state.lost[0] < end[0]
+    drops_confirmed = replaces or 0 < lost_term < end_term
     if (
         not terms
         or end <= (log.last_term, log.last_index)
         or (replaces and end < state.lost)
-        or (drops_confirmed and end[0] < state.bound_term)
+        or (drops_confirmed and end_term < state.bound_term)
         or state.room < UNLIMITED_SPACE
     ):
         sometimes("lent entries are refused: not newer, unsafe, or no space for them")

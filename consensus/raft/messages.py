@@ -33,7 +33,7 @@ class PreVoteReply:
 @dataclass(slots=True)
 class RequestVote:
     """A candidate requests a vote in `term`. `last_index` and `last_term` are those of its last log entry. `planned`: the leader
-    has asked the candidate to take over (`Succeed`), so the receiver may vote although it still hears that leader."""
+    has asked the candidate to take over (`TimeoutNow`), so the receiver may vote although it still hears that leader."""
 
     term: int
     last_index: int
@@ -126,7 +126,7 @@ class ReadReply:
 
 @register(10, added={"pinned": 8})
 @dataclass(slots=True)
-class Succeed:
+class TimeoutNow:
     """The leader of `term` asks a follower to take over (thesis 3.10). `last_index` is that of the leader's last log entry. A
     follower that lacks this entry could not win, so it ignores the message. `pinned`: an operator has chosen the follower, so it
     keeps the leadership although another member has a higher priority."""
@@ -169,7 +169,7 @@ class Pong:
 
 @register(14, since=6)
 @dataclass(slots=True)
-class Able:
+class CanLead:
     """Tells the leader of `term` that `node` could be elected, and could commit. It is the sender, or has told the sender so."""
 
     term: int

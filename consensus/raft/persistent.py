@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 from consensus.core import (
     ENTRY_HEADER_SIZE,
@@ -26,6 +27,16 @@ from consensus.raft.records import Position
 from consensus.raft.timing import SafetyViolation
 
 
+@dataclass(slots=True)
+class _UnfinishedWrite:
+    """Records that are not durable yet."""
+
+    ticket: int
+    last_index: int
+    """The log is durable up to this entry when the write has finished."""
+    began_at: int
+
+
 class PersistentState:
     """A server's persistent state (paper, figure 2) and its commit index. The state in memory may be ahead of the disk.
 
@@ -41,10 +52,10 @@ class PersistentState:
 
     __slots__ = (
         "_durable_ticket",
-        "_pending",
         "_recorded_commit",
         "_sync_took",
         "_synced_at",
+        "_unfinished_writes",
         "_unwritten",
         "_vote_ticket",
         "bound_term",
@@ -93,7 +104,7 @@ class PersistentState:
         """When `full` last became true (microseconds)."""
         self.priority = 1
         """This server's priority as a leader (`consensus.raft.handover`)."""
-        self._pending: deque[list[int]] = deque()
+        self._unfinished_writes: deque[_UnfinishedWrite] = deque()
         """Unfinished writes: [ticket, index up to which the write makes the log durable, start time]."""
         self._synced_at = self._sync_took = 0  # of the latest write that has finished
         self._durable_ticket = 0
@@ -370,10 +381,10 @@ class PersistentState:
         if self.durable_index > last:
             sometimes("durable entries are dropped from the log")
             self.durable_index = last
-        for pending in self._pending:
-            if pending[1] > last:
+        for write in self._unfinished_writes:
+            if write.last_index > last:
                 sometimes("an unfinished write contains entries that are dropped from the log")
-                pending[1] = last
+                write.last_index = last
 
     def commit_to(self, index: int, out: Out) -> None:
         """Raise the commit index to `index` and hand out what is newly committed. Does nothing if `index` is committed
@@ -400,25 +411,25 @@ class PersistentState:
         if ticket <= self._durable_ticket:
             return False
         self._durable_ticket = ticket
-        pending = self._pending
-        while pending and pending[0][0] <= ticket:
-            self.durable_index = max(self.durable_index, pending.popleft()[1])
+        writes = self._unfinished_writes
+        while writes and writes[0].ticket <= ticket:
+            self.durable_index = max(self.durable_index, writes.popleft().last_index)
         self.deliver(out)
         return True
 
-    def time_sync(self, now: int) -> None:
+    def note_write_finished(self, now: int) -> None:
         """Note that the oldest write in progress has finished. Call it before `persisted`."""
-        if self._pending:
-            self._synced_at, self._sync_took = now, now - self._pending[0][2]
+        if self._unfinished_writes:
+            self._synced_at, self._sync_took = now, now - self._unfinished_writes[0].began_at
 
     def sync_time(self, since: int, now: int) -> int:
         """Return how long the latest write took if it finished after `since`, or the one in progress if that is longer."""
         finished = self._sync_took if self._synced_at > since else 0
-        return max(finished, now - self._pending[0][2]) if self._pending else finished
+        return max(finished, now - self._unfinished_writes[0].began_at) if self._unfinished_writes else finished
 
     def stalled(self, now: int, limit: int) -> bool:
         """Return whether a write has taken more than `limit` microseconds and is still not finished."""
-        return bool(self._pending) and now - self._pending[0][2] > limit
+        return bool(self._unfinished_writes) and now - self._unfinished_writes[0].began_at > limit
 
     def record_commit(self, now: int, out: Out) -> None:
         """Write the commit index to the journal, unless it is there already."""
@@ -427,7 +438,8 @@ class PersistentState:
 
     def _add_commit_hint(self, out: Out) -> bool:
         """Add a record of the commit index, if the index has changed since the last such record. Returns whether a record was
-        added. The record only saves waiting after a restart, so it is usually written together with other records."""
+        added. Raft does not need this record. After a restart it saves waiting, and lets `consensus.raft.rollback` detect lost
+        entries. To spare a sync, it is usually written together with other records."""
         if self.commit_index == self._recorded_commit:
             return False
         self._recorded_commit = self.commit_index
@@ -437,7 +449,7 @@ class PersistentState:
     def _ticket(self, now: int, out: Out) -> int:
         """Give a ticket to the records that were added to `out`, and return it."""
         out.ticket += 1
-        self._pending.append([out.ticket, self.log.last_index, now])
+        self._unfinished_writes.append(_UnfinishedWrite(out.ticket, self.log.last_index, now))
         return out.ticket
 
     # -------------------------------------------------------------------------------------------- snapshots

@@ -24,7 +24,7 @@ from consensus import quorum
 from consensus.core import NodeId, Out
 from consensus.raft.election import Election
 from consensus.raft.membership import Membership
-from consensus.raft.messages import Able, Ping, Pong
+from consensus.raft.messages import CanLead, Ping, Pong
 from consensus.raft.persistent import PersistentState
 from consensus.raft.timing import Timing
 
@@ -77,9 +77,9 @@ class Reach:
         if leader is None or message.term != term:
             return
         if message.able:
-            out.now.append((leader, Able(term, sender)))
+            out.now.append((leader, CanLead(term, sender)))
         if not was_able and self._is_able(now):
-            out.now.append((leader, Able(term, self._state.node)))
+            out.now.append((leader, CanLead(term, self._state.node)))
 
     def _is_able(self, now: int) -> bool:
         state, members = self._state, self._state.log.membership

@@ -10,6 +10,7 @@ from typing import Final
 from rich.progress import BarColumn, Progress, TextColumn
 
 from node.admin.console import Console
+from node.wording import time_left
 
 EVERY_S: Final = 5.0
 """Seconds between two lines if standard error is not a terminal."""
@@ -56,13 +57,7 @@ def shown(what: str, total: int, done: int = 0, unit: str = "rows") -> Iterator[
 def progress_line(done: int, total: int, unit: str, new: int, seconds: float) -> str:
     """Describe the progress. `new`: how much of `done` was done since this operation began. `seconds`: how long ago that was."""
     rate = new / max(seconds, 1e-3)
-    left = f", {_duration(max(0, total - done) / rate)} left" if new else ""
+    left = f", {time_left(max(0, total - done) / rate)} left" if new else ""
     if unit == "%":
         return f"{done} %{left}"
     return f"{done:,} of {total:,} {unit}, {rate:,.0f} {unit}/s{left}"
-
-
-def _duration(seconds: float) -> str:
-    if seconds < 100:
-        return f"{seconds:.0f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 6000 else f"{seconds / 3600:.1f} h"

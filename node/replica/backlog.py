@@ -15,12 +15,14 @@ LONG_ENTRY_BYTES: Final = 16 << 10
 """From this many bytes on, applying an entry takes much longer than another turn of the main loop."""
 BUSY_COMMANDS: Final = 2000
 MAX_SKIPPED: Final = 3
-"""In a BFT log, marks follow each other after a fixed number of blocks. Under load, hashing what has changed each time would take
-a sixth of the CPU time. So a mark after `BUSY_COMMANDS` commands or more is skipped, up to `MAX_SKIPPED` in a row."""
+"""In a BFT log, digest entries follow each other after a fixed number of blocks. Under load, hashing what has changed each time
+would take a sixth of the CPU time. So a digest entry after `BUSY_COMMANDS` commands or more is skipped, up to `MAX_SKIPPED` in a
+row."""
 QUIET_ROUNDS: Final = 2
-"""If the last entry is more rounds before a mark, writes have stopped. That mark is not skipped, because none may follow it."""
+"""If the last entry is more rounds before a digest entry, writes have stopped. That one is not skipped, because none may follow
+it."""
 
-_MARK: Final = int(EntryKind.DIGEST)
+_DIGEST: Final = int(EntryKind.DIGEST)
 _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
 
 
@@ -32,7 +34,7 @@ class Backlog:
     ) -> None:
         """`beginning`: a snapshot of the state before entry 1. Empty if this node started from a later snapshot. `digests`: the
         digests that members have reported. `replay_to`: the last index of the log when this node started. Entries up to there are
-        applied again, and with Raft, digest marks among them may be skipped. `bft`: whether this is a BFT log."""
+        applied again, and with Raft, digest entries among them may be skipped. `bft`: whether this is a BFT log."""
         self.state = state
         self.entries: deque[bytes] = deque()
         """Oldest first."""
@@ -44,7 +46,7 @@ class Backlog:
         self._bft = bft
         self._digests = digests
         self._beginning = beginning
-        self._commands_at_mark = state.commands_applied
+        self._commands_at_digest = state.commands_applied
         self._skipped = 0
         self._gave_way = False
 
@@ -57,36 +59,37 @@ class Backlog:
         return True
 
     def note_next(self, entry: bytes) -> bool:
-        """Note that `entry` is applied next. Returns False if it is a digest mark at which no digest is computed."""
+        """Note that `entry` is applied next. Returns False if it is a digest entry at which no digest is computed."""
         self._gave_way = False
         if self._bft:
             return self._note_bft_entry(entry)
         if self.state.abilities.lazy_snapshots is not None:
-            # A new member that hashed a large state at every old mark would hardly catch up.
-            return not self.can_skip_mark(entry)
-        return self.state.applied_index >= self._replay_to or not self.can_skip_mark(entry)
+            # A new member that hashed a large state at every old digest entry would hardly catch up.
+            return not self.can_skip_digest(entry)
+        return self.state.applied_index >= self._replay_to or not self.can_skip_digest(entry)
 
     def _note_bft_entry(self, entry: bytes) -> bool:
-        # All replicas skip the same marks, because they count from the last checkpoint, which is also where they restart.
+        # All replicas skip the same digest entries, because they count from the last checkpoint, which is also where they
+        # restart.
         self.since_checkpoint.append(entry)
         _, round, kind = entry_position(entry)
-        if kind != _MARK and kind != _CHECKPOINT:
+        if kind != _DIGEST and kind != _CHECKPOINT:
             return True
         goes_on = round - self.state.applied_term <= QUIET_ROUNDS
-        busy = goes_on and self.state.commands_applied - self._commands_at_mark >= BUSY_COMMANDS
-        self._count_again(self._skipped + 1 if kind == _MARK and busy and self._skipped < MAX_SKIPPED else 0)
+        busy = goes_on and self.state.commands_applied - self._commands_at_digest >= BUSY_COMMANDS
+        self._count_again(self._skipped + 1 if kind == _DIGEST and busy and self._skipped < MAX_SKIPPED else 0)
         return self._skipped == 0
 
     def _count_again(self, skipped: int) -> None:
-        self._commands_at_mark, self._skipped = self.state.commands_applied, skipped
+        self._commands_at_digest, self._skipped = self.state.commands_applied, skipped
 
-    def can_skip_mark(self, entry: bytes) -> bool:
-        """Return whether `entry`, the next one to apply, is a digest mark whose digest is useless: a later mark is already
-        committed, and no member has reported a digest for this one. Such a mark is skipped while old entries are applied again
+    def can_skip_digest(self, entry: bytes) -> bool:
+        """Return whether `entry`, the next one to apply, is a digest entry whose digest is useless: a later one is already
+        committed, and no member has reported a digest for this one. Such an entry is skipped while old entries are applied again
         after a start, and always if the state may be large."""
-        if entry_kind(entry) != _MARK or self._digests.knows(self.state.applied_index + 1):
+        if entry_kind(entry) != _DIGEST or self._digests.knows(self.state.applied_index + 1):
             return False
-        if any(entry_kind(later) == _MARK for later in self.entries):
+        if any(entry_kind(later) == _DIGEST for later in self.entries):
             sometimes("a digest mark is skipped, because a later one follows")
             return True
         return False

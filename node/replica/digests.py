@@ -1,7 +1,7 @@
 """Comparison of state digests between replicas. It finds out within seconds that a replica has diverged, and which one.
 
-While there are writes, the leader appends a *digest mark* to the log at regular intervals (by default once a second). A replica
-that applies this entry computes a hash of its state, the digest, and sends it to all members. At the same mark, all digests must
+While there are writes, the leader appends a *digest entry* to the log at regular intervals (by default once a second). A replica
+that applies this entry computes a hash of its state, the digest, and sends it to all members. At the same entry, all digests must
 be equal. A replica that has diverged stops serving until `node.replica.repair` has replaced its state.
 """
 
@@ -20,10 +20,10 @@ from node.protocol import DigestReport
 _DIGEST: Final = 32
 
 KEPT: Final = 16
-"""Reports are kept for this many digest marks, the newest ones."""
+"""Reports are kept for this many digest entries, the newest ones."""
 PART_WAIT_US: Final = 300
-"""After a mark, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes 3 to 10,
-so digests take a few per cent of the time."""
+"""After a digest entry, wait at least this many microseconds for each part of the state that was hashed. Hashing a part takes 3
+to 10, so digests take a few per cent of the time."""
 BULK_WAITS: Final = 4
 """During a bulk load, the wait for each part is this many times as long. The state may grow severalfold until the next digest."""
 MAX_WAIT_INTERVALS: Final = 5
@@ -36,37 +36,39 @@ PORTION_PAUSE: Final = 30
 replicas hash at the same time. Without pauses, writes would be slow until they have finished."""
 
 
-class MarkSchedule:
-    """When the leader proposes the next digest mark, and when this replica goes on hashing its state."""
+class DigestSchedule:
+    """When the leader proposes the next digest entry, and when this replica goes on hashing its state."""
 
     def __init__(self, interval: int) -> None:
-        """`interval`: microseconds between two digest marks."""
+        """`interval`: microseconds between two digest entries."""
         self.deadline = 0
-        """When the leader proposes the next mark, if entries have been applied since `compared_index`."""
+        """When the leader proposes the next digest entry, if entries have been applied since `compared_index`."""
         self.compared_index = -1
-        """Log index of the newest mark that was applied. A leader proposes no further mark while this is also the last entry that
-        was applied. It is -1 after the start, and after a member has asked for a comparison of all states. The next mark is then
-        proposed in any case."""
+        """Log index of the newest digest entry that was applied. A leader proposes no further one while this is also the last
+        entry that was applied. It is -1 after the start, and after a member has asked for a comparison of all states. The next
+        one is then proposed in any case."""
         self.portion_at = 0
         """When the next portion of an unfinished digest is hashed."""
         self._interval = interval
         self._latest = 0  # `note_entry` moves the deadline no further than this
 
     def postpone(self, now: int, parts: int = 0, is_loading: bool = False) -> None:
-        """Let the next mark be proposed one interval from now, or later if `parts` parts of the state were hashed for the last
-        one. Called when a mark is proposed or applied. `is_loading`: whether a bulk load is under way."""
+        """Let the next digest entry be proposed one interval from now, or later if `parts` parts of the state were hashed for the
+        last one. Called when a digest entry is proposed or applied. `is_loading`: whether a bulk load is under way."""
         wait = max(self._interval, PART_WAIT_US * parts)
         busy_wait = max(wait, BULK_WAITS * PART_WAIT_US * parts) if is_loading else wait
         self.deadline = now + min(wait, MAX_WAIT_INTERVALS * self._interval)
         self._latest = now + min(busy_wait, MAX_BUSY_INTERVALS * self._interval)
 
     def note_entry(self, now: int) -> None:
-        """Note that an entry is applied. If the last digest took long, the next mark waits for a pause between entries."""
+        """Note that an entry is applied. If the last digest took long, the next digest entry waits for a pause between
+        entries."""
         if self.deadline < self._latest:
             self.deadline = min(max(self.deadline, now + self._interval), self._latest)
 
     def hasten(self, now: int) -> None:
-        """Let the next mark be proposed after one interval at the latest, even if nothing has been written since the last one."""
+        """Let the next digest entry be proposed after one interval at the latest, even if nothing has been written since the last
+        one."""
         self.compared_index = -1
         self.deadline = self._latest = min(self.deadline, now + self._interval)
 
@@ -90,7 +92,7 @@ class Finding:
 
 
 class DigestWatch:
-    """Collects the digests that the members report for each digest mark, and compares them."""
+    """Collects the digests that the members report for each digest entry, and compares them."""
 
     def __init__(self, node: NodeId, members: Sequence[NodeId]) -> None:
         self.node = node
@@ -100,8 +102,8 @@ class DigestWatch:
         self.own: DigestReport | None = None
         """The newest report of this node."""
         self.agreed_index = 0
-        """The newest mark at which a majority, including this node, had the same digest."""
-        self._marks: dict[int, dict[NodeId, tuple[bytes, bytes]]] = {}  # index -> member -> (digest, chain value)
+        """The newest digest entry at which a majority, including this node, had the same digest."""
+        self._by_index: dict[int, dict[NodeId, tuple[bytes, bytes]]] = {}  # index -> member -> (digest, chain value)
         self._found: dict[tuple[NodeId | None, int], None] = {}  # (node, index) of the findings returned so far
 
     def set_members(self, members: Sequence[NodeId], quorums: Sequence[Group]) -> None:
@@ -111,8 +113,8 @@ class DigestWatch:
         self.quorums = tuple([tuple(dict.fromkeys(group)) for group in quorums]) or (self.members,)
 
     def knows(self, index: int) -> bool:
-        """Whether a member has reported its digest for the digest mark at log index `index`."""
-        return index in self._marks
+        """Whether a member has reported its digest for the digest entry at log index `index`."""
+        return index in self._by_index
 
     def confirms(self, report: DigestReport) -> bool:
         """Return whether a majority of the members has the same digest as this node's `report`. This node counts as one of
@@ -122,7 +124,7 @@ class DigestWatch:
         return is_quorum(self.quorums, [self.node, *agreeing])
 
     def _report_of(self, member: NodeId, index: int) -> tuple[bytes, bytes] | None:
-        return self._marks.get(index, {}).get(member)
+        return self._by_index.get(index, {}).get(member)
 
     def add(self, sender: NodeId, report: DigestReport) -> list[Finding]:
         """Add a member's report (`sender` may be this node). Returns the findings that result from it and have not been returned
@@ -131,20 +133,20 @@ class DigestWatch:
             return []
         if sender == self.node:
             self.own = report
-        marks = self._marks
-        if report.index not in marks:
-            if len(marks) >= KEPT:
-                oldest = min(marks)
+        by_index = self._by_index
+        if report.index not in by_index:
+            if len(by_index) >= KEPT:
+                oldest = min(by_index)
                 if report.index < oldest:
                     sometimes("a digest is ignored: its mark was compared long ago")
                     return []  # the sender is applying old entries again
-                del marks[oldest]
-            marks[report.index] = {}
-        marks[report.index][sender] = (report.digest, report.chain)
+                del by_index[oldest]
+            by_index[report.index] = {}
+        by_index[report.index][sender] = (report.digest, report.chain)
         return self._compare(report.index)
 
     def _compare(self, index: int) -> list[Finding]:
-        reports = self._marks[index]
+        reports = self._by_index[index]
         values = list(reports.values())
         value, count = values[0], values.count(values[0])
         if count < len(values):
@@ -180,8 +182,8 @@ class DigestWatch:
 
 class ByzantineDigestWatch(DigestWatch):
     """A `DigestWatch` for members that may be Byzantine. Reports are stored separately for each member, so no member can displace
-    the reports of another. Only the first report of a member for a mark counts. Marks are compared only if this node has reported
-    its own digest there."""
+    the reports of another. Only the first report of a member for a digest entry counts. Digest entries are compared only if this
+    node has reported its own digest there."""
 
     def __init__(self, node: NodeId, members: Sequence[NodeId]) -> None:
         super().__init__(node, members)
@@ -209,5 +211,7 @@ class ByzantineDigestWatch(DigestWatch):
             self.own = report
         elif index not in self._reports[self.node]:
             return []
-        self._marks = {index: {member: self._reports[member][index] for member in self.members if index in self._reports[member]}}
+        self._by_index = {
+            index: {member: self._reports[member][index] for member in self.members if index in self._reports[member]}
+        }
         return self._compare(index)

@@ -1,7 +1,7 @@
 """Repair of a replica whose state differs from the majority's.
 
 Such a replica is put into *quarantine*: it answers no requests and applies no entries. It fetches a snapshot from a peer,
-replaces its state, and applies the log after the snapshot. At the next digest mark, a majority must confirm the new state. Then
+replaces its state, and applies the log after the snapshot. At the next digest entry, a majority must confirm the new state. Then
 the replica serves again. A file on its disk records the quarantine, because after a restart the node would load the wrong state
 again."""
 

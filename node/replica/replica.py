@@ -57,7 +57,7 @@ from node.replica import tolerance
 from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
-from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestWatch, MarkSchedule
+from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestSchedule, DigestWatch
 from node.replica.distance import DistanceWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
@@ -131,9 +131,9 @@ class Replica:
         """Whether this node runs on battery power."""
         self.process_status: OptionalFields = {}
         """Fields that the surrounding process adds to `status`."""
-        self.bulk_waits = False
+        self.holds_bulk_load = False
         """Whether the last turn has held back a bulk load for a snapshot or a digest. Any thread may read this."""
-        self._bulk_at = 0  # from this time on, it is not held back
+        self._bulk_load_resumes_at = 0  # from this time on, it is not held back
         self._effects = Effects()
         self._returned = Effects()  # what the last turn returned; cleared and reused after the next one
         if state.checked is not None:
@@ -204,11 +204,11 @@ class Replica:
         clients.set_leader(view, self._effects)
         self.forwarder = Forwarder(first)
         self.tunnel_ends = TunnelEnds(clients)
-        self._marks = MarkSchedule(settings.digest)
+        self._digest_schedule = DigestSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
         self._limits = settings.proposed_limits()
-        self._tell_writes(view)
+        self._pass_view_to_batcher(view)
         self.set_battery(False)
 
     # ----------------------------------------------------------------------------------------------- inputs
@@ -254,7 +254,7 @@ class Replica:
             self._compaction.serve(sender, message, now, self._effects, distrusted=bool(self.quarantined))
         elif kind is StateWanted:
             if not (self.quarantined or self.stopping):
-                self._marks.hasten(now)  # that member waits for a comparison of the states
+                self._digest_schedule.hasten(now)  # that member waits for a comparison of the states
                 self._snapshots.offer(sender, message.index, self._effects)
         elif kind is StateOffer:
             self._consider_offer(sender, message, now)
@@ -396,11 +396,12 @@ class Replica:
             return _NOTHING
         core, queries = self.core, self.queries
         self._run_timers(now)
-        self.bulk_waits = bool(self.writes.unproposed) and self._bulk_must_wait(now)
-        if self.writes.unproposed and not self.bulk_waits:
-            self._bulk_at = now + BULK_PAUSE_US
+        self.holds_bulk_load = bool(self.writes.unproposed) and self._bulk_must_wait(now)
+        if self.writes.unproposed and not self.holds_bulk_load:
+            self._bulk_load_resumes_at = now + BULK_PAUSE_US
             blocks = [(BLOCK_KINDS[self.settings.hash], block) for block in self.writes.blocks()]
-            self._effects.clients += self.writes.proposed(core.propose(blocks, now, self._out))
+            refusal = core.propose(blocks, now, self._out)
+            self._effects.clients += self.writes.finish_proposal(refusal)
             self._carry_out(now)
         queries_due = queries.deadline()
         if now >= queries_due and not self.stopping:
@@ -408,8 +409,8 @@ class Replica:
             if token is not None:
                 core.read(token, now, self._out, queries.lazy)
                 self._carry_out(now)
-        if self.state.digest_unfinished and now >= self._marks.portion_at:
-            self._marks.portion_at = now + PORTION_PAUSE * self.settings.digest_parts
+        if self.state.digest_unfinished and now >= self._digest_schedule.portion_at:
+            self._digest_schedule.portion_at = now + PORTION_PAUSE * self.settings.digest_parts
             self._handle(self.state.continue_digest(), now)
         if self._to_apply and not self._repair.halted and not queries.blocking:
             self._apply(now)
@@ -452,7 +453,7 @@ class Replica:
             or effects.bulk
             or self._out.records
             or (self._to_apply and not self._repair.halted and not queries.blocking)
-            or (self.writes.unproposed and not (self.bulk_waits and self._bulk_must_wait(now)))
+            or (self.writes.unproposed and not (self.holds_bulk_load and self._bulk_must_wait(now)))
             or queries.returned
             or (queries.answerable and queries.can_answer(now))
             or self._compaction.rotate
@@ -469,10 +470,10 @@ class Replica:
         other = self._compaction.deadline
         if other < due:
             due = other
-        if self.state.digest_unfinished and self._marks.portion_at < due:
-            due = self._marks.portion_at
-        if self.bulk_waits and self._bulk_at < due:
-            due = self._bulk_at
+        if self.state.digest_unfinished and self._digest_schedule.portion_at < due:
+            due = self._digest_schedule.portion_at
+        if self.holds_bulk_load and self._bulk_load_resumes_at < due:
+            due = self._bulk_load_resumes_at
         if not self.stopping:
             other = self._repair.deadline
             if other < due:
@@ -484,20 +485,23 @@ class Replica:
             other = known if known is not None else self.queries.deadline()
             if other < due:
                 due = other
-        if self._leads and self._marks.deadline < due and self._may_mark():
-            due = self._marks.deadline
+        if self._leads and self._digest_schedule.deadline < due and self._may_propose_digest():
+            due = self._digest_schedule.deadline
         return due
 
     def _bulk_must_wait(self, now: int) -> bool:
         """Return whether the unproposed writes should wait, so that a snapshot or a digest can finish first (`BULK_PAUSE_US`)."""
         copies = self.state.abilities.old_copies
-        if copies is None or not self._leads or now >= self._bulk_at:
+        if copies is None or not self._leads or now >= self._bulk_load_resumes_at:
             return False
         return (self._compaction.busy or self.state.digest_unfinished) and self.writes.can_wait() and copies.keeps_too_much()
 
-    def _may_mark(self) -> bool:
-        """Return whether a leader should propose a digest mark when its time has come."""
-        return not (self.stopping or self.state.digest_unfinished) and self._marks.compared_index != self.state.applied_index
+    def _may_propose_digest(self) -> bool:
+        """Return whether a leader should propose a digest entry when its time has come."""
+        return (
+            not (self.stopping or self.state.digest_unfinished)
+            and self._digest_schedule.compared_index != self.state.applied_index
+        )
 
     def _run_timers(self, now: int) -> None:
         """Do the work whose time has come, except for queries."""
@@ -517,11 +521,11 @@ class Replica:
             for session, last_index in idle if self._leads else ():
                 sometimes("a leader proposes to forget an idle session")
                 self.writes.expire(session, last_index)
-        if self._leads and now >= self._marks.deadline and self._may_mark():
-            self._marks.postpone(now)
+        if self._leads and now >= self._digest_schedule.deadline and self._may_propose_digest():
+            self._digest_schedule.postpone(now)
             if self.state.limits.revision < self._limits.revision:
                 self.writes.set_limits(self._limits)
-            # A refusal needs no handling: the next digest mark is proposed later.
+            # A refusal needs no handling: the next digest entry is proposed later.
             self.core.propose([(EntryKind.DIGEST, b"")], now, self._out)
             self._carry_out(now)
 
@@ -684,7 +688,7 @@ class Replica:
             out.changed = False
             self._view_changed()
 
-    def _tell_writes(self, view: CoreView) -> None:
+    def _pass_view_to_batcher(self, view: CoreView) -> None:
         self.writes.leader = view.leader
         self.writes.formats.members = view.members
         if self.abilities.member_changes is not None:  # Raft
@@ -695,7 +699,7 @@ class Replica:
         new = self.view
         self._leads = new.role == "leader"
         self.writes.term = new.term
-        self._tell_writes(new)
+        self._pass_view_to_batcher(new)
         if self._leads and old.role != "leader":
             self.writes.propose_first_command()
         has_news = (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership)
@@ -731,14 +735,14 @@ class Replica:
         # If a query must be answered from the state after one particular entry, apply no later entry before that is done.
         last = self.queries.pinned.entry
         budget = self._apply_bytes
-        # Applying a digest mark may reveal that this state has diverged. `halted` is then set, and nothing more is applied.
+        # Applying a digest entry may reveal that this state has diverged. `halted` is then set, and nothing more is applied.
         while queue and budget > 0 and state.applied_index < last and not self._repair.halted:
             if state.waits_for_digest(queue[0]):
                 sometimes("a digest mark waits for the digest of an earlier one")
                 self._handle(state.continue_digest(DIGEST_HASTE), now)
                 break
             entry = queue.popleft()
-            self._marks.note_entry(now)
+            self._digest_schedule.note_entry(now)
             extra_before = state.extra_bytes_applied
             self._handle(state.apply(entry, backlog.note_next(entry)), now)
             budget -= len(entry) + state.extra_bytes_applied - extra_before
@@ -756,16 +760,16 @@ class Replica:
     # ---------------------------------------------------------------------------------------------- digests
 
     def _report_digest(self, item: DigestDue, now: int) -> None:
-        """Report this replica's digest to all members, because it has applied the mark `item`. If the mark is a checkpoint, also
-        take a snapshot."""
+        """Report this replica's digest to all members, because it has applied the digest entry `item`. If it is a checkpoint,
+        also take a snapshot."""
         if self._repair.halted:
             return  # it was computed in portions, and meanwhile another one has shown that the state is wrong
         if self.view.conflict_index:
             return  # nobody else has this history
         if item.snapshot is not None and not self._repair.reason:
             self._snapshots.take_at_checkpoint(item.snapshot, self._effects)
-        self._marks.compared_index = item.index
-        self._marks.postpone(now, item.parts, self._snapshots.is_loading())
+        self._digest_schedule.compared_index = item.index
+        self._digest_schedule.postpone(now, item.parts, self._snapshots.is_loading())
         report = DigestReport(item.index, item.digest, item.chain)
         node = self.node
         self._effects.peers += [(peer, report) for peer in self.digests.members if peer != node]

@@ -8,7 +8,7 @@ A *block* is the payload of one log entry. It consists of *groups*. A group is o
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from consensus.core import NEVER, NodeId, Refusal, RefusalCode
@@ -53,10 +53,10 @@ class _PendingGroup:
 
     group: blocks.Group
     size: int
-    connection: Connection
-    request: int
-    session: int
-    seqs: list[int]
+    connection: Connection = None
+    request: int = 0
+    session: int = 0
+    seqs: list[int] = field(default_factory=list)
     nonce: int = 0
 
 
@@ -113,7 +113,7 @@ class WriteBatcher:
         self._nonce += 1
         self._opening[self._nonce] = (connection, message.request, owner, self.term)
         group = blocks.open_group(self._node, self._nonce, owner)
-        self._add(_PendingGroup(group, _GROUP_BYTES, connection, message.request, 0, [], self._nonce))
+        self._add(_PendingGroup(group, _GROUP_BYTES, connection, request=message.request, nonce=self._nonce))
         return []
 
     def _openings_of(self, owner: str) -> int:
@@ -136,21 +136,21 @@ class WriteBatcher:
         """Propose to forget an idle session, which was last used at entry `last_index`. The proposal has no effect if the session
         is used again."""
         group = blocks.expire_group(session, last_index)
-        self._add(_PendingGroup(group, _GROUP_BYTES, None, 0, 0, []))
+        self._add(_PendingGroup(group, _GROUP_BYTES))
 
     def set_limits(self, limits: Limits) -> None:
         """Propose new limits of the replicated state."""
-        self._add(_PendingGroup(blocks.limits_group(limits), _GROUP_BYTES, None, 0, 0, []))
+        self._add(_PendingGroup(blocks.limits_group(limits), _GROUP_BYTES))
 
     def propose_first_command(self) -> None:
         """In a new cluster, propose a block without waiting for a request, so that the log gets its first command."""
         if self.formats.founding:
-            self._add(_PendingGroup(blocks.needs_group(self.formats.needed()), _GROUP_BYTES, None, 0, 0, []))
+            self._add(_PendingGroup(blocks.needs_group(self.formats.needed()), _GROUP_BYTES))
 
     def submit(self, connection: Connection, message: Submit, owner: str) -> list[Reply]:
         """Accept commands of `owner`. Returns refusals to send now, if any."""
         session, seqs, commands = message.session, message.seqs, message.commands
-        problem = self._problem(message) or self._foreign(session, owner)
+        problem = self._check_numbers(message) or self._check_owner(session, owner)
         if problem is not None:
             sometimes("a request is refused: its numbers make no sense")
             code, reason = problem
@@ -186,21 +186,23 @@ class WriteBatcher:
                 self._claimed.pop(session, None)
             for start, stop, size in self._split(commands):
                 group = blocks.commands_group(session, message.low, seqs[start:stop], commands[start:stop], owner)
-                self._add(_PendingGroup(group, size, connection, 0, session, seqs[start:stop]))
+                self._add(_PendingGroup(group, size, connection, session=session, seqs=seqs[start:stop]))
         return refused
 
     def _split(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
         """Divide a request into parts that fit into a block, because applying a long log entry would delay heartbeats. Returns
         (start, stop, size) of each part."""
-        if self._state.extra_bytes(commands):
-            return self._split_slow(commands)
         count = len(commands)
         size = sum(map(len, commands)) + _COMMAND_BYTES * count
+        is_uneven = size > self._block_bytes and max(map(len, commands)) * count > 2 * size
+        if is_uneven or self._state.extra_bytes(commands):
+            return self._split_by_size(commands)
         part = count if size <= self._block_bytes else max(1, self._block_bytes * count // size)
         return [(start, start + part, size * part // count) for start in range(0, count, part)]
 
-    def _split_slow(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
-        """Like `_split`, if some commands count for more than their length. Equal parts could put all of these into one."""
+    def _split_by_size(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
+        """Like `_split`, if some commands are much longer than the others, or count for more than their length. Parts with equal
+        numbers of commands could put all of these into one."""
         parts: list[tuple[int, int, int]] = []
         start = size = 0
         for place, command in enumerate(commands):
@@ -212,7 +214,7 @@ class WriteBatcher:
         parts.append((start, len(commands), size))
         return parts
 
-    def _foreign(self, session: int, owner: str) -> tuple[Code, str] | None:
+    def _check_owner(self, session: int, owner: str) -> tuple[Code, str] | None:
         """Return a refusal if the session belongs to another owner, or does not exist although this state contains the entry that
         would have opened it. Both are checked again when the log is applied. This earlier check saves a log entry, and ensures
         that no outcome is sent to the wrong client."""
@@ -225,7 +227,7 @@ class WriteBatcher:
         return Code.UNKNOWN_SESSION, f"session {session} was never opened or has expired"
 
     @staticmethod
-    def _problem(message: Submit) -> tuple[Code, str] | None:
+    def _check_numbers(message: Submit) -> tuple[Code, str] | None:
         seqs, low = message.seqs, message.low
         if len(seqs) != len(message.commands):
             return Code.BAD_COMMAND, f"{len(seqs)} numbers for {len(message.commands)} commands"
@@ -250,9 +252,9 @@ class WriteBatcher:
                     bad[place] = problem
         return bad
 
-    def _add(self, asked: _PendingGroup) -> None:
-        self.unproposed.append(asked)
-        self._bytes += asked.size
+    def _add(self, pending: _PendingGroup) -> None:
+        self.unproposed.append(pending)
+        self._bytes += pending.size
 
     # ------------------------------------------------------------------------------------------------- proposing
 
@@ -262,30 +264,30 @@ class WriteBatcher:
         bulk = self._state.abilities.bulk_commands
         if bulk is None or self._bytes > BLOCK_BYTES:
             return False
-        return all(asked.group[0] == blocks.COMMANDS and bulk.is_bulk(asked.group[4]) for asked in self.unproposed)
+        return all(pending.group[0] == blocks.COMMANDS and bulk.is_bulk(pending.group[4]) for pending in self.unproposed)
 
     def blocks(self) -> list[bytes]:
         """Return the unproposed groups as encoded blocks of limited size. A group that alone exceeds the limit gets its own block
         (a long command, or a long signed request, which cannot be split). The caller must propose the blocks, and then call
-        `proposed`."""
-        leads_in = self.formats.active
-        most = blocks.MAX_GROUPS - LEAD_IN_GROUPS if leads_in else blocks.MAX_GROUPS
+        `finish_proposal`."""
+        has_lead_in = self.formats.active
+        most = blocks.MAX_GROUPS - LEAD_IN_GROUPS if has_lead_in else blocks.MAX_GROUPS
         if self._bytes <= self._block_bytes and len(self.unproposed) <= most:
-            return [self._encode([asked.group for asked in self.unproposed], leads_in)] if self.unproposed else []
+            return [self._encode([pending.group for pending in self.unproposed], has_lead_in)] if self.unproposed else []
         parts: list[list[blocks.Group]] = [[]]
         size = 0
-        for asked in self.unproposed:
-            if size and (size + asked.size > self._block_bytes or len(parts[-1]) >= most):
+        for pending in self.unproposed:
+            if size and (size + pending.size > self._block_bytes or len(parts[-1]) >= most):
                 parts.append([])
                 size = 0
-            parts[-1].append(asked.group)
-            size += asked.size
-        return [self._encode(part, leads_in) for part in parts]
+            parts[-1].append(pending.group)
+            size += pending.size
+        return [self._encode(part, has_lead_in) for part in parts]
 
-    def _encode(self, groups: list[Group], leads_in: bool) -> bytes:
-        return blocks.encode_block(self.formats.lead_in(groups) + groups if leads_in else groups)
+    def _encode(self, groups: list[Group], has_lead_in: bool) -> bytes:
+        return blocks.encode_block(self.formats.lead_in(groups) + groups if has_lead_in else groups)
 
-    def proposed(self, refusal: Refusal | None) -> list[Reply]:
+    def finish_proposal(self, refusal: Refusal | None) -> list[Reply]:
         """Handle the core's reply after all `blocks` were proposed. `refusal`: why it refused them; None if it accepted them.
         Returns refusals to send."""
         if refusal is not None:
@@ -296,21 +298,21 @@ class WriteBatcher:
     def refuse(self, code: Code, reason: str, leader: NodeId | None = None) -> list[Reply]:
         """Refuse all unproposed groups. Returns the refusals to send."""
         replies: list[Reply] = []
-        for asked in self.unproposed:
-            self._opening.pop(asked.nonce, None)
-            if asked.connection is None:
+        for pending in self.unproposed:
+            self._opening.pop(pending.nonce, None)
+            if pending.connection is None:
                 continue
-            refused = Refused(asked.request, asked.session, asked.seqs, int(code), reason, leader)
-            replies.append((asked.connection, refused))
-            self._count_refused(code, len(asked.seqs))
+            refused = Refused(pending.request, pending.session, pending.seqs, int(code), reason, leader)
+            replies.append((pending.connection, refused))
+            self._count_refused(code, len(pending.seqs))
             if code == Code.NOT_LEADER:
                 sometimes("a request is refused and told who leads")
-            if code != Code.BUSY or asked.session in self._claimed:
+            if code != Code.BUSY or pending.session in self._claimed:
                 # Normally the client continues at another node, so this node need not answer its earlier requests. But a leader
                 # that is just busy must still answer those that it has accepted. A session in `_claimed` is removed in any case,
                 # because it may not exist.
-                self._reply_to.pop(asked.session, None)
-                self._claimed.pop(asked.session, None)
+                self._reply_to.pop(pending.session, None)
+                self._claimed.pop(pending.session, None)
         self.unproposed, self._bytes = [], 0
         return replies
 
@@ -355,10 +357,10 @@ class WriteBatcher:
             self._claimed.pop(session, None)
         for nonce in [nonce for nonce, (who, *_) in self._opening.items() if who == connection]:
             del self._opening[nonce]
-        for asked in self.unproposed:
-            if asked.connection == connection:
+        for pending in self.unproposed:
+            if pending.connection == connection:
                 sometimes("a client goes before its request is proposed")
-                asked.connection = None
+                pending.connection = None
 
     def forget_all(self) -> None:
         """Forget who waits for answers to proposed requests. Called when this node's state is wrong, because the outcomes may be

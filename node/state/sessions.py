@@ -364,8 +364,8 @@ class Sessions:
             if seq <= low:
                 forgotten.append(seq)
             elif seq in done:
-                _, at, where, value, result = done[seq]
-                answers.append(Outcome(name, at, value, [seq], [where], [result]))
+                _, first_index, first_place, first_chain, result = done[seq]
+                answers.append(Outcome(name, first_index, first_chain, [seq], [first_place], [result]))
             else:
                 complete = False
         if forgotten:
@@ -539,8 +539,8 @@ class Sessions:
             else:
                 self._excess += session.remember([seq], index, [place], chain, apply([command]))
                 known = session.done[seq]
-            _, at, where, value, result = known
-            answers.append(Outcome(name, at, value, [seq], [where], [result]))
+            _, first_index, first_place, first_chain, result = known
+            answers.append(Outcome(name, first_index, first_chain, [seq], [first_place], [result]))
         if forgotten:
             answers.append(_forgotten(name, forgotten, session.low))
         return answers

@@ -160,9 +160,9 @@ class ReplicatedState:
         """Whether this node is a witness."""
         self.machine = machine
         self.checked = None if is_built_in(machine) else CheckedMachine(machine)
-        """Stands between the node and a user's machine."""
+        """A wrapper that checks what a user's machine returns. None for a built-in machine."""
         self.callee: Machine = machine if self.checked is None else self.checked
-        """The one of these two whose methods the node calls."""
+        """The object whose methods the node calls: `checked` if there is one, otherwise `machine`."""
         self.abilities = MachineAbilities(self.callee)
         self.limits = self._first_limits = limits
         self.sessions = Sessions(limits)
@@ -229,7 +229,7 @@ class ReplicatedState:
         assert due is not None
         size = 1 + due.portions // _GROWTH
         if self.abilities.lazy_snapshots is not None:
-            size = min(size, 2)  # the next mark waits for this digest, so there is no hurry
+            size = min(size, 2)  # the next digest entry waits for this digest, so there is no hurry
         found = due.advance(self.digest_parts * max(haste, size))
         due.portions += 1
         if found is None:

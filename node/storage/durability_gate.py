@@ -26,9 +26,9 @@ class Gate:
     """Writes the records of the core to the journal. Sends each delayed message of the core once the
     records that it depends on are durable.
 
-    The core numbers its records. These numbers are called tickets (`consensus.core.Out`). Records are written in disk jobs, which
-    are numbered, too, and are performed in another thread. Tickets and job numbers only grow. So the queues of jobs and messages
-    are sorted, and only their heads have to be checked."""
+    Each time the core adds records, it gives them one new number, a ticket (`consensus.core.Out`). Records are written in disk
+    jobs, which are numbered, too, and are performed in another thread. Tickets and job numbers only grow. So the queues of jobs
+    and messages are sorted, and only their heads have to be checked."""
 
     def __init__(self, journal: Recorder, disk: Disk) -> None:
         """`journal` turns records into disk operations. `disk` is only used to find out how much space there is."""
@@ -47,10 +47,10 @@ class Gate:
         self._entries_end = UNLIMITED_SPACE  # entries are accepted up to this value of `journal_bytes`
         self._reserve_at = NEVER  # more space is reserved when `journal_bytes` exceeds this
         self._reserving = 0  # number of the job that reserves space, 0 if there is none
-        self._durable = 0  # ticket up to which all records are durable
-        self._ticket = 0  # ticket of the last job
-        self._number = 0  # number of the last job
-        self._open: deque[tuple[int, int, int]] = deque()  # unfinished jobs: (number, ticket, journal position after it)
+        self._durable_ticket = 0  # ticket up to which all records are durable
+        self._last_ticket = 0  # ticket of the last job
+        self._last_job = 0  # number of the last job
+        self._unfinished_jobs: deque[tuple[int, int, int]] = deque()  # (number, ticket, journal position after it)
         # (ticket to wait for, destination, message). If the disk hangs, the oldest are dropped. Messages may get lost anyway.
         self._delayed: deque[tuple[int, NodeId, Any]] = deque(maxlen=MAX_DELAYED)
         self._update_space()
@@ -58,19 +58,20 @@ class Gate:
     @property
     def busy(self) -> bool:
         """Whether a write is in progress."""
-        return bool(self._open)
+        return bool(self._unfinished_jobs)
 
     def send_when_durable(self, ticket: int, messages: Sequence[tuple[NodeId, Any]], effects: Effects) -> None:
         """Send messages once all records up to `ticket` are durable: now, or when `done` reports it."""
-        if ticket > self._durable:
+        if ticket > self._durable_ticket:
             sometimes("a message waits until what it asserts is durable")
             self._delayed += [(ticket, dest, message) for dest, message in messages]
         else:
             effects.peers += messages
 
     def write(self, records: Sequence[Record], ticket: int, effects: Effects) -> None:
-        """Write records to the journal as one batch. `ticket` is that of the last record."""
-        self._job(*self._journal.append(records), ticket, effects)
+        """Write records to the journal as one batch. `ticket` is the latest one."""
+        ops, position = self._journal.append(records)
+        self._job(ops, position, ticket, effects)
         if self.journal_bytes > self._reserve_at:
             self._job_that_reserves([], 0, ticket, effects, next_segment=False)
 
@@ -81,20 +82,20 @@ class Gate:
         if size + self.reserve_size // 4 > self._disk.size(SPARE) + self._disk.free():
             sometimes("a new segment waits for a later snapshot: the disk has no space for it")
             return
-        ops, mark = self._journal.rotate(state_records)
-        self._job_that_reserves(ops, mark, ticket, effects)
+        ops, position = self._journal.rotate(state_records)
+        self._job_that_reserves(ops, position, ticket, effects)
 
     def reserve(self, effects: Effects) -> None:
         """Reserve disk space for the journal's next writes. `full` tells later whether there was enough."""
-        self._job_that_reserves([], 0, self._ticket, effects)
+        self._job_that_reserves([], 0, self._last_ticket, effects)
 
-    def _job_that_reserves(self, ops: list[Op], mark: int, ticket: int, effects: Effects, next_segment: bool = True) -> None:
+    def _job_that_reserves(self, ops: list[Op], position: int, ticket: int, effects: Effects, next_segment: bool = True) -> None:
         space = self._journal.reserve(next_segment)
         if ops or space:
-            self._job(ops + space, mark, ticket, effects)
+            self._job(ops + space, position, ticket, effects)
         if space:
             self._reserve_at = NEVER
-            self._reserving = self._number
+            self._reserving = self._last_job
 
     @property
     def room(self) -> int:
@@ -134,27 +135,27 @@ class Gate:
         if self.reserve_size:
             self._reserve_at = self.journal_bytes + room - half
 
-    def _job(self, ops: list[Op], mark: int, ticket: int, effects: Effects) -> None:
+    def _job(self, ops: list[Op], position: int, ticket: int, effects: Effects) -> None:
         self.journal_bytes = self._journal.size
-        self._number += 1
-        self._ticket = ticket
-        self._open.append((self._number, ticket, mark))
-        effects.jobs.append(Job(JOURNAL, self._number, ops))
+        self._last_job += 1
+        self._last_ticket = ticket
+        self._unfinished_jobs.append((self._last_job, ticket, position))
+        effects.jobs.append(Job(JOURNAL, self._last_job, ops))
 
     def done(self, number: int, effects: Effects) -> int:
         """Handle the end of job `number` and all earlier ones: send the messages that waited for them. Returns the ticket up to
         which all records are now durable, or 0 if that has not changed."""
         ticket = 0
-        while self._open and self._open[0][0] <= number:
-            _, ticket, mark = self._open.popleft()
-            if mark:  # 0 if the job appended nothing
-                self._journal.mark_synced(mark)
+        while self._unfinished_jobs and self._unfinished_jobs[0][0] <= number:
+            _, ticket, position = self._unfinished_jobs.popleft()
+            if position:  # 0 if the job appended nothing
+                self._journal.note_synced(position)
         if self._reserving and number >= self._reserving:
             self._reserving = 0
             self._update_space()
-        if ticket <= self._durable:
+        if ticket <= self._durable_ticket:
             return 0
-        self._durable = ticket
+        self._durable_ticket = ticket
         while self._delayed and self._delayed[0][0] <= ticket:
             _, dest, message = self._delayed.popleft()
             effects.peers.append((dest, message))

@@ -83,8 +83,8 @@ RESERVE_BYTES: Final = 8 << 20
 SPARE: Final = "for-next-segment"
 """The file that reserves the space of the next segment."""
 
-_MARK_BITS: Final = 48
-"""A mark (see `Journal`) is the segment's number followed by this many bits for the offset in the segment."""
+_OFFSET_BITS: Final = 48
+"""A position (see `Journal`) is the segment's number followed by this many bits for the offset in the segment."""
 _NAME: Final = re.compile(r"(journal|archive)-(\d{16})\.seg")
 
 
@@ -195,8 +195,8 @@ class Recorder(Protocol):
     def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
         """As `Journal.rotate`."""
 
-    def mark_synced(self, mark: int) -> None:
-        """As `Journal.mark_synced`."""
+    def note_synced(self, position: int) -> None:
+        """As `Journal.note_synced`."""
 
     def reserve(self, next_segment: bool) -> list[Op]:
         """As `Journal.reserve`."""
@@ -208,8 +208,8 @@ class Recorder(Protocol):
 class Journal:
     """Makes the operations that write the current segment. The caller must pass them on to the disk in the same order.
 
-    A *mark* is a position in the journal, including the number of the segment. Later positions have higher marks. Everything
-    before a mark is durable once the operations that were returned with it are done."""
+    A *position* in the journal is one number, which includes that of the segment. Later positions are higher. Everything
+    before a position is durable once the operations that were returned with it are done."""
 
     __slots__ = (
         "_archive",
@@ -253,9 +253,9 @@ class Journal:
         return self._end - self._base
 
     @property
-    def mark(self) -> int:
+    def position(self) -> int:
         """The position after everything appended so far."""
-        return self._number << _MARK_BITS | self._end
+        return self._number << _OFFSET_BITS | self._end
 
     @staticmethod
     def create_ops(identity: Identity, reserve: int = RESERVE_BYTES, salt: int = 0) -> list[Op]:
@@ -341,23 +341,24 @@ class Journal:
         ), recovered
 
     def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
-        """Return (operations that make `records` durable, mark after them). The records form one batch. Without records, the list
-        is empty, and the mark has not changed."""
+        """Return (operations that make `records` durable, position after them). The records form one batch. Without records, the
+        list is empty, and the position has not changed."""
         if not records:
-            return [], self.mark
+            return [], self.position
         data, self._chain = encode_batch(records, self._incarnation, self._synced, self._chain, self._seed)
         self._end += len(data)
-        return [Append(self._name, data), Sync(self._name)], self.mark
+        return [Append(self._name, data), Sync(self._name)], self.position
 
-    def mark_synced(self, mark: int) -> None:
-        """Note that the operations returned with `mark` are done. Later batches record this, so that recovery can distinguish
-        corruption from a torn tail. Marks of older segments are ignored. Raises ValueError for a mark after the journal's end."""
-        if mark > self.mark:
-            raise ValueError(f"mark {mark} lies after the end of the journal ({self.mark}); it was never given out")
-        if mark >> _MARK_BITS != self._number:
+    def note_synced(self, position: int) -> None:
+        """Note that the operations returned with `position` are done. Later batches record this, so that recovery can distinguish
+        corruption from a torn tail. Positions of older segments are ignored. Raises ValueError for a position after the journal's
+        end."""
+        if position > self.position:
+            raise ValueError(f"position {position} lies after the end of the journal ({self.position}); it was never given out")
+        if position >> _OFFSET_BITS != self._number:
             sometimes("a write is done to a segment that has been replaced since")
         else:
-            self._synced = max(self._synced, mark & ((1 << _MARK_BITS) - 1))
+            self._synced = max(self._synced, position & ((1 << _OFFSET_BITS) - 1))
 
     def reserve(self, next_segment: bool) -> list[Op]:
         """Return the operations that reserve space after the segment's end and, with `next_segment`, for the next segment. If the
@@ -377,8 +378,8 @@ class Journal:
         return disk.size(self._name) - self._end, self._reserve
 
     def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
-        """Return (operations that start a new segment and then remove or archive the old one, mark after them). `state_records`
-        is the core's whole state. It must include the effect of everything appended before."""
+        """Return (operations that start a new segment and then remove or archive the old one, position after them).
+        `state_records` is the core's whole state. It must include the effect of everything appended before."""
         old, number = self._number, self._number + 1
         data, base, chain, seed = _new_segment(self._identity, number, self._incarnation, self._end, self._chain, state_records)
         ops: list[Op] = [Sync(self._name)]  # first, because the new file's existence says that this one is complete
@@ -387,7 +388,7 @@ class Journal:
         # written only after the sync below has returned: `merge` never moves a batch to before a SyncDirectory.
         ops += [Create(self._name, self._reserve, SPARE), Append(self._name, data), Sync(self._name), SyncDirectory()]
         ops += [_retire(old, self._archive), SyncDirectory()]
-        return ops, self.mark
+        return ops, self.position
 
 
 def _open_spare(exists: bool, reserve: int) -> list[Op]:

@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from node.wording import counted
+
 LATENCY: Final = "Latency is the time from the intended start of an operation until its acknowledgement arrived at the client."
 WRITE: Final = "write"
 READ: Final = "read"
@@ -41,8 +43,7 @@ class Load:
 
     def __str__(self) -> str:
         noun = "update" if self.operation == WRITE else "linearizable read"
-        many = "" if self.in_flight == 1 else "s"
-        text = f"{self.rate:,g} {noun}s/s" if self.rate else f"{self.in_flight:,} {noun}{many} in flight"
+        text = f"{self.rate:,g} {noun}s/s" if self.rate else f"{counted(self.in_flight, noun)} in flight"
         if self.bundle != MANY:
             text += f", {self.bundle:,} per signature"
         text += ", one node stopped" if self.dark else ""

@@ -14,6 +14,9 @@ from sim.faults.effects import DirectionCounts
 REJOIN: Final = "rejoin"
 """See `NodeRecord.disk`."""
 
+TOOK_EFFECT: Final = "bit"
+"""The key of a fault's record that says whether the fault took effect. Stored runs have this spelling."""
+
 
 class CutRecord(TypedDict):
     """A power cut. `sim.check.verdict.Cut` explains the keys."""

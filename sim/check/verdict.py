@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 from node.io.schema import Number, Share, Whole
+from node.wording import counted
 from sim.check.assertable import Assertable
 from sim.check.catalogue import FAILED_OVER, UNFLUSHED
 from sim.check.delay import Delay
@@ -363,7 +364,7 @@ def _sentence_of_system(verdict: RunVerdict, with_reasons: bool) -> str:
     system, lost, writes = verdict["system"], verdict["acked_updates_lost"], verdict["acked_updates"]
     if exit_code(verdict) == PASSED:
         counts = ((len(verdict["cuts"]), "kill" if system["no_loss"] else "power cut"), (len(verdict["faults"]), "fault"))
-        events = " and ".join(f"{count} {name}{'s' * (count > 1)}" for count, name in counts if count)
+        events = " and ".join(counted(count, name) for count, name in counts if count)
         message = f"{title_of(system)} kept all {writes:,} acknowledged writes{f' through {events}' if events else ''}"
         if "writes_kept" in {check["name"] for check in verdict.get("not_made", ())}:
             message = f"{title_of(system)} returned no value that was not written"
@@ -403,7 +404,7 @@ def _sentence_of_result(verdict: RunVerdict, with_reasons: bool) -> str:
         return f"No failure was planned, so none was tested; all {writes:,} acknowledged updates are still there."
     unanswered = verdict["rank_requests_failed"]
     ranked = "every one" if not unanswered else f"all but {unanswered:,}"
-    power = f"the power went out {cuts} time{'s' if cuts != 1 else ''}"
+    power = f"the power went out {counted(cuts, 'time')}"
     lies = [
         f"Byzantine node {member['node']} lied {sum(member['lies'].values()):,} times ({member['strategy']})"
         for member in verdict.get("liars", ())
@@ -429,7 +430,7 @@ def _sentence_of_faults(verdict: RunVerdict) -> str:
     power = f", the power went out {cuts} {times}" if cuts else ""
     answered = sum(verdict["availability"]["by_node"].values())
     return (
-        f"{len(faults)} fault{'s' if len(faults) != 1 else ''} took effect{lost}{power}; all "
+        f"{counted(len(faults), 'fault')} took effect{lost}{power}; all "
         f"{verdict['acked_updates']:,} acknowledged writes are still there, and all {answered:,} answered reads match the log; "
         f"{verdict['rank_requests'] - answered:,} reads got no answer."
     )

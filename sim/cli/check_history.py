@@ -26,6 +26,7 @@ from rich.text import Text
 from node.admin.console import Console
 from node.admin.tables.source import listed
 from node.io.terminal import echo
+from node.wording import counted, plural
 from sim import invocation
 from sim.check.formats import FORMATS, MODELS, ORDERS, FormatError, LoadedHistory, load
 from sim.check.formats.edn import EdnError, Symbol, read_all
@@ -162,7 +163,7 @@ def passed_over(loaded: LoadedHistory) -> str:
     )
     parts = [f"{count:,} {one if count == 1 else many}" for count, one, many in counted if count]
     if names := loaded.other_fields:
-        parts.append(f"the field{'s' if len(names) > 1 else ''} {printable(listed(names))}")
+        parts.append(f"the {plural('field', len(names))} {printable(listed(names))}")
     return ", ".join(parts)
 
 
@@ -209,7 +210,7 @@ def print_verdict(loaded: LoadedHistory, verdict: Verdict, notes: list[str]) -> 
     heading = f"{printable(loaded.source)}: {verdict.outcome.value}"
     console.print(Text(heading, style=f"bold {colour}"), soft_wrap=True)
     keys = sum(cell.key is not None for cell in verdict.cells)
-    on_keys = f" on {keys:,} key{'s' if keys != 1 else ''}" if keys else ""
+    on_keys = f" on {counted(keys, 'key')}" if keys else ""
     console.print(
         f"Checked {verdict.operations:,} operations{on_keys} in {verdict.seconds:.3f} s, {loaded.unanswered:,} of them without "
         f"an answer (model {loaded.model}, format {loaded.format}).",

@@ -20,7 +20,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.timing import Timing
 from consensus.core import Core, Out
 from sim.conformance.options import chosen
-from sim.conformance.protocol_bench import LEADERLESS, Bench, stand, storm
+from sim.conformance.protocol_bench import LEADERLESS, Bench, durable_state, storm
 from sim.explore.swarm import Options, draw
 from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects
@@ -321,7 +321,7 @@ def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignor
     kinds = {type(message): message for message in heard}
     for node in bench.hosts.values():
         core = node.up
-        before = stand(core.observe()), core.state_records(), core.deadline
+        before = durable_state(core.observe()), core.state_records(), core.deadline
         # If the members can change, an unknown sender may be a new one.
         strangers = () if hasattr(core, "change_members") else ("n9", "")
         given = [(sender, message) for message in kinds.values() for sender in (*strangers, node.name)]
@@ -333,7 +333,7 @@ def test_messages_from_other_senders_than_peers_and_of_other_protocols_are_ignor
             core.receive(sender, message, bench.now, out)
             asked = out.records, out.now, out.wait, out.committed, out.reads, out.refused_reads, out.install
             assert not any(asked), f"{node.name} answers {sender!r} who says {message}: {asked}"
-            assert (stand(core.observe()), core.state_records(), core.deadline) == before
+            assert (durable_state(core.observe()), core.state_records(), core.deadline) == before
     bench.settle()
 
 

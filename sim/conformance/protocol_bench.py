@@ -49,7 +49,7 @@ def check_formats(out: Out, what: str) -> None:
         raise AssertionError(f"{what}: {error}") from None
 
 
-def stand(view: CoreView) -> tuple[Any, ...]:
+def durable_state(view: CoreView) -> tuple[Any, ...]:
     """Returns the state that a node must not lose after it has sent a message that depends on it."""
     if view.role == LEADERLESS:
         # After a restart, a node can learn its round and the log from messages that others have signed. It cannot learn from them
@@ -175,8 +175,8 @@ class Bench(FaultyCluster[Node]):
             unsynced = [record for write in node.writes for record in write.records]
             found = self._recovered(node, [*node.disk, *unsynced, *out.records])
             now = node.up.observe()
-            assert stand(found) == stand(now), (
-                f"{what}: a restart after sending {out.wait[0][1]} would recover {stand(found)}, not {stand(now)}"
+            assert durable_state(found) == durable_state(now), (
+                f"{what}: a restart after sending {out.wait[0][1]} would recover {durable_state(found)}, not {durable_state(now)}"
             )
 
     def _recovered(self, node: Node, records: list[Record]) -> CoreView:
@@ -255,9 +255,11 @@ class Bench(FaultyCluster[Node]):
         self.give(node, "snapshot_taken", meta)
         if not self._written(node):
             return
-        before = stand(node.up.observe())
+        before = durable_state(node.up.observe())
         node.disk = list(node.up.state_records())
-        assert stand(self._recovered(node, node.disk)) == before, f"{name}: a core cannot recover the state from state_records"
+        assert durable_state(self._recovered(node, node.disk)) == before, (
+            f"{name}: a core cannot recover the state from state_records"
+        )
 
     def _written(self, node: Node) -> bool:
         """Returns whether a node is up and has no unfinished writes. Nodes that write all the time get up to 100 ms to finish."""

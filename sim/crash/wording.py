@@ -51,10 +51,6 @@ def step_in_words(hazard: Hazard) -> str:
     return call_in_words(hazard.call)
 
 
-def count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'s' * (number != 1)}"
-
-
 def listed(words: Sequence[str], most: int = _LISTED) -> str:
     """Returns a phrase such as "a, b and 3 more"."""
     shown = [*words[:most], f"{len(words) - most:,} more"] if len(words) > most else list(words)

@@ -24,7 +24,7 @@ from typing import Final
 from node.io.config.abilities import abilities_of
 from sim.check.history import Operation
 from sim.check.reasons import Reason, because
-from sim.check.records import CutRecord, FaultRecord, RunRecord, nodes_of
+from sim.check.records import TOOK_EFFECT, CutRecord, FaultRecord, RunRecord, nodes_of
 from sim.check.run.availability import acknowledgements, describe_fault
 from sim.check.verdict import Void
 from sim.drill.quorum import Members
@@ -66,7 +66,9 @@ class Exposure:
         if facts["load_end_us"] == facts["load_begin_us"]:  # an oracle has ended the run, so its record is incomplete
             return []
         # Decide first: the decisions about later faults depend on `bit` of earlier ones.
-        harmless = [(fault, why) for fault in facts["faults"] if fault["bit"] and (why := self._why_fault_is_harmless(fault))]
+        harmless = [
+            (fault, why) for fault in facts["faults"] if fault[TOOK_EFFECT] and (why := self._why_fault_is_harmless(fault))
+        ]
         reasons = [void_fault("harmless_fault", fault, why) for fault, why in harmless]
         for number, cut in enumerate(facts["cuts"], 1):
             if why := self._why_cut_is_harmless(cut):
@@ -74,7 +76,7 @@ class Exposure:
             if all(self._is_down(node, cut["at_us"]) for node in cut["nodes"]):
                 cut["leader_domain"] = False
         for fault, _ in harmless:
-            fault["bit"] = False
+            fault[TOOK_EFFECT] = False
         return [*reasons, *self._nothing_to_lose()]
 
     def _why_fault_is_harmless(self, fault: FaultRecord) -> Reason | None:
@@ -118,7 +120,9 @@ class Exposure:
         return any(sent_us <= end_us and done_us >= begin_us for sent_us, done_us in self._writes)
 
     def _faults_on(self, node: str, kinds: Sequence[str]) -> list[FaultRecord]:
-        return [fault for fault in self._facts["faults"] if fault["bit"] and node in nodes_of(fault) and fault["kind"] in kinds]
+        return [
+            fault for fault in self._facts["faults"] if fault[TOOK_EFFECT] and node in nodes_of(fault) and fault["kind"] in kinds
+        ]
 
     def _was_erased(self, node: str, before_us: int) -> bool:
         if abilities_of(self._facts["protocol"]).rejoins:

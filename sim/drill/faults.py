@@ -17,7 +17,8 @@ from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.plugins import ProtocolDescription
 from node.replica.status import is_rejoining
-from sim.check.records import REJOIN, FaultRecord, OpenFaultRecord, close_fault, nodes_of
+from node.wording import duration
+from sim.check.records import REJOIN, TOOK_EFFECT, FaultRecord, OpenFaultRecord, close_fault, nodes_of
 from sim.drill.failovers import Disturbance
 from sim.drill.handlers import NodeOperation, lay_on_links, node_operations
 from sim.drill.live import Live
@@ -28,10 +29,9 @@ from sim.drill.view import NodeView
 from sim.drill.world import Attacks, DiskDamage, FileDamage, SlowProcesses, Upgrades, World, require
 from sim.faults.node_faults import NoProcess
 from sim.faults.shapes import Pair
-from sim.report.svg import duration
 from sim.scenario import targets
 from sim.scenario.tables import MEMBERS, ON_LINKS, ON_NODES, POISON, TRUNCATE, ScenarioError, ScenarioFault
-from sim.scenario.targets import Undrawable, stopped_by_partition
+from sim.scenario.targets import NoTarget, stopped_by_partition
 from sim.workload.hostile import idle_ways
 
 LEAVE_S: Final = 2.0
@@ -141,7 +141,7 @@ class Faults:
         self.records.append(record)
         try:
             await self.handlers[plan.kind](ActiveFault(plan, record, rng))
-        except Undrawable as error:
+        except NoTarget as error:
             # The run goes on: what the earlier faults have broken must still be found.
             record["no_target"], record["until_us"] = str(error), self._world.now()
             record["at_us"] = record["at_us"] or record["until_us"]
@@ -205,7 +205,7 @@ class Faults:
         lost = ("dropped_bytes", "dropped_packets", "dropped_messages") if record["kind"] == "partition" else ()
         wanted = lost or ("delayed_bytes", "delayed_messages", "dropped_packets")
         # A connection opened during a one-way partition is dead in both directions. Count only the requested direction.
-        record["bit"] = any(
+        record[TOOK_EFFECT] = any(
             row.get(name)
             for row in record["by_direction"]
             if f"{row['sender']}>{row['receiver']}" in record["pairs"]
@@ -250,7 +250,7 @@ class Faults:
         attacks, record = require(self._world, Attacks), fault.record
         before = attacks.memory()
         await self._run_beside_nodes(fault, attacks, partial(attacks.attack, self._seed))
-        record["bit"] = not idle_ways(record["counts"])
+        record[TOOK_EFFECT] = not idle_ways(record["counts"])
         self._busy = record["cpu_s"] / fault.plan.for_s
         record["memory"] = {
             node: {"more": use.peak - before[node].now, "budget": use.budget}
@@ -261,7 +261,7 @@ class Faults:
     async def _keep_busy(self, fault: ActiveFault) -> None:
         attacks = require(self._world, Attacks)
         await self._run_beside_nodes(fault, attacks, lambda: attacks.burn(self._busy))
-        fault.record["bit"] = True
+        fault.record[TOOK_EFFECT] = True
 
     async def _run_beside_nodes(self, fault: ActiveFault, attacks: Attacks, start: Callable[[], Awaitable[None]]) -> None:
         """Let the program that `start` starts run for the fault's time, and record what it did."""
@@ -309,7 +309,7 @@ class Faults:
         began = record["at_us"] = world.now()
         with trio.move_on_after(plan.for_s) as scope:
             await change_members(self._view.client, names, self.removed)
-            record["bit"], self._live.outside = True, set(self._domains) - set(names)
+            record[TOOK_EFFECT], self._live.outside = True, set(self._domains) - set(names)
             record["counts"] = {"members": len(names), "change_us": world.now() - began}
             await trio.sleep_until(scope.deadline)  # so that the checks see whether writes continue after the change
         record["until_us"] = world.now()
@@ -335,7 +335,7 @@ class Faults:
         processes, operations = require(self._world, SlowProcesses), node_operations(self._world, fault.plan)
         nodes = await self._hold_node(fault, "paused_us", begin=operations.begin, end=operations.end)
         taken_us = max([await processes.throttled_us(node) for node in nodes], default=0)
-        fault.record["bit"], fault.record["counts"] = taken_us > 0, {"paused_us": taken_us}
+        fault.record[TOOK_EFFECT], fault.record["counts"] = taken_us > 0, {"paused_us": taken_us}
 
     async def _upgrade(self, fault: ActiveFault) -> None:
         upgrades = require(self._world, Upgrades)
@@ -368,7 +368,7 @@ class Faults:
         """Damage the journal of a killed node. It may just have begun a new segment, and damage in the first few writes looks
         like a torn write. In that case, let the node write more, and kill it again."""
         for _ in range(DAMAGE_RETRIES):
-            with contextlib.suppress(Undrawable, ClusterError):  # another cause is raised by the last attempt
+            with contextlib.suppress(NoTarget, ClusterError):  # another cause is raised by the last attempt
                 await damage(node)
                 return
             await self._world.start(node)
@@ -377,7 +377,7 @@ class Faults:
         try:
             await damage(node)
         except ClusterError as error:
-            raise Undrawable(str(error)) from None
+            raise NoTarget(str(error)) from None
 
     async def _erase(self, fault: ActiveFault) -> None:
         erase = require(self._world, DiskDamage).erase
@@ -461,7 +461,7 @@ class Faults:
         record["at_us"] = at_us = min(begun.values(), default=at_us)
         if not begun:
             if not any(self._was_cut(cuts, node) for node in nodes):
-                raise Undrawable(f"{', '.join(nodes)} had no process")
+                raise NoTarget(f"{', '.join(nodes)} had no process")
             record["until_us"] = at_us
             return []
         try:
@@ -473,7 +473,7 @@ class Faults:
             with trio.CancelScope(shield=True):
                 ended = await self._on_each(cuts, end, list(begun)) if end else {}
                 record["until_us"] = until_us = max(ended.values(), default=self._world.now())
-        record["bit"] = True
+        record[TOOK_EFFECT] = True
         record["counts"] = {count: until_us - at_us}
         return list(begun)
 
@@ -483,14 +483,14 @@ class Faults:
             self._live.damaged[node] = kind
             try:
                 await destroy(node)
-            except (Undrawable, ClusterError) as error:
+            except (NoTarget, ClusterError) as error:
                 if node in before:
                     self._live.damaged[node] = before[node]
                 else:
                     del self._live.damaged[node]
                 if isinstance(error, ClusterError) and not self._was_cut(cuts, node):
                     raise
-                raise Undrawable(str(error)) from None
+                raise NoTarget(str(error)) from None
 
     async def _on_each(self, cuts: int, operation: NodeOperation, nodes: Sequence[str]) -> dict[str, int]:
         """Execute an operation on all nodes at once. Returns when it took effect on those that had power."""

@@ -29,7 +29,7 @@ from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
 from sim.check.history import Operation, read_history
 from sim.check.reasons import because
-from sim.check.records import REJOIN, FaultRecord, RunRecord
+from sim.check.records import REJOIN, TOOK_EFFECT, FaultRecord, RunRecord
 from sim.check.run import alarms
 from sim.check.run.all_checks import CheckResults, assemble, check_everything
 from sim.check.run.availability import (
@@ -545,7 +545,7 @@ def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> Iterat
     codes = {"partition": "nothing_dropped", MEMBERS: "change_unfinished", POISON: "no_fake_interaction"}
     codes |= dict.fromkeys(ON_NODES, "node_dark")
     for fault in faults:
-        if not fault["bit"]:
+        if not fault[TOOK_EFFECT]:
             usual = because(codes.get(fault["kind"], "nothing_delayed"))
             yield void_fault("no_effect", fault, because("quoted", text=fault["no_target"]) if "no_target" in fault else usual)
     if len(faults) < planned:

@@ -20,7 +20,7 @@ from sim.drill.world import Batteries, NetworkOutages, World, require
 from sim.faults.effects import CutEffects
 from sim.scenario import targets
 from sim.scenario.scenario import ALL, PowerCut
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 
 FIND_LEADER_S: Final = 0.02
 """Longest search for the current leader before a cut that does not wait for recovery (`PowerCut.after_recovery`)."""
@@ -50,7 +50,7 @@ class Outages:
 
     async def run(self, plan: PowerCut) -> None:
         """Execute one cut, `plan.at_s` seconds from now, or later if the nodes must first recover from another one. Raises
-        ClusterError if the world cannot carry it out, and Undrawable if no domain fits its description."""
+        ClusterError if the world cannot carry it out, and NoTarget if no domain fits its description."""
         with self._timetable.carrying_out(plan):
             await self._timetable.wait_until(plan.at_s - plan.battery_s)
             await self._carry_out(plan)
@@ -174,7 +174,7 @@ class Outages:
                 break
             await trio.sleep(0.01)
         else:
-            raise Undrawable("all recent leaders were in domains with a Byzantine node, and these domains are not cut")
+            raise NoTarget("all recent leaders were in domains with a Byzantine node, and these domains are not cut")
         if plan.domain == ALL:
             return ALL, leader
         names = list(dict.fromkeys(self._domains.values()))

@@ -20,7 +20,7 @@ from node.ranking import commands, queries
 from sim.check.delay import Delay
 from sim.check.history import Operation
 from sim.check.reasons import because
-from sim.check.records import FaultRecord, OpenFaultRecord, PoisonRecord
+from sim.check.records import TOOK_EFFECT, FaultRecord, OpenFaultRecord, PoisonRecord
 from sim.check.verdict import Check, Requirements, Result, Void
 from sim.drill.load import OperationRecorder, Writer
 from sim.scenario.scenario import ScenarioFault
@@ -92,7 +92,7 @@ class Poisoner:
     async def _attack(self, interactions: list[Pair], record: OpenFaultRecord) -> None:
         operation = await client_operations.write(self.client, self.recorder, commands.observe(interactions), DEADLINE_S)
         if operation.outcome == "ok":
-            record["bit"] = True
+            record[TOOK_EFFECT] = True
             record["counts"]["fake_users"] += len({user for user, _ in interactions})
 
     async def _operate(self, facts: PoisonRecord, *orders: bytes) -> int | None:

@@ -176,7 +176,7 @@ class Drill(ABC, Generic[AnyWorld]):
         self._stall_meter = StallMeter(world.parent_pids) if isinstance(world, RealProcesses) else None
 
     def run(self) -> None:
-        """Execute the scenario. Raises ClientError, ClusterError or LinksError, and Undrawable if
+        """Execute the scenario. Raises ClientError, ClusterError or LinksError, and NoTarget if
         there is no target for a cut or fault. They may be in an exception group."""
         self.cluster.run(self._main)
         self._write_facts()

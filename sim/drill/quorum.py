@@ -20,7 +20,7 @@ from node.io.config.config import RAFT, Timing
 from node.io.config.plugins import is_plugin
 from sim.check.catalogue import CHECKS
 from sim.check.history import Operation
-from sim.check.records import CutRecord, FaultRecord, nodes_of
+from sim.check.records import TOOK_EFFECT, CutRecord, FaultRecord, nodes_of
 from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps, time_to_first
 from sim.check.run.progress import RESUME_US, Stretch, Window
 from sim.check.verdict import Requirements
@@ -57,7 +57,7 @@ class Members:
         shape = self._scenario.cluster
         members = set(shape.node_names[: shape.founders or None])
         for change in self.changes:
-            if change["bit"] and change["at_us"] + change["counts"]["change_us"] <= at_us:
+            if change[TOOK_EFFECT] and change["at_us"] + change["counts"]["change_us"] <= at_us:
                 members = self.after(change)
         return members
 
@@ -127,7 +127,7 @@ class Quorum:
         self._forwards = scenario.cluster.protocol == RAFT and repairs
         """Whether followers pass writes to the leader. That is not known of other programs."""
         lasting = ["erase"] * (not abilities_of(scenario.cluster.protocol).rejoins) + ["damage"] * (not repairs)
-        self._lost = [fault for fault in facts["faults"] if fault["bit"] and fault["kind"] in lasting]
+        self._lost = [fault for fault in facts["faults"] if fault[TOOK_EFFECT] and fault["kind"] in lasting]
         """The faults whose nodes are gone for good."""
         self._episodes: list[Episode] = []
         spans = list(_spans(facts, scenario))

@@ -48,7 +48,7 @@ from sim.scenario.from_python import AnyScenario, file_value
 from sim.scenario.rules import check_own_nodes
 from sim.scenario.scenario import Scenario, ScenarioError, with_machine
 from sim.scenario.tables import placement_of, tolerates_byzantine
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 from sim.scenario.writing import to_toml
 from sim.systems.system import System
 from sim.values import plain
@@ -131,7 +131,7 @@ def run_program(kind: type[Drill[AnyWorld]], running: AbstractContextManager[Any
         if any(isinstance(leaf, KeyboardInterrupt) for leaf in found):
             raise KeyboardInterrupt from None
         # An OSError means, for example, that the disk is full.
-        known = [leaf for leaf in found if isinstance(leaf, ClientError | ClusterError | LinksError | Undrawable | OSError)]
+        known = [leaf for leaf in found if isinstance(leaf, ClientError | ClusterError | LinksError | NoTarget | OSError)]
         if len(known) < len(found):
             raise
         hints = [*drill.hints(), *stalls_before_abort(order.folder, drill.cluster.begin_us)] if drill else []

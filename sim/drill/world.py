@@ -6,7 +6,7 @@ world of Ridethrough's own nodes; `sim.local.cluster` and `sim.virtual.cluster` 
 `sim.drill.systems.world` is a world of another program's nodes.
 
 Times are microseconds on the clock of `World.now`. An operation that returns an `int` returns the time at which it took effect.
-Operations raise ClusterError if they fail, and `sim.scenario.targets.Undrawable` if they have no possible target.
+Operations raise ClusterError if they fail, and `sim.scenario.targets.NoTarget` if they have no possible target.
 """
 
 from __future__ import annotations

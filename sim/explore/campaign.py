@@ -69,10 +69,11 @@ class Campaign:
     guided: bool = False
     corpus: tuple[Plan, ...] = ()
     listed: tuple[int, ...] = ()
-    """The seeds, rising, if they are no range. `first` is then 0, and the campaign counts positions in this list."""
+    """The seeds in ascending order, if the caller has listed them one by one. `first` is then 0, and the campaign counts
+    positions in this list."""
 
     def seed_after(self, done: int) -> int:
-        """Returns the seed that is next when so many have run."""
+        """Returns the next seed after `done` seeds have run."""
         return (*self.listed, self.listed[-1] + 1)[done] if self.listed else self.first + done
 
 

@@ -30,7 +30,7 @@ OVERLOAD_SHARE: Final = 0.25
 RANKING_BATCH: Final = 3
 """The largest `Load.batch` of ranking seeds. They have fewer commands than others, because each costs much more."""
 QUICK_DIGESTS_SHARE: Final = 0.15
-"""Share of the ranking seeds in which a digest mark closely follows each write, so that the next writes overtake it."""
+"""Share of the ranking seeds in which a digest entry closely follows each write, so that the next writes overtake it."""
 
 
 def usual_machine(protocol: str, has_own_code: bool) -> str:

@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from node.wording import counted
 from sim import invocation
 from sim.check.history import encode_operation
 from sim.explore.coverage import counted_as
@@ -161,11 +162,6 @@ def found_by(outcome: str, oracle: str) -> str:
 def seconds(us: int) -> str:
     """Returns a time in microseconds as text, in seconds."""
     return f"{us / 1e6:.3f} s"
-
-
-def counted(count: int, noun: str) -> str:
-    """Returns a number with its noun, such as `1 node` or `5 nodes`."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def describe_fault(fault: Fault) -> str:

@@ -43,20 +43,21 @@ entries."""
 MEMBERS_SHARE: Final = 0.08
 """Share of the runs in which the members of the cluster change, besides the other faults."""
 LIMP_SHARE: Final = 0.05
-"""Share of the runs in which one node limps for seconds, besides the other faults."""
+"""Share of the runs in which one node limps (is slow, but not dead) for seconds, besides the other faults."""
 OUT_OF_REACH_SHARE: Final = 0.1
 """Share of Raft's runs in which clients write through followers for seconds, besides the other faults."""
 OTHER_QUORUMS_SHARE: Final = 0.07
 """Share of the runs in which a write must be on disks in several power domains, or one node has several votes."""
 WITNESSES_SHARE: Final = 0.05
 """Share of the runs in which some nodes are witnesses."""
-MIXED_SHARE: Final = 0.15
+COMBINED_FEATURES_SHARE: Final = 0.15
 """Share of the runs that have each of these with a probability of one half: changes of the members with learners, witnesses,
 commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
 hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
 ROUNDS: Final = 4
 PULSES_SHARE: Final = 0.1
-"""Share of Raft's runs with the rule for slow leaders. Its pulses make a run take up to twice as long."""
+"""Share of Raft's runs in which a slow leader is detected and replaced. The messages that measure it (pulses) make a run take up
+to twice as long."""
 SICK_ROUNDS_SHARE: Final = 0.4
 """Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
 AIMED_SHARE: Final = 0.05
@@ -117,7 +118,9 @@ def budget(nodes: int) -> int:
     return (nodes - 1) // 2
 
 
-def draw(seed: int, options: Options = Options(), mixed_share: float = MIXED_SHARE, pulses_share: float = PULSES_SHARE) -> Plan:
+def draw(
+    seed: int, options: Options = Options(), mixed_share: float = COMBINED_FEATURES_SHARE, pulses_share: float = PULSES_SHARE
+) -> Plan:
     """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
     used."""
     plan = _draw(seed, options, mixed_share)
@@ -189,13 +192,15 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     if not subject.changes_members:
         return plan
     if not all_faults:
-        return _with_changes_of_members(plan, options.members, False)
+        return _with_changes_of_members(plan, always=options.members, sometimes=False)
     plan = _with_older_disk(_with_lonely_hub(plan), topology)
     rng = Streams(seed).fresh("mixed")
     if rng.random() < mixed_share:
-        plan = _mixed(plan, rng, options.members)
+        plan = _with_combined_features(plan, rng, options.members)
     else:
-        plan = _with_changes_of_members(_with_witnesses(_with_other_quorums(plan)), options.members, True)
+        plan = _with_other_quorums(plan)
+        plan = _with_witnesses(plan)
+        plan = _with_changes_of_members(plan, always=options.members)
     return _with_leader_out_of_reach(_with_blackout(plan), topology)
 
 
@@ -279,8 +284,8 @@ def _damaged(plan: Plan) -> list[str]:
     return sorted(values.intersection(plan.node_names))
 
 
-def _mixed(plan: Plan, rng: Random, members: bool) -> Plan:
-    """Combine the features of Raft, see `MIXED_SHARE`. `members`: the members change in any case."""
+def _with_combined_features(plan: Plan, rng: Random, members: bool) -> Plan:
+    """Combine the features of Raft, see `COMBINED_FEATURES_SHARE`. `members`: the members change in any case."""
     plan = replace(plan, rounds=ROUNDS)
     if rng.random() < 0.5:
         plan = _with_votes(plan, rng.choice((2, 3)))
@@ -293,7 +298,7 @@ def _mixed(plan: Plan, rng: Random, members: bool) -> Plan:
         plan = replace(plan, priorities=priorities, timing={**plan.timing, "settle": rng.choice((700_000, 2_000_000))})
     if members or rng.random() < 0.5:
         pace = rng.choice((30_000, 150_000, 500_000, 2_000_000))
-        plan = _with_changes_of_members(plan, True, True, learners=rng.choice((0.5, 1.0)), pace=pace)
+        plan = _with_changes_of_members(plan, always=True, learners=rng.choice((0.5, 1.0)), pace=pace)
     return plan
 
 
@@ -338,7 +343,8 @@ def _is_aimed(seed: int, options: Options, all_faults: bool) -> bool:
 
 
 def _aimed(plan: Plan, rng: Random, topology: Topology) -> Plan:
-    """Replace the plan's schedule by attacks that follow the steps of the protocol. Other faults would only spoil their aim."""
+    """Replace the plan's schedule by attacks that follow the steps of the protocol. Other faults would only spoil their aim.
+    Only `_with_pulses` may add some later."""
     fault = Fault(0, AIMED, CALM_US, plan.duration, drawing.draw(rng, topology, AIMED_ATTACKS))
     if topology.liars and is_plugin(plan.protocol):
         # Its time-outs may double without limit. With failed leaders right after an attack, no patience would be enough.
@@ -357,7 +363,7 @@ def _with_limp(plan: Plan, topology: Topology) -> Plan:
 
 
 def _with_pulses(plan: Plan, share: float) -> Plan:
-    """In a share of the runs, switch on the rule for slow leaders, and give it work among the other faults."""
+    """In a share of the runs, switch on the detection of slow leaders, and add a fault that slows the leader down."""
     rng = Streams(plan.seed).fresh("health")
     if rng.random() >= share:
         return plan
@@ -406,7 +412,7 @@ def _with_leader_out_of_reach(plan: Plan, topology: Topology) -> Plan:
     return replace(plan, schedule=_in_order(*plan.schedule, fault))
 
 
-def _with_changes_of_members(plan: Plan, always: bool, sometimes: bool, **params: float) -> Plan:
+def _with_changes_of_members(plan: Plan, *, always: bool, sometimes: bool = True, **params: float) -> Plan:
     """Let the members of the cluster change during the run: `always`, or `sometimes` (in `MEMBERS_SHARE` of the runs). Not all
     nodes need to be members at the beginning. At any time, permanently damaged nodes are a minority of the members.
     `params`: parameters of the fault, instead of those that it draws."""

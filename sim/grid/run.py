@@ -15,6 +15,7 @@ from typing import Any, Final, Literal
 from node import ranking
 from node.io import durable_file
 from node.io.documents import read_json
+from node.wording import time_left
 from sim import engine as engines
 from sim.drill.run import LOCAL, MAX_SEED, VIRTUAL, DrillOptions, make_folder
 from sim.engine.pool import MAX_JOBS
@@ -141,7 +142,7 @@ class PreparedGrid:
             for done, run in enumerate(ended, 1):
                 self.finished.append(run)
                 left_s = (time.monotonic() - began) / done * (len(waiting) - done)
-                estimate = f"; about {_duration(left_s)} left" if done < len(waiting) else ""
+                estimate = f"; about {time_left(left_s)} left" if done < len(waiting) else ""
                 verdict = f"{run.verdict} (missed a limit that is not applied)" if run.missed else run.verdict
                 progress(f"{len(self.finished)}/{len(tasks)}  {run.cell.label} seed {run.seed}: {verdict}{estimate}")
 
@@ -252,7 +253,3 @@ def _open_folder(out: Path | None, label: str, settings: Mapping[str, object]) -
     if differing := [key for key, value in settings.items() if earlier.get(key) != value]:
         raise ScenarioError(f"the runs in {out} differ from these in: {', '.join(differing)}; give another --out")
     return out
-
-
-def _duration(seconds: float) -> str:
-    return f"{seconds:.0f} s" if seconds < 90 else f"{seconds / 60:.0f} min"

@@ -75,33 +75,33 @@ class Disks(Protocol):
         what was lost."""
 
 
-def cut_power(data: Path, platter: Path, rng: Random, fates: Sequence[str] = FATES) -> PowerLoss:
+def cut_power(data: Path, marks_folder: Path, rng: Random, fates: Sequence[str] = FATES) -> PowerLoss:
     """Change the folder `data` to what the disk would contain if power had been lost when the process died.
 
     Returns what was lost. The same marks, bytes and `rng` give the same loss. `fates`: what can happen to unsynced bytes.
     Afterwards, the marks say that all remaining data is durable. No process may have the folder open. Raises OSError, or
     ValueError if the marks are invalid.
     """
-    loss = PowerLoss(in_trap=trap_state(platter) == "holding")
-    state = read_marks(data, platter)
+    loss = PowerLoss(in_trap=trap_state(marks_folder) == "holding")
+    state = read_marks(data, marks_folder)
     seed = rng.getrandbits(64)
     pending = list(state.pending)
     for place in undone(Random(f"{seed}/"), [op.names for op in pending]):
-        _undo(data, platter, pending[place])
+        _undo(data, marks_folder, pending[place])
         state.take_back(pending[place])
         loss.entries_undone += 1
     for name in sorted(state.files):
         path = data / name
         if path.exists():
-            _lose_bytes(path, platter, state.files[name], Random(f"{seed}/{name}"), loss, fates)
+            _lose_bytes(path, marks_folder, state.files[name], Random(f"{seed}/{name}"), loss, fates)
     durable_state = MarkState(number=state.number)
     for entry in sorted(data.iterdir()):
         if NAME.fullmatch(entry.name) and entry.is_file():
             size = entry.stat().st_size
             durable_state.files[entry.name] = Extent(size, size)
-    write_marks(platter, durable_state)
-    remove_unneeded(platter, durable_state)
-    set_trap(platter, TRAP_OFF)
+    write_marks(marks_folder, durable_state)
+    remove_unneeded(marks_folder, durable_state)
+    set_trap(marks_folder, TRAP_OFF)
     return loss
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import jinja2
 from markupsafe import Markup
 
+from node.wording import duration
 from sim.check.records import nodes_of
 from sim.check.run.availability import REJOIN_US, rates
 from sim.check.run.decision import decision_of
@@ -22,7 +23,6 @@ from sim.report import service
 from sim.report.counterexample import counterexample
 from sim.report.data import Run, later_gaps, load_run
 from sim.report.facts import shown_in_page
-from sim.report.svg import duration
 from sim.report.timeline import CLOSE_PANELS, fault_counts, timeline
 
 _HERE: Final = Path(__file__).parent

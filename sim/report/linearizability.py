@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from node import escape
+from node.wording import plural
 from sim.check.general.operations import (
     CAS,
     READ,
@@ -176,7 +177,7 @@ def page(ops: Sequence[Op], verdict: Verdict, title: str) -> str:
     kind = ' class="bad"' if verdict.outcome is Outcome.NOT else ""
     parts.append(
         f"<p><span{kind}>{verdict.outcome.value}</span>: {verdict.operations:,} operations on {len(verdict.cells):,} "
-        f"cell{'s' if len(verdict.cells) != 1 else ''}, {verdict.seconds:.3f} s</p>"
+        f"{plural('cell', len(verdict.cells))}, {verdict.seconds:.3f} s</p>"
     )
     parts.append(
         '<p class="quiet">Events in their order from left to right. A bar is an operation from its invocation to its return; '

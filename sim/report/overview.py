@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from node.wording import duration
 from sim.check.history import OUTCOMES, Operation
 from sim.report.facts import RunFacts, clean, natural
 from sim.report.story import Span, Story
-from sim.report.svg import HATCH, Scale, duration, line, path, picture, rect, text, ticks
+from sim.report.svg import HATCH, Scale, line, path, picture, rect, text, ticks
 
 WIDTH: Final = 1180
 LEFT: Final = 150

@@ -14,7 +14,7 @@ from typing import Any, Final
 from node.admin.tables.table_files import TableWriter, check_formats
 from node.io.durable_file import new_files
 from sim.check.history import Operation, iterate_history
-from sim.check.records import nodes_of
+from sim.check.records import TOOK_EFFECT, nodes_of
 from sim.check.verdict import RunVerdict
 from sim.report.figures import RunFigures, figures_of
 from sim.report.run_folder import RunFolderError, iterate_metrics, read_facts, read_verdict
@@ -170,7 +170,7 @@ def _faults(files: _Files) -> Iterator[FaultRow]:
             node=", ".join(nodes_of(fault)) or None,
             at_us=fault["at_us"],
             until_us=fault["until_us"],
-            had_effect=fault["bit"],
+            had_effect=fault[TOOK_EFFECT],
             counts=json.dumps(fault["counts"]),
         )
 

@@ -64,15 +64,6 @@ def compact(value: float) -> str:
     return f"{value:.4g}"
 
 
-def duration(us: float) -> str:
-    """Format a duration in a suitable unit."""
-    for size, unit in ((1e6, "s"), (1e3, "ms")):
-        if us >= 0.9995 * size:  # smaller values are below 1000 of the next unit, also when rounded
-            value = us / size
-            return f"{value:.3g} {unit}" if value < 999.5 else f"{value:,.0f} {unit}"
-    return f"{us:.0f} µs"
-
-
 def picture(
     parts: Iterable[str], width: float, height: float, label: str, classes: str = "", sized: bool = False, **data: int
 ) -> str:

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 
 from node.io.config import plugins
 from node.io.config.plugins import ProtocolDescription
-from sim.check.records import OpenFaultRecord
+from sim.check.records import TOOK_EFFECT, OpenFaultRecord
 from sim.faults import shapes
 from sim.scenario.tables import LEADER_DOMAIN, OTHERS, PowerCut, ScenarioFault, group_size, nodes_named
 
 
-class Undrawable(Exception):
+class NoTarget(Exception):
     """No target can be chosen in the current state of the cluster. The text says why."""
 
 
@@ -41,7 +41,7 @@ def new_record(number: int, fault: ScenarioFault, leader: str | None) -> OpenFau
         "progress": fault.progress,
         "at_us": None,
         "until_us": None,
-        "bit": False,
+        TOOK_EFFECT: False,
         "counts": {},
         "by_direction": [],
     }
@@ -49,7 +49,7 @@ def new_record(number: int, fault: ScenarioFault, leader: str | None) -> OpenFau
 
 def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | None, rng: random.Random) -> list[shapes.Pair]:
     """Returns the links that a fault affects, as pairs (sender, receiver). `domains`: node -> domain, in the order of the nodes.
-    Raises Undrawable if the fault needs a leader and there is none."""
+    Raises NoTarget if the fault needs a leader and there is none."""
     nodes = list(domains)
     if fault.shape:
         return shapes.grudge(fault.shape, shapes.Setting(nodes, leader, domains), rng)
@@ -58,7 +58,7 @@ def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | N
     found = []
     for pair in fault.pairs:
         if leader is None and "leader" in pair:
-            raise Undrawable(f"there is no leader, so the fault {pair} cannot be injected")
+            raise NoTarget(f"there is no leader, so the fault {pair} cannot be injected")
         senders, receivers = (_endpoints(end, domains, leader) for end in pair.split(">"))
         if senders == [OTHERS]:
             senders = [node for node in nodes if node not in receivers]
@@ -93,22 +93,22 @@ class Candidates:
 
 
 def victims(fault: ScenarioFault, nodes: Candidates, rng: random.Random) -> list[str]:
-    """Returns the nodes that a fault of a process or a disk affects. Raises Undrawable if there is none."""
+    """Returns the nodes that a fault of a process or a disk affects. Raises NoTarget if there is none."""
     if fault.node in ("leader", LEADER_DOMAIN):
         if nodes.leader is None:
-            raise Undrawable(f"there is no leader, so the fault {fault.kind} cannot be injected")
+            raise NoTarget(f"there is no leader, so the fault {fault.kind} cannot be injected")
         named = _endpoints(fault.node, nodes.domain_of, nodes.leader)
     else:
         named = list(nodes.byzantine) if fault.node == "byzantine" else nodes_named(fault.node, nodes.domain_of)
     if named:
         if free := [node for node in named if node not in nodes.taken]:
             return free
-        raise Undrawable(f"another fault has taken {', '.join(named)}, so the fault {fault.kind} cannot be injected")
+        raise NoTarget(f"another fault has taken {', '.join(named)}, so the fault {fault.kind} cannot be injected")
     free = [node for node in nodes.running if node not in nodes.taken]
     found = [node for node in free if fault.node != "follower" or node != nodes.leader]
     if not found:
         wanted = "follower" if fault.node == "follower" else "node"
-        raise Undrawable(f"there is no {wanted} that runs, so the fault {fault.kind} cannot be injected")
+        raise NoTarget(f"there is no {wanted} that runs, so the fault {fault.kind} cannot be injected")
     count = min(group_size(fault.node, nodes.members), len(found))
     return [rng.choice(found)] if count == 1 else sorted(rng.sample(found, count), key=found.index)
 
@@ -122,20 +122,20 @@ def domain_to_cut(
     spared: Container[str] = (),
 ) -> str:
     """Returns the domain that a cut affects. `leading`: the leader's domain. `dark`: domains without power. `touched`: domains
-    that were cut before. `spared`: domains that are never chosen for a cut of an `untouched` domain. Raises Undrawable if no
+    that were cut before. `spared`: domains that are never chosen for a cut of an `untouched` domain. Raises NoTarget if no
     domain fits."""
     if cut.domain == "leader":
         if leading is None:
-            raise Undrawable("there is no leader, so its domain cannot be cut")
+            raise NoTarget("there is no leader, so its domain cannot be cut")
         return leading
     if cut.domain == "untouched":
         lit = [name for name in domains if name not in dark and name not in spared]
         if not lit:
-            raise Undrawable("no domain has power, so none can be cut")
+            raise NoTarget("no domain has power, so none can be cut")
         fresh = [name for name in lit if name not in touched] or lit
         return sorted(fresh, key=lambda name: name == leading)[0]
     if cut.domain not in domains:
-        raise Undrawable(f"the scenario cuts {cut.domain!r}; domains are {', '.join(domains)}")
+        raise NoTarget(f"the scenario cuts {cut.domain!r}; domains are {', '.join(domains)}")
     return cut.domain
 
 

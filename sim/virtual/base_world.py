@@ -58,7 +58,7 @@ class BaseWorld(ClientWorld):
 
     def inject(self, fault: Fault) -> ActiveFault:
         """Start a fault now. Its times `at` and `until` are ignored: it lasts until `end_fault`, unless it ends by itself. Has no
-        effect after the first part of the run, the one with faults. Raises FaultError if the fault is invalid."""
+        effect unless `phase` is `faults`, as in the first part of a run. Raises FaultError if the fault is invalid."""
         self.check_faults([fault])
         running = ActiveFault(self, fault)
         self.running.append(running)

@@ -44,7 +44,7 @@ from sim.faults.shapes import Pair
 from sim.faults.shaping import Loss, Rise, Shaper
 from sim.faults.throttle import PERIOD_US, Throttle
 from sim.scenario.scenario import ALL, OUTSIDE, Scenario, ScenarioError
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.disk.faults import overwrite
@@ -216,7 +216,7 @@ class VirtualDrillCluster:
         world = self.world
         try:
             self.clock.run(program, self._seed)
-        except* (ClientError, ClusterError, Undrawable) as errors:
+        except* (ClientError, ClusterError, NoTarget) as errors:
             if not world.core_error:
                 raise
             # Such a run gets no verdict, which would name the exception.
@@ -285,12 +285,12 @@ class VirtualDrillCluster:
 
     async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
         """Cut the power of a domain, or of all with `ALL`. `trap`: first wait until a node has unsynced bytes, but at most
-        `UNSYNCED_WAIT_US`. `seed` is ignored; the seed of the run decides what happens to unsynced bytes. Raises Undrawable if a
+        `UNSYNCED_WAIT_US`. `seed` is ignored; the seed of the run decides what happens to unsynced bytes. Raises NoTarget if a
         domain already has no power."""
         domains = list(dict.fromkeys(self._domains.values())) if domain == ALL else [domain]
         for name in domains:
             if name in self._under_way:
-                raise Undrawable(f"domain {name} has no power already, so it cannot be cut")
+                raise NoTarget(f"domain {name} has no power already, so it cannot be cut")
         hosts = [self.world.hosts[node] for node, at in self._domains.items() if at in domains]
         if trap:
             await self._wait_for_unsynced_bytes(hosts)
@@ -483,7 +483,7 @@ class VirtualDrillCluster:
         disk, rng = self.world.hosts[node].disk, Random(f"{seed}/{node}")
         place = place_to_damage(disk.listing(), disk.contents, rng)
         if place is None:
-            raise Undrawable(f"the journal of {node} is too short to be damaged")
+            raise NoTarget(f"the journal of {node} is too short to be damaged")
         name, offset = place
         self.world.excused[node] = "its journal was damaged"
         overwrite(disk, name, offset, bytes([disk.contents(name)[offset] ^ 1 << rng.randrange(8)]), "damage")

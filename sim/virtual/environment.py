@@ -58,7 +58,7 @@ class Environment:
         self.bulk = plan.weather.bulk
         """Additional microseconds for each KiB of a snapshot that is sent."""
         self.bulk_until = 0
-        """Until then, a piece of a snapshot is under way because of that."""
+        """Virtual time at which the last piece of a snapshot that is in transit will have been transferred."""
         self.names = plan.node_names
         self.founders = self.names[: plan.founders or plan.nodes]
         """The members of the cluster at the beginning."""
@@ -86,7 +86,7 @@ class Environment:
         self.steps: list[str] = []
         """See `RunResult.steps`."""
         self.blank_signatures = 0
-        """How many of them Byzantine nodes have made (`sim.faults.byzantine.keys.Notary.blank_signature`)."""
+        """Number of blank signatures that Byzantine nodes have made (`sim.faults.byzantine.keys.Notary.blank_signature`)."""
         self.history: list[Operation] = []
         self.overrides = Overrides()
         self.unplanned_faults: dict[int, str] = {}
@@ -118,7 +118,7 @@ class Environment:
         """Its class and source file (`RunResult.exception`)."""
         self.phase, self.phase_began = "faults", 0
         """Part of the run, and when it began: `faults`, `members` (all nodes become members), `quorum` (only a majority is
-        healthy), `lost` (too many nodes are lost) or `healed`."""
+        healthy), `lost` (too many nodes, or committed entries, may be lost) or `healed`."""
 
     def asked(self, operation: Operation) -> Operation:
         """Add an operation that a client has started to the history. Returns the operation."""
@@ -142,7 +142,7 @@ class Environment:
         if self.trace is not None:
             self.trace.tell(self.timeline.now, "event", name="attack", text=text)
 
-    def tell_phase(self, name: str, text: str) -> None:
+    def enter_phase(self, name: str, text: str) -> None:
         """Set the current part of the run (`phase`). `text` describes it in the trace."""
         self.phase, self.phase_began = name, self.timeline.now
         if self.trace is not None:

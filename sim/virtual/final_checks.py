@@ -26,6 +26,8 @@ searches for a valid order of the operations. That takes about as long as all ot
 GENERAL_BUDGET_S: Final = 0.5
 """Time limit of the general checker in seconds. Nearly all histories take milliseconds. If the time is not enough, for example
 because many writes on one key have an unknown outcome, the run passes, and its notes say so."""
+CLOCK_ROUNDING_US: Final = 2
+"""An age is the difference of two readings of a clock, each of which is rounded to a microsecond."""
 
 LONG_ENTRY_BYTES: Final = 250
 """The check for overdue snapshots counts at most this many bytes for each entry, because very long entries may arrive while a
@@ -46,7 +48,9 @@ def check_run(world: BaseWorld) -> None:
     state, positions = _check_history(world, log)
     if world.plan.project_client:
         _check_no_extra_commands(world, positions)
-    if world.plan.machine == "kv" and world.plan.seed % GENERAL_EVERY == 0:
+    # The seeds on which a campaign runs the real client are all odd.
+    is_sampled = world.plan.seed % GENERAL_EVERY == 0 or world.plan.project_client
+    if world.plan.machine == "kv" and is_sampled:
         _check_linearizability(world)
     _check_states(world, state, len(log))
     _check_snapshots(world, log)
@@ -81,7 +85,13 @@ def _check_history(world: BaseWorld, log: list[bytes]) -> tuple[NodeState, Posit
     command took effect."""
     state = NodeState(world.machine.make(), world.first_limits)
     replay = replay_history(log, state, world.history)
-    answers = check_answers(world.history, replay.positions, world.settings.fresh, 2, _in_world_time(world))
+    answers = check_answers(
+        world.history,
+        replay.positions,
+        fresh_limit_us=world.settings.fresh,
+        age_slack_us=CLOCK_ROUNDING_US,
+        by_true_clocks=_in_world_time(world),
+    )
     for finding in (*replay.findings, *answers):
         if not finding.passed:
             text = f"{finding.problems} of {finding.counted}: {'; '.join(finding.examples[:2])}"

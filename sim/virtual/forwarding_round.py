@@ -41,7 +41,7 @@ class ForwardingRound:
 
     def run(self) -> None:
         world = self._world
-        world.tell_phase("faults", "clients reach the leader only through followers")
+        world.enter_phase("faults", "clients reach the leader only through followers")
         fault = world.inject(Fault(MAX_NUMBER - 3, OUT_OF_REACH, 0, 0, {"variant": "both"}))
         for client in world.clients:
             for node in world.names:

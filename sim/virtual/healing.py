@@ -60,13 +60,13 @@ class Healing:
         leader_diverged = not world.protocol.byzantine and world.leader() in world.diverged
         return len(world.diverged) > world.budget or leader_diverged
 
-    def divergence_is_detected(self) -> bool:
+    def heal_and_await_divergence_alarm(self) -> bool:
         """Repair everything, and return whether the nodes then detect that a state has diverged. If they do not, a later write
         may have corrected the state. Then no node counts as diverged any more, so the final checks compare all states with the
         log."""
         world = self._world
         self.heal()
-        world.tell_phase("healed", "a diverged state has spread; the nodes must detect it")
+        world.enter_phase("healed", "a diverged state has spread; the nodes must detect it")
         world.timeline.run_until(world.timeline.now + world.plan.patience, lambda: world.divergence_noticed)
         if world.divergence_noticed:
             self.finish_operations()
@@ -100,7 +100,7 @@ class Healing:
         world = self._world
         self.heal()
         wanted = [name for name in world.names if not world.hosts[name].lost]
-        world.tell_phase("members", f"everything is repaired, and {', '.join(wanted)} become members")
+        world.enter_phase("members", f"everything is repaired, and {', '.join(wanted)} become members")
         asked = -MEMBERS_AGAIN_US
 
         def done() -> bool:
@@ -171,7 +171,7 @@ class Healing:
             return 0
         vital = world.names[: world.protocol.vital]
         drawn = [name for name in rng.sample(correct, need) if name not in vital]
-        healthy = self._completed(sorted([*vital, *drawn][:need]), correct)
+        healthy = self._extend_to_write_quorum(sorted([*vital, *drawn][:need]), correct)
         if not healthy:
             return 0
         troubles = []
@@ -182,7 +182,7 @@ class Healing:
             stays_byzantine = stays_byzantine and world.byzantine[name] in world.topology.strategies  # twins have no strategy
             what = stay_byzantine(world, name, rng) if stays_byzantine else add_permanent_fault(world, name, healthy, rng)
             troubles.append(f"{name} {what}")
-        world.tell_phase("quorum", f"healthy: {', '.join(healthy)}; {', '.join(troubles)}")
+        world.enter_phase("quorum", f"healthy: {', '.join(healthy)}; {', '.join(troubles)}")
         self._put_load_on(healthy, rng)
         before = {client.name: client.done for client in world.clients}
         began = world.timeline.now
@@ -208,9 +208,9 @@ class Healing:
         world.timeline.run(max(world.timeline.now, began + world.plan.quorum))
         return took
 
-    def _completed(self, majority: list[str], correct: list[str]) -> list[str]:
-        """Returns a majority of the nodes with as many other `correct` ones as it needs to write: it may lack votes, power
-        domains or a node that is no witness. Empty if even all are too few."""
+    def _extend_to_write_quorum(self, majority: list[str], correct: list[str]) -> list[str]:
+        """Add `correct` nodes to `majority` until it can commit. A plain majority may have too few votes, span too few power
+        domains, or consist only of witnesses. Returns an empty list if all correct nodes together cannot commit."""
         world = self._world
         if not world.protocol.changes_members:
             return majority
@@ -240,7 +240,7 @@ class Healing:
         world = self._world
         self.heal()
         lost = world.lost() | dict.fromkeys(world.forgetful(), "cannot rejoin")
-        world.tell_phase("lost", f"more nodes are lost than the protocol tolerates: {lost}")
+        world.enter_phase("lost", f"more nodes are lost than the protocol tolerates: {lost}")
         world.timeline.run(world.timeline.now + 1_000_000)  # messages in transit may still arrive
         if self._members_may_go_on():
             self.finish_operations()
@@ -287,7 +287,7 @@ class Healing:
         checked."""
         world = self._world
         self.heal()
-        world.tell_phase("healed", "everything is repaired")
+        world.enter_phase("healed", "everything is repaired")
         if (
             not self.finish_operations()
             and not self.divergence_has_spread()
@@ -304,7 +304,7 @@ class Healing:
         caught_up = self.wait(self._caught_up, world.plan.patience + under_way_us)
         if not caught_up and self.divergence_has_spread():
             # A possible reason: a diverged node leads. Its answers are dropped, so clients still wait for writes.
-            if self.divergence_is_detected():
+            if self.heal_and_await_divergence_alarm():
                 return False
             caught_up = self.wait(self._caught_up)
         if not caught_up:

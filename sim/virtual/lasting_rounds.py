@@ -236,7 +236,7 @@ class LastingRounds:
         for name in on_battery:
             self._world.hosts[name].set_battery(True)
         self._faults = faults + (f"; on battery: {', '.join(on_battery)}" if on_battery else "")
-        self._world.tell_phase("quorum", self._faults)
+        self._world.enter_phase("quorum", self._faults)
 
     def _left(self) -> list[str]:
         return [name for name, host in self._world.hosts.items() if not host.lost]

@@ -34,7 +34,7 @@ def check_evidence_is_kept(world: BaseWorld) -> None:
     further writes take its alarm, its log or its files. Raises Violation."""
     healing = Healing(world)
     healing.heal()
-    world.tell_phase("lost", "committed entries are lost; the nodes that have them must keep them")
+    world.enter_phase("lost", "committed entries are lost; the nodes that have them must keep them")
     world.timeline.run(world.timeline.now + WATCH_US)
     if not healing.wait(lambda: not _unaware(world)):
         names = _unaware(world)

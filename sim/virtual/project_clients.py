@@ -58,7 +58,7 @@ def play(world: BaseWorld, result: RunResult) -> bool:
         reader.active = True
         healing.check_lost_quorum()
         return True
-    if healing.divergence_has_spread() and healing.divergence_is_detected():
+    if healing.divergence_has_spread() and healing.heal_and_await_divergence_alarm():
         return False
     if world.members_change():
         healing.make_all_members()
@@ -109,7 +109,7 @@ class _Clients:
     async def _check_progress(self, clock: WorldClock, diallers: list[Dialler], result: RunResult) -> None:
         """Stop the run unless a write of every client is acknowledged. Then wait for the operations that the plan demands."""
         plan = self._world.plan
-        self._world.tell_phase("healed", "everything is repaired; every client must make progress")
+        self._world.enter_phase("healed", "everything is repaired; every client must make progress")
         began = self._world.timeline.now
         before = [dialler.done for dialler in diallers]
         with trio.move_on_after(plan.patience / 1e6) as limit:

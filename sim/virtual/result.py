@@ -51,7 +51,7 @@ class RunResult:
     """`ok`, `violation`, `liveness` or `crash`."""
     oracle: str = ""
     """What reported the failure: the name of an oracle or of a final check, `liveness`, `crash`,
-    or `harness` for an error of the simulator itself. Empty if the run passed."""
+    `hangs`, or `harness` for an error of the simulator itself. Empty if the run passed."""
     text: str = ""
     """Description of the failure."""
     nodes: list[str] = field(default_factory=list)

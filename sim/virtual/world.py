@@ -4,7 +4,7 @@
 process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
 nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
 state. (`sim.virtual.healing` has the last two parts. Between them, a plan may have `sim.virtual.lasting_rounds` and
-`sim.virtual.sick_rounds`.)
+`sim.virtual.sick_rounds`, and after them a `sim.virtual.forwarding_round`.)
 """
 
 from __future__ import annotations
@@ -123,6 +123,8 @@ class World(BaseWorld):
         return result
 
     def _play(self, result: RunResult) -> None:
+        """Run the parts of the plan in order. The final checks are skipped if an older disk has lost committed entries, or if the
+        nodes have detected a diverged state that has spread. The history may then rightly differ from the log."""
         self.begin()
         if self.plan.project_client:
             from sim.virtual.project_clients import play
@@ -143,14 +145,15 @@ class World(BaseWorld):
             healing.check_lost_quorum()
         else:
             self._make_all_members()
-            if self.plan.quorum:
+            quorum_phase_us = self.plan.quorum
+            if quorum_phase_us > 0:
                 result.recovery_us = healing.check_quorum_progress()
             if self.plan.rounds:
                 LastingRounds(self).run()
                 self._make_all_members()
             if self.plan.sick_rounds:
                 SickRounds(self).run()
-            if healing.divergence_has_spread() and healing.divergence_is_detected():
+            if healing.divergence_has_spread() and healing.heal_and_await_divergence_alarm():
                 return
             if not healing.check_full_recovery():
                 return
@@ -175,7 +178,7 @@ class World(BaseWorld):
 
         For callers that drive a world step by step instead of calling `run`: call this first, then `timeline.run` as often as
         needed, then `settle`. Each of these calls may raise one of `verdicts`."""
-        self.tell_phase("faults", "scheduled faults")
+        self.enter_phase("faults", "scheduled faults")
         for host in self.hosts.values():
             for hook in self.observers.formatted:
                 hook(host)
@@ -194,8 +197,8 @@ class World(BaseWorld):
             check_evidence_is_kept(self)
             return
         self._make_all_members()
-        Healing(self).check_full_recovery()
-        self._check_run()
+        if Healing(self).check_full_recovery():
+            self._check_run()
 
     def _make_all_members(self) -> None:
         """If the members of the cluster may have changed during the run, make every node a member again, except lost ones."""

@@ -82,6 +82,9 @@ class World:
         self.sessions.append(len(self.sessions) + 101)
         return self.sessions[-1]
 
+    def expire_sessions(self) -> None:
+        self.sessions[:] = [0] * len(self.sessions)  # the length stays, so that later sessions get new numbers
+
     def apply(self, session: int, seq: int, command: bytes) -> tuple[int, bytes]:
         """Apply a command, once for every (session, sequence number). Returns (index, result)."""
         if (session, seq) not in self.done:

@@ -31,6 +31,7 @@ from node.admin.tables.readers import SAMPLE, Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
 from node.ranking.ids import Id
+from node.wording import counted, plural
 
 Interaction = tuple[Id, Id, int]
 """User, item, value."""
@@ -273,9 +274,8 @@ class InteractionFile:
         lines = []
         for reason in self.skipped.values():
             more = ", ..." if reason.count > len(reason.first) else ""
-            plural = "s" if reason.count > 1 else ""
-            where = f"{self.table.row_name}{plural} {', '.join(map(self.table.locate, reason.first))}{more}"
-            lines.append(f"{reason.count:,} invalid row{plural}, {where}: {reason.text}")
+            where = f"{plural(self.table.row_name, reason.count)} {', '.join(map(self.table.locate, reason.first))}{more}"
+            lines.append(f"{counted(reason.count, 'invalid row')}, {where}: {reason.text}")
         return lines
 
     def notes(self) -> list[str]:

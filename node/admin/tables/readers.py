@@ -22,6 +22,7 @@ from node.admin.tables.parts import Parts, is_in_parts
 from node.admin.tables.source import EmptyFile, Source, UnreadableTable, listed
 from node.admin.tables.stretches import Stretch, read_stretches
 from node.admin.tables.table import MAX_COLUMNS, SAMPLE, Format, KnowsHeader, Row, Table, column_keys
+from node.wording import counted
 
 __all__ = ["SAMPLE", "Format", "Row", "Table", "open_table"]
 
@@ -137,7 +138,7 @@ class _Grid(Table):
         self._names = {name.casefold() for name in names if name and self._header is not None}
         self.malformed = f"the row does not have {len(names)} fields like the {'first row' if self._header is None else 'header'}"
         if place:
-            above = f"{place} {self.row_name}{'s' if place > 1 else ''} above the table"
+            above = f"{counted(place, self.row_name)} above the table"
             self.notes.append(f"left out: {above}, the first is {(self.separator or ',').join(filter(None, texts[0]))[:60]!r}")
 
     def rows(self, columns: Sequence[int]) -> Iterator[Row]:

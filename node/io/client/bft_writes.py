@@ -328,7 +328,7 @@ class BftWrites(Commands):
 
     def flush(self) -> None:
         """Sign and send new commands. Without a session, send a request for one instead."""
-        if not self._fresh:
+        if not self._unsent:
             return
         now = self._sender.now()
         if self.session is None:
@@ -341,17 +341,17 @@ class BftWrites(Commands):
         preferred = self._preferred(now)
         if preferred is None:
             return
-        fresh, open_ = self._fresh, self._open
-        room = min(len(fresh), self._settings.window - len(open_))
+        fresh, in_flight = self._unsent, self._in_flight
+        room = min(len(fresh), self._settings.window - len(in_flight))
         if room <= 0:
             return
-        self._pacing.sent(alone=not open_, full=full, last_begun=self._last_begun, now=now)
+        self._pacing.sent(alone=not in_flight, full=full, last_begun=self._last_begun, now=now)
         batch: list[PendingCommand] = []
         for _ in range(room):
             pending = fresh.popleft()
             pending.seq = self._next_seq
             pending.session = self.session
-            open_[pending.seq] = pending
+            in_flight[pending.seq] = pending
             self._next_seq += 1
             batch.append(pending)
         self.budget.earn(room)
@@ -360,13 +360,13 @@ class BftWrites(Commands):
 
     def _is_full(self) -> bool:
         """Whether so many new commands wait that waiting for more would save little, or nothing."""
-        if len(self._fresh) >= min(_FULL_COMMANDS, self._settings.bundle, self._settings.window - len(self._open)):
+        if len(self._unsent) >= min(_FULL_COMMANDS, self._settings.bundle, self._settings.window - len(self._in_flight)):
             return True
-        return sum([len(pending.command) for pending in self._fresh]) >= FULL_BYTES
+        return sum([len(pending.command) for pending in self._unsent]) >= FULL_BYTES
 
     def _sign(self, part: list[PendingCommand]) -> Bundle:
         assert self.session is not None
-        return self.bundles.sign(self.session, next(iter(self._open)) - 1, part)
+        return self.bundles.sign(self.session, next(iter(self._in_flight)) - 1, part)
 
     def _sign_again(self, bundle: Bundle) -> Bundle:
         """Replace a bundle by a new one with its unsettled commands, and return the new one.
@@ -380,7 +380,7 @@ class BftWrites(Commands):
     def _take_apart(self, bundle: Bundle) -> list[PendingCommand]:
         """Remove a bundle, and return its unsettled commands."""
         self.bundles.remove(bundle)
-        return [self._open[seq] for seq in bundle.message.seqs if seq in self._open]
+        return [self._in_flight[seq] for seq in bundle.message.seqs if seq in self._in_flight]
 
     def _send(self, bundle: Bundle, channel: Channel, now: float) -> bool:
         """Send a bundle to a node. Returns False if too much is waiting to be sent to it; the bundle is then sent later."""
@@ -488,7 +488,7 @@ class BftWrites(Commands):
         for bundle in self.bundles:
             if bundle.sent_to.get(channel.node) is channel:
                 for seq in bundle.message.seqs:
-                    pending = self._open.get(seq)
+                    pending = self._in_flight.get(seq)
                     if pending is not None:
                         pending.last_problem = f"{channel.node}: {reason}"
         if channel.node == self.leader:
@@ -518,24 +518,24 @@ class BftWrites(Commands):
         agreeing = 0 if bundle is None else bundle.count_whole(node, message)
         if bundle is not None and agreeing >= need:
             now = self._sender.now()
-            self._pacing.settled(now - bundle.sent_at, bool(self._fresh), now)
+            self._pacing.settled(now - bundle.sent_at, bool(self._unsent), now)
             self._settle_whole(message)
-        elif not agreeing and not self._open.keys().isdisjoint(seqs):  # the slower nodes report on settled commands
+        elif not agreeing and not self._in_flight.keys().isdisjoint(seqs):  # the slower nodes report on settled commands
             self._count_each(node, message)
-        if self._fresh:
+        if self._unsent:
             self._wake()
 
     def _settle_whole(self, outcome: Outcome) -> None:
         """Settle the commands of a bundle, because enough nodes have reported this outcome."""
         for position, seq in enumerate(outcome.seqs):
-            pending = self._open.get(seq)
+            pending = self._in_flight.get(seq)
             if pending is not None:  # the callback of an earlier command may have closed the client
                 self._settle(pending, outcome, position)
 
     def _count_each(self, node: str, outcome: Outcome) -> None:
         """Record a node's report for each command in it, and settle those on which enough nodes agree now."""
         for position, seq in enumerate(outcome.seqs):
-            pending = self._open.get(seq)
+            pending = self._in_flight.get(seq)
             if pending is None:
                 continue  # already settled
             self.bundles.itemise(seq)
@@ -543,7 +543,7 @@ class BftWrites(Commands):
                 self._settle(pending, outcome, position)
 
     def _settle(self, pending: PendingCommand, outcome: Outcome, position: int) -> None:
-        del self._open[pending.seq]
+        del self._in_flight[pending.seq]
         self.bundles.settle(pending.seq)
         pending.index = outcome.index
         pending.place = outcome.places[position]
@@ -572,7 +572,7 @@ class BftWrites(Commands):
             bundle = self.bundles.find(seq)
             if bundle is not None:
                 bundles[bundle] = None
-                self._open[seq].last_problem = problem
+                self._in_flight[seq].last_problem = problem
         if not bundles:
             return
         for bundle in bundles:
@@ -606,7 +606,7 @@ class BftWrites(Commands):
             return  # a late refusal of an earlier, larger bundle; the malformed command may be in the other half
         bundle.itemise()
         refused = set(message.seqs)
-        unsettled = [self._open[seq] for seq in bundle.message.seqs if seq in refused and seq in self._open]
+        unsettled = [self._in_flight[seq] for seq in bundle.message.seqs if seq in refused and seq in self._in_flight]
         rejected = [pending for pending in unsettled if confirmed(pending, node, message.code, self._need)]
         if not rejected:
             return
@@ -614,7 +614,7 @@ class BftWrites(Commands):
             return  # each node decides this by its own connections, so another one may have accepted its copy
         if message.code == Code.FORGOTTEN or len(bundle.message.seqs) == 1:
             for pending in rejected:
-                del self._open[pending.seq]
+                del self._in_flight[pending.seq]
                 self.bundles.settle(pending.seq)
                 if message.code == Code.BAD_COMMAND:
                     pending.fail(BadCommand(message.reason))
@@ -657,8 +657,8 @@ class BftWrites(Commands):
     def _end_session(self, reason: str, node: str, now: float) -> None:
         """The session does not exist any more. Commands that were sent fail with SessionLost, because nobody remembers their
         outcomes. The others are sent in the next session."""
-        self._events(Event(now, "session_lost", node, reason, len(self._open)))
-        lost, self._open = self._open, {}
+        self._events(Event(now, "session_lost", node, reason, len(self._in_flight)))
+        lost, self._in_flight = self._in_flight, {}
         self.bundles.clear()
         self.opening.on_lost()
         session, self.session = self.session, None
@@ -669,7 +669,7 @@ class BftWrites(Commands):
             else:
                 pending.seq, pending.session = 0, None
                 again.append(pending)
-        self._fresh.extendleft(reversed(again))
+        self._unsent.extendleft(reversed(again))
         self._wake()
 
     # ------------------------------------------------------------------------------------------------- time
@@ -682,12 +682,12 @@ class BftWrites(Commands):
         """Handle deadlines, the end of a pause, bundles without an answer, and a preferred node that is silent. Called about
         every 10 ms."""
         now = self._sender.now()
-        if self._fresh and 0 < self._pacing.until <= now:
+        if self._unsent and 0 < self._pacing.until <= now:
             self._wake()
         if now >= self._earliest:
             self._expire(now)
         if self.session is None:
-            if self._fresh and now >= self.opening.ask_after:
+            if self._unsent and now >= self.opening.ask_after:
                 if self.opening.in_progress:  # the preferred node may be Byzantine, or cut off from the others
                     self._ask_for_session(now, 1 + self._need * self.opening.attempts)
                 else:

@@ -111,8 +111,8 @@ class PendingCommand:
 
 
 class Commands:
-    """The unsettled commands of a client. Each is in one of two places: in `_fresh` until it is sent in the current session, then
-    in `_open` until it has an outcome.
+    """The unsettled commands of a client. Each is in one of two places: in `_unsent` until it is sent in the current session,
+    then in `_in_flight` until it has an outcome.
 
     A subclass sends them as its protocol demands. The connections (`Link`) call its methods named `on_...`, and tasks of the
     client call `flush` and `tick`."""
@@ -126,16 +126,16 @@ class Commands:
         self.session: int | None = None
         """The open session; None if there is none."""
         self._settings = settings
-        self._max_fresh = settings.queue
+        self._max_unsent = settings.queue
         self._rng = rng
         self._sender = sender
         self._links = links
         self._wake = wake
         self._events = events
-        self._part = NEVER
+        self._flush_threshold = NEVER
         """When this many new commands wait, they are sent at once."""
-        self._fresh: deque[PendingCommand] = deque()
-        self._open: dict[int, PendingCommand] = {}
+        self._unsent: deque[PendingCommand] = deque()
+        self._in_flight: dict[int, PendingCommand] = {}
         """Sequence number -> command, in ascending order."""
         self._next_seq = 1
         self._last_begun = 0.0
@@ -153,10 +153,10 @@ class Commands:
         self, command: bytes, deadline_s: float = 30.0, callback: Callable[[PendingCommand], None] | None = None
     ) -> PendingCommand:
         """See `Client.begin`."""
-        fresh = self._fresh
+        fresh = self._unsent
         if self._closed is not None:
             raise NotDone(self._closed)
-        if len(fresh) >= self._max_fresh:
+        if len(fresh) >= self._max_unsent:
             raise Overloaded(f"{len(fresh)} commands wait to be sent already; wait for some of them, or raise Settings.queue")
         if len(command) > LONGEST_COMMAND:
             raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
@@ -166,7 +166,7 @@ class Commands:
         if deadline < self._earliest:
             self._earliest = deadline
         fresh.append(pending)
-        if len(fresh) == self._part:
+        if len(fresh) == self._flush_threshold:
             self._sender.flush()
         elif len(fresh) == 1:  # later ones are sent together with the first
             self._wake()
@@ -175,7 +175,7 @@ class Commands:
     @property
     def busy(self) -> bool:
         """Whether any command is unsettled."""
-        return bool(self._open or self._fresh)
+        return bool(self._in_flight or self._unsent)
 
     def ticks(self) -> Iterator[float]:
         """Call `tick` regularly, until no command is unsettled. Yields when to continue (`node.io.net.reactor.run_timer`)."""
@@ -195,9 +195,9 @@ class Commands:
     def close(self, reason: str) -> None:
         """Fail all unsettled commands, and accept no more."""
         self._closed = reason
-        waiting = [*self._open.values(), *self._fresh]
-        self._open.clear()
-        self._fresh.clear()
+        waiting = [*self._in_flight.values(), *self._unsent]
+        self._in_flight.clear()
+        self._unsent.clear()
         for pending in waiting:
             self._give_up(pending, reason)
 
@@ -205,7 +205,7 @@ class Commands:
         """In a forked child: accept no more commands. The unsettled ones are the parent's, which goes on sending them and calls
         their callbacks. No task is woken, because their loop may not exist here."""
         self._closed = reason
-        for pending in [*self._open.values(), *self._fresh]:
+        for pending in [*self._in_flight.values(), *self._unsent]:
             pending.callback = None
             pending.error = OutcomeUnknown("the command was begun before a fork; only the parent process learns its outcome")
             pending.done = True
@@ -226,17 +226,17 @@ class Commands:
         """Fail the commands whose deadline has passed."""
         earliest = NEVER
         late: list[PendingCommand] = []
-        for pending in self._open.values():
+        for pending in self._in_flight.values():
             if pending.deadline <= now:
                 late.append(pending)
             elif pending.deadline < earliest:
                 earliest = pending.deadline
         for pending in late:
-            del self._open[pending.seq]
-        if any(pending.deadline <= now for pending in self._fresh):
-            late += [pending for pending in self._fresh if pending.deadline <= now]
-            self._fresh = deque(pending for pending in self._fresh if pending.deadline > now)
-        self._earliest = min(earliest, min((pending.deadline for pending in self._fresh), default=NEVER))
+            del self._in_flight[pending.seq]
+        if any(pending.deadline <= now for pending in self._unsent):
+            late += [pending for pending in self._unsent if pending.deadline <= now]
+            self._unsent = deque(pending for pending in self._unsent if pending.deadline > now)
+        self._earliest = min(earliest, min((pending.deadline for pending in self._unsent), default=NEVER))
         for pending in late:
             self._give_up(pending, "the deadline has passed")
         if late:

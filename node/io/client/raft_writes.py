@@ -36,9 +36,9 @@ from node.protocol import Code, FromLeader, Leader, OpenSession, Outcome, Refuse
 _FRAME_BYTES: Final = 1 << 20
 _FRAME_COMMANDS: Final = 4096
 """Maximum number of bytes and of commands in one message."""
-_MANY: Final = 256
-"""If at least this many commands are in flight, new ones are sent as soon as there are half as many as in flight. If all
-travelled together, the client would wait for the nodes, and the nodes for the client."""
+_PIPELINE_FROM_COMMANDS: Final = 256
+"""With at least this many commands in flight, the client sends new ones in batches of half that number. The nodes can then work
+on one half while the client prepares the other."""
 _MAX_HINTS: Final = 3
 """How many times in a row the client follows a refusal that names another leader. Two nodes may name each other forever."""
 
@@ -73,13 +73,13 @@ class RaftWrites(Commands):
         self._next_request = next_request
         self._retries: list[tuple[float, int]] = []
         """A heap of (time, sequence number): when to send refused commands again."""
-        self._opening: int | None = None
+        self._session_request: int | None = None
         """Number of the request for a session; None if there is none."""
-        self._opening_at: Channel | None = None
+        self._session_request_channel: Channel | None = None
         """The connection over which that request was sent, while it is unanswered."""
-        self._open_not_before = 0.0
-        self._open_attempts = 0
-        self._opening_problem = ""
+        self._session_retry_at = 0.0
+        self._session_attempts = 0
+        self._session_problem = ""
         """Why the latest request for a session was refused, as the continuation of an error message."""
         self._session_lost_at: float | None = None
         """When a node reported that the session does not exist any more. Nothing is sent until the commands in flight are
@@ -98,19 +98,19 @@ class RaftWrites(Commands):
         if channel is None or self._session_lost_at is not None:
             return
         if self.session is None:
-            if self._fresh and self._opening_at is not channel and self._sender.now() >= self._open_not_before:
+            if self._unsent and self._session_request_channel is not channel and self._sender.now() >= self._session_retry_at:
                 self._ask_for_session(channel)
             return
-        fresh, open_, seq = self._fresh, self._open, self._next_seq
-        room = min(len(fresh), self._settings.window - len(open_))
+        unsent, in_flight, seq = self._unsent, self._in_flight, self._next_seq
+        room = min(len(unsent), self._settings.window - len(in_flight))
         if room <= 0:
             return
         session = self.session
-        batch = [fresh.popleft() for _ in range(room)]
+        batch = [unsent.popleft() for _ in range(room)]
         for pending in batch:
             pending.seq = seq
             pending.session = session
-            open_[seq] = pending
+            in_flight[seq] = pending
             seq += 1
         self._next_seq = seq
         self.budget.earn(room)
@@ -119,7 +119,7 @@ class RaftWrites(Commands):
     def _send(self, channel: Channel, batch: list[PendingCommand]) -> None:
         """Send a copy of each command to `channel`, in frames of bounded size."""
         now = self._sender.now()
-        low = next(iter(self._open)) - 1
+        low = next(iter(self._in_flight)) - 1
         session = self.session
         assert session is not None
         start = 0
@@ -172,12 +172,12 @@ class RaftWrites(Commands):
         if channel is None:
             return
         if self.session is not None and self._session_lost_at is None:
-            batch = [pending for pending in self._open.values() if pending.awaiting is not channel]
+            batch = [pending for pending in self._in_flight.values() if pending.awaiting is not channel]
             if batch:
                 self.budget.take(1, self._sender.now())
                 self._send_again(channel, batch, why)
         else:
-            self._open_not_before = 0.0
+            self._session_retry_at = 0.0
         self._wake()
 
     # -------------------------------------------------------------------------------------- messages from nodes
@@ -210,13 +210,13 @@ class RaftWrites(Commands):
         """A connection was lost. Answers that were expected over it will not arrive."""
         self._routes.close(channel, reason)
         self._claims.pop(channel, None)
-        for pending in self._open.values():
+        for pending in self._in_flight.values():
             if pending.awaiting is channel:
                 pending.awaiting = None
                 pending.maybe_applied = True
                 pending.last_problem = f"{channel.node}: {reason}"
-        if self._opening_at is channel:
-            self._opening_at = None
+        if self._session_request_channel is channel:
+            self._session_request_channel = None
         if self._session_lost_at is not None:
             self._end_session("the connection was lost", wait=True)
 
@@ -239,12 +239,12 @@ class RaftWrites(Commands):
 
     def on_opened(self, channel: Channel, message: SessionOpened) -> None:
         """A session was opened. If the request was sent twice, it may have opened two. The second one is ignored, and expires."""
-        if message.request != self._opening or self.session is not None:
+        if message.request != self._session_request or self.session is not None:
             return
         self.session = message.session
         self._no_space = False
-        self._opening = self._opening_at = None
-        self._open_attempts = 0
+        self._session_request = self._session_request_channel = None
+        self._session_attempts = 0
         self._next_seq = 1
         self._events(Event(self._sender.now(), "session", channel.node, f"session {message.session} at {message.index}"))
         self._wake()
@@ -257,8 +257,8 @@ class RaftWrites(Commands):
         if not len(seqs) == len(places) == len(results):
             raise ProtocolViolation(f"an Outcome with {len(seqs)} numbers, {len(places)} places and {len(results)} results")
         self._no_space = False
-        self._part = len(self._open) // 2 if len(self._open) >= _MANY else NEVER
-        take, index, chain = self._open.pop, message.index, message.chain
+        self._flush_threshold = len(self._in_flight) // 2 if len(self._in_flight) >= _PIPELINE_FROM_COMMANDS else NEVER
+        take, index, chain = self._in_flight.pop, message.index, message.chain
         for seq, place, result in zip(seqs, places, results, strict=True):
             pending = take(seq, None)
             if pending is not None:  # else: already settled by the answer to another copy
@@ -270,9 +270,9 @@ class RaftWrites(Commands):
         self._hints = 0
         if self._hinted:
             self._links.on_commit(channel)
-        if self._session_lost_at is not None and not self._open:
-            self._end_session("all commands are settled")
-        if self._fresh:
+        if self._session_lost_at is not None:
+            self._end_session("a node has said so", wait=True)
+        if self._unsent:
             self._wake()
 
     def on_refused(self, channel: Channel, message: Refused) -> None:
@@ -280,12 +280,12 @@ class RaftWrites(Commands):
         now = self._sender.now()
         self._no_space = message.code == _NO_SPACE
         if not message.seqs:
-            if message.request != self._opening:
+            if message.request != self._session_request:
                 return
-            self._opening_at = None
-            self._open_attempts += 1
-            self._opening_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
-            self._open_not_before = now + self._resend_wait(self._open_attempts)
+            self._session_request_channel = None
+            self._session_attempts += 1
+            self._session_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
+            self._session_retry_at = now + self._resend_wait(self._session_attempts)
             self._follow_hint(channel, message)
             return
         if message.session != self.session:
@@ -294,17 +294,19 @@ class RaftWrites(Commands):
         problem = f"{channel.node}: {code_name(code)}: {message.reason}"
         again: list[PendingCommand] = []
         for seq in message.seqs:
-            pending = self._open.get(seq)
+            pending = self._in_flight.get(seq)
             if pending is None or (pending.awaiting is not channel and code != _BAD_COMMAND):
                 continue  # settled, or this answers an older copy while a newer one is in flight
             pending.last_problem = problem
             if code == _BAD_COMMAND:
-                del self._open[seq]
-                pending.fail(BadCommand(message.reason))
+                del self._in_flight[seq]
+                # Nodes may have different limits, so another one may have accepted an earlier copy.
+                doubt = f"an earlier copy may have been applied, and the latest was refused: {problem}"
+                pending.fail(OutcomeUnknown(doubt) if pending.maybe_applied else BadCommand(message.reason))
                 continue
             pending.awaiting = None
             if code == _FORGOTTEN:
-                del self._open[seq]
+                del self._in_flight[seq]
                 pending.fail(OutcomeUnknown(f"the session does not accept number {seq}: {problem}"))
                 continue
             if code == _LOST:
@@ -312,14 +314,14 @@ class RaftWrites(Commands):
             again.append(pending)
         if code == _UNKNOWN_SESSION and self._session_lost_at is None:
             self._session_lost_at = now
-            self._events(Event(now, "session_lost", channel.node, message.reason, len(self._open)))
+            self._events(Event(now, "session_lost", channel.node, message.reason, len(self._in_flight)))
         if self._session_lost_at is not None:
             self._end_session(message.reason, wait=True)
             return
         if not self._follow_hint(channel, message):
             for pending in again:
                 self._send_later(pending, now)
-        if self._fresh:
+        if self._unsent:
             self._wake()
 
     def _follow_hint(self, channel: Channel, message: Refused) -> bool:
@@ -344,32 +346,34 @@ class RaftWrites(Commands):
 
     def _ask_for_session(self, channel: Channel) -> None:
         """Send the request for a session. A retry has the same request number."""
-        if self._opening is None:
-            self._opening = self._next_request()
-        if channel.put(OpenSession(self._opening)):
-            self._opening_at = channel
-            self._open_not_before = self._sender.now() + self._settings.answer_ms / 1000
+        if self._session_request is None:
+            self._session_request = self._next_request()
+        if channel.put(OpenSession(self._session_request)):
+            self._session_request_channel = channel
+            self._session_retry_at = self._sender.now() + self._settings.answer_ms / 1000
 
     def _end_session(self, reason: str, wait: bool = False) -> None:
         """The session does not exist any more. Commands that were certainly not applied are sent in the next session. Commands
-        that may have been applied fail with SessionLost. With `wait`, commands that still expect an answer are kept."""
-        again: list[PendingCommand] = []
-        for seq, pending in list(self._open.items()):
-            if pending.awaiting is not None and wait:
+        that may have been applied fail with SessionLost. With `wait`, the session ends only when no command expects an answer."""
+        for seq, pending in list(self._in_flight.items()):
+            is_awaited = pending.awaiting is not None
+            if is_awaited and wait:
                 continue
-            del self._open[seq]
-            if pending.maybe_applied or pending.awaiting is not None:
+            if pending.maybe_applied or is_awaited:
+                del self._in_flight[seq]
                 pending.fail(SessionLost(f"session {self.session} does not exist any more ({reason}); {pending.last_problem}"))
-            else:
-                pending.seq, pending.session = 0, None
-                again.append(pending)
-        self._fresh.extendleft(reversed(again))
-        if not self._open:
-            self.session = None
-            self._session_lost_at = None
-            self._retries.clear()
-            self._open_not_before = 0.0
-            self._wake()
+        if any(pending.awaiting is not None for pending in self._in_flight.values()):
+            return
+        # They go back to the queue together, so that they keep their order.
+        for pending in reversed(self._in_flight.values()):
+            pending.seq, pending.session = 0, None
+            self._unsent.appendleft(pending)
+        self._in_flight.clear()
+        self.session = None
+        self._session_lost_at = None
+        self._retries.clear()
+        self._session_retry_at = 0.0
+        self._wake()
 
     # ------------------------------------------------------------------------------------------------- time
 
@@ -392,9 +396,9 @@ class RaftWrites(Commands):
                 self._probe(now)
             return
         if self.session is None:
-            if self._opening_at is channel and now >= self._open_not_before:
-                self._opening_at = None
-            if self._fresh and now >= self._open_not_before:
+            if self._session_request_channel is channel and now >= self._session_retry_at:
+                self._session_request_channel = None
+            if self._unsent and now >= self._session_retry_at:
                 self._wake()
             return
         self._retry_refused(channel, now)
@@ -417,7 +421,7 @@ class RaftWrites(Commands):
             elif self._leader_channel() is None:
                 where = f"; {self.leader}, the last known leader, is not connected"
             elif self.session is None:
-                where = self._opening_problem
+                where = self._session_problem
             no_space = self._no_space and self._leader_channel() is not None
             pending.fail((NoDiskSpace if no_space else NotDone)(f"{why}{where}{refused}{problem}{outdated}"))
 
@@ -425,7 +429,7 @@ class RaftWrites(Commands):
         """Take all due retries off the heap. Yields their commands, except those that are settled or have been sent again in the
         meantime."""
         while self._retries and self._retries[0][0] <= now:
-            pending = self._open.get(heapq.heappop(self._retries)[1])
+            pending = self._in_flight.get(heapq.heappop(self._retries)[1])
             if pending is not None and pending.awaiting is None:
                 yield pending
 
@@ -446,7 +450,7 @@ class RaftWrites(Commands):
         timeout = self._settings.answer_ms / 1000
         stale = [
             pending
-            for pending in islice(self._open.values(), 256)
+            for pending in islice(self._in_flight.values(), 256)
             if pending.awaiting is channel and now - pending.sent_at > timeout * (1 << min(pending.attempts - 1, 5))
         ]
         granted = self.budget.take(len(stale), now) if stale else 0
@@ -468,7 +472,7 @@ class RaftWrites(Commands):
         if self.session is None:
             self._ask_for_session(channel)
             return
-        for pending in self._open.values():
+        for pending in self._in_flight.values():
             if pending.awaiting is None:
                 self._send_again(channel, [pending], "looking for a leader")
                 return

@@ -19,8 +19,8 @@ each kind of work before it begins:
 - Answers. Results can be much longer than their commands, so the node stops encoding them when the client's queue is full.
 - Ranking. A turn answers at most 16 queries. With a large model, it ranks for only as many users as take about 10 ms, but at
   least for one.
-- Applying. A turn applies at most 32 KiB of log entries, but at least one entry. An interaction has only a few bytes and takes 10
-  to 20 µs, so with a higher limit, a node that catches up would be silent for long enough to lose its connections.
+- Applying. A turn begins no further log entry once it has applied 32 KiB. An interaction has only a few bytes and takes 10 to
+  20 µs, so with a higher limit, a node that catches up would be silent for long enough to lose its connections.
 """
 
 from __future__ import annotations
@@ -379,7 +379,7 @@ class Node:
 
     def _snapshot_is_awaited(self) -> bool:
         """Called in the thread of snapshots."""
-        return self.replica.bulk_waits
+        return self.replica.holds_bulk_load
 
     async def _run_http(self, thread: HttpThread) -> None:
         # After a power cut, all nodes on one machine start and elect leaders at the same time. Start HTTP when that is done.

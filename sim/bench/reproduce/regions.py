@@ -23,6 +23,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Proposal, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId, entry_position
+from node.wording import counted
 from sim.bench.reproduce.comparison import Reproduction, near
 from sim.bench.reproduce.geography import Latency
 from sim.cores import Cluster
@@ -147,7 +148,7 @@ def compare(spread: Spread, latency: Latency, seed: int, turns: int) -> list[Rep
     published model does not. If the calculation with changing leaders gives the same time as the cores, this explains why the
     cores differ from the published time."""
     count = len(set(spread.regions))
-    setting = f"{count} region{'s' if count > 1 else ''}, {len(spread.regions)} members"
+    setting = f"{counted(count, 'region')}, {len(spread.regions)} members"
     tolerance = near(spread.published_ms, 0.15, least=5)
 
     def row(variant: str, ours: float, reason: str) -> Reproduction:

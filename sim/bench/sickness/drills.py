@@ -20,6 +20,7 @@ from node.kv import machine as kv
 from sim.bench.sickness.cases import BFT_DOMAIN, DEAD, ETCD, WRITES_PER_S, Case
 from sim.bench.sickness.figures import GRACE_S, Writes
 from sim.check.history import WRITER, iterate_history
+from sim.check.records import TOOK_EFFECT
 from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.live import Live
 from sim.drill.load import Load, OperationRecorder
@@ -184,7 +185,7 @@ def _read(case: Case, drill: PreparedDrill) -> Observation:
         begin_us, domain = facts["cuts"][0]["at_us"], facts["cuts"][0]["domain"]
     else:
         fault = facts["faults"][0]
-        if not fault["bit"]:
+        if not fault[TOOK_EFFECT]:
             raise ClusterError("the fault had no effect")
         begin_us, domain = fault["at_us"], drill.scenario.cluster.domain_of.get(fault["leader"] or "", "")
     end_us = begin_us + round((case.seconds + case.onset_s) * 1e6)

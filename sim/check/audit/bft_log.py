@@ -15,7 +15,6 @@ treats them as committed if a majority of the folders contains them.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 from typing import Final
 
 from consensus.bft import records as bft
@@ -24,7 +23,7 @@ from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
 from consensus.core import Record, encode_entry
 from consensus.raft import records as raft
-from sim.check.audit.folders import Damage, Item, read_folder
+from sim.check.audit.folders import Damage, Item
 
 KEPT_BYTES: Final = 64 << 20
 """Bytes of batches that stay in memory after their entries were emitted. They may be needed again, because a Byzantine leader may
@@ -32,11 +31,6 @@ put a batch into the log twice."""
 
 _ANY: Final = genesis(Committee("", 0, ("any",), 0, 0))
 """Decoding a safety record needs a genesis block (the first block of a chain). Any one will do."""
-
-
-def read_bft_folder(folder: Path) -> Iterator[Item]:
-    """Read the folder of a BFT node. This is a `sim.check.audit.folders.Source`; it raises the same errors as `read_folder`."""
-    return translate(read_folder(folder))
 
 
 def translate(items: Iterable[Item]) -> Iterator[Item]:

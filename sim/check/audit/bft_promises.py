@@ -201,21 +201,13 @@ def collect(journals: Mapping[str, Iterable[Item]]) -> CollectedMessages:
     return collected
 
 
-def check_signed_messages(folders: Mapping[str, Path], signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
-    """Check the signed messages in the data folders of honest nodes. The nodes must be stopped.
-
-    `byzantine` are Byzantine nodes; their messages are not checked. Raises OSError.
-    """
-    return judge(collect_folders(folders), signatures, byzantine)
-
-
 def collect_folders(folders: Mapping[str, Path]) -> CollectedMessages:
     """Read the journals in the data folders of stopped nodes, including those that were set aside. Raises OSError."""
     return collect({node: chain(read_set_aside(folder), read_folder(folder)) for node, folder in folders.items()})
 
 
 def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
-    """Check messages that `collect` has read; see `check_signed_messages`."""
+    """Check the signed messages that `collect` has read. Those of the nodes in `byzantine` are not checked."""
     honest = {
         node: (own, collected.received.get(node, SignedMessages()))
         for node, own in collected.own.items()

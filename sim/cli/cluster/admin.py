@@ -21,6 +21,7 @@ from node.admin.renewing import CertificateEntry, Renewal, Revocation
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
 from node.version import VERSION
+from node.wording import counted
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.operators import (
     lie_option,
@@ -238,7 +239,7 @@ def _report_deployment(
     made: Deployment, warnings: list[str], platform: str, committee: operators.CommitteeFile | None = None
 ) -> dict[str, Any]:
     members = made.members
-    say(f"{made.folder}: cluster {made.cluster} with {len(members)} node{'s' * (len(members) > 1)}")
+    say(f"{made.folder}: cluster {made.cluster} with {counted(len(members), 'node')}")
     for member in made.own_members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")
     shared = {"own": made.own, **_report_committee(committee)} if committee else {}

@@ -14,6 +14,7 @@ from consensus.hashing import has_commands
 from node.admin.errors import FAILED
 from node.io.terminal import echo
 from node.state.blocks import SIGNED_COMMANDS, decode_block
+from node.wording import counted
 from sim.cli.cluster.options import common, hint, say, wants_json
 from sim.local import operate
 
@@ -89,7 +90,7 @@ def _show_report(report: AuditReport) -> None:
     for name, log in report.nodes.items():
         say(
             f"{name}: entries {log.first_index} to {log.last_index}, agrees with the others up to {log.agreed_index}, "
-            f"{log.segments} segment{'' if log.segments == 1 else 's'}"
+            f"{counted(log.segments, 'segment')}"
         )
         for damage in log.damage:
             hint(f"  {damage.kind}: {damage.segment}: {damage.detail}")

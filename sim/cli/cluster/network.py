@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from node.admin.errors import ClusterError
+from node.wording import counted
 from sim.cli.cluster.options import common, hint, say
 from sim.local import results
 from sim.script.local_cluster import LocalCluster
@@ -67,7 +68,7 @@ def heal(folder: Path) -> dict[str, Any]:
     healed = LocalCluster(folder).heal_partitions()
     if healed:
         dropped_bytes = sum(one.dropped_bytes for one in healed)
-        say(f"{len(healed)} partition{'s' * (len(healed) > 1)} healed; {dropped_bytes:,} bytes were dropped")
+        say(f"{counted(len(healed), 'partition')} healed; {dropped_bytes:,} bytes were dropped")
     else:
         say("there is no partition")
     return {"healed": [one.as_json() for one in healed]}

@@ -15,6 +15,7 @@ from rich.text import Text
 
 from node.admin.errors import ClusterError
 from node.io.terminal import echo
+from node.wording import counted, plural
 from sim.check.history import HistoryError
 from sim.check.verdict import PASSED
 from sim.cli import command_line
@@ -187,7 +188,7 @@ def _summary(result: Exploration) -> Iterator[Text]:
     else:
         mark = "NOT POSSIBLE" if result.outcomes[NOT_POSSIBLE] else "VOID"
         counts = "; ".join([counts, *result.void_reasons])
-    yield wrapped(f"{mark}: {len(result.runs)} seed{'s' * (len(result.runs) > 1)} ran, of which {counts}", width)
+    yield wrapped(f"{mark}: {counted(len(result.runs), 'seed')} ran, of which {counts}", width)
     if result.outcomes["passed"] < len(result.runs):
         yield Text(f"The runs that did not pass are in {result.folder / 'runs'}")
 
@@ -199,7 +200,7 @@ def _counted(seeds: int, outcome: str) -> str:
 
 def _described(finding: Finding, width: int) -> Iterator[Text]:
     seeds = ", ".join(map(str, finding.seeds))
-    where = "while shrinking seed" if finding.while_shrinking else f"in seed{'s' * (len(finding.seeds) > 1)}"
+    where = "while shrinking seed" if finding.while_shrinking else f"in {plural('seed', len(finding.seeds))}"
     yield wrapped(f"{finding.check} failed {where} {seeds}: {finding.detail}", width)
     yield wrapped("; ".join(finding.faults), width, "  Faults: ")
     if len(finding.faults) > 1 and not finding.is_smallest:

@@ -12,6 +12,7 @@ import click
 from node.admin.console import Console
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS
 from node.io.terminal import echo
+from node.wording import counted
 from sim.cli import command_line
 from sim.cli.drill.output import console, fail
 from sim.cli.drill.progress import comparison
@@ -75,4 +76,4 @@ def export(run: Path, formats: tuple[str, ...], out: Path | None, exact: bool, a
     else:
         echo(f"Wrote {len(counts)} tables to {to}:")
         for name, count in counts.items():
-            echo(f"  {name} ({count:,} row{'s' * (count != 1)})")
+            echo(f"  {name} ({counted(count, 'row')})")

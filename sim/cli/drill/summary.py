@@ -9,6 +9,7 @@ from typing import Final
 
 from rich.text import Text
 
+from node.wording import counted
 from sim.check.catalogue import UNFLUSHED
 from sim.check.reasons import STALLED, in_words
 from sim.check.run.decision import Decision, decision_of
@@ -85,7 +86,7 @@ def _adapter_errors(verdict: RunVerdict, in_full: bool) -> Iterator[str]:
     counts: Counter[str] = Counter()
     for error in verdict.get("adapter_errors", ()):
         if in_full or error["bug"] or not error["returned"]:
-            calls = f"{error['count']:,} call{'s' * (error['count'] > 1)}"
+            calls = counted(error["count"], "call")
             yield f"{calls} of {error['method']} failed on {', '.join(error['nodes'])}: {error['example']}"
         else:
             counts[error["method"]] += error["count"]

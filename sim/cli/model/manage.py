@@ -17,6 +17,7 @@ from node.io.client.feed import Changed, Declined, Feed
 from node.io.terminal import echo
 from node.ranking.ids import Id
 from node.ranking.switching import NEEDS_MODEL_2
+from node.wording import counted
 from sim.cli.cluster.model_settings import parse
 from sim.cli.cluster.options import common, say, show
 from sim.cli.model.rank import ID
@@ -97,7 +98,7 @@ def rollback(version: str, expected: str | None, reset: bool, folder: Path) -> d
 def _change(folder: Path, use: Callable[[Feed], Awaitable[Changed]], what: str, done: str) -> dict[str, Any]:
     result = _with_feed(folder, use)
     unknown = f", {result.unknown} unknown" if result.unknown else ""
-    say(f"{result.changed} {what}{'s' * (result.changed != 1)} {done}{unknown}; durable at index {result.index}")
+    say(f"{counted(result.changed, what)} {done}{unknown}; durable at index {result.index}")
     return asdict(result)
 
 

@@ -12,6 +12,7 @@ from node.admin.errors import ClusterError
 from node.admin.model import requests
 from node.ranking.commands import MAX_VALUE, SERVING
 from node.ranking.ids import EXPECTED, Id, stored
+from node.wording import counted
 from sim.cli.cluster.options import common, say
 from sim.local import access
 
@@ -101,6 +102,6 @@ def observe(
     rows: list[tuple[Id, Id, int]] = [requests.parse_interaction(text) for text in interactions]
     rows += [(user, item, value or 1) for item in items if user is not None]
     result = requests.observe(access.load(folder), rows)
-    recorded = f"{result['observed']} interaction{'s' * (result['observed'] != 1)}"
+    recorded = counted(result["observed"], "interaction")
     say(f"Recorded {recorded} at log index {result['index']}; the model has learned from {result['learned']}.")
     return result

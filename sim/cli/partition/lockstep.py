@@ -17,6 +17,7 @@ from consensus.bft.committee import Committee, CommitteeError
 from node.io.config.config import BFT
 from node.io.config.plugins import PluginError, is_plugin
 from node.io.terminal import echo
+from node.wording import counted
 from sim import invocation
 from sim.cli.command_line import Finite
 from sim.cli.partition.mutants import add_mutant_option
@@ -31,7 +32,6 @@ from sim.explore.lockstep.campaign import FOR_EVER, FuzzTask, Player, Tally, Tas
 from sim.explore.lockstep.lockstep import LockstepResult
 from sim.explore.lockstep.scenarios import ScenarioError
 from sim.explore.lockstep.simulated_twins import AIMED_SCENARIOS, ATTACKS, PARTITION_US, ROUNDS, SimulatedPlayer, aimed_numbers
-from sim.explore.replay import counted
 from sim.explore.request import Request, check_plan, options_of_mutants
 from sim.virtual import plan as plans
 from sim.virtual import subjects

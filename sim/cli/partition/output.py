@@ -15,12 +15,13 @@ from rich.progress import Progress as Bar
 from node.admin.console import Console
 from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
+from node.wording import counted
 from sim.cli import command_line
 from sim.explore import dangers
 from sim.explore.campaign import FOR_EVER, Campaign, Progress
 from sim.explore.coverage import all_places
 from sim.explore.failure_kinds import GRAVEST_FIRST, examples
-from sim.explore.replay import FAILURES, counted, describe_failure, found_by, seconds
+from sim.explore.replay import FAILURES, describe_failure, found_by, seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
 from sim.virtual.caveats import CAVEATS, loss_clause
 from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, OK, SIGNATURES_SEEN, VIOLATION, RunResult

@@ -21,6 +21,7 @@ from node.io.config.plugins import is_plugin
 from node.io.documents import UnreadableFile
 from node.io.schema import shown
 from node.io.terminal import echo
+from node.wording import counted
 from sim.cli.command_line import Finite
 from sim.cli.partition import options as shared
 from sim.cli.partition import output
@@ -29,7 +30,7 @@ from sim.cli.partition.output import fail, say
 from sim.explore.debug import language
 from sim.explore.debug.language import CommandError
 from sim.explore.failure_kinds import signature
-from sim.explore.replay import TracedRun, as_command, counted, describe_plan, plan_line, replay, replay_line, verdict_lines, write
+from sim.explore.replay import TracedRun, as_command, describe_plan, plan_line, replay, replay_line, verdict_lines, write
 from sim.explore.request import Request, check, check_plan
 from sim.explore.shrink import HarnessFailed, Neighbour, NotFailing, Reduction, Shrinker, Shrunk, nearest_passing, size
 from sim.explore.summary import EXIT_CRASH, EXIT_OK, EXITS

@@ -14,10 +14,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from node.wording import counted
 from sim.crash.recording.hazards import Hazard, Place
 from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
-from sim.crash.wording import count, listed
+from sim.crash.wording import listed
 from sim.foreign.recorded_disk.images import data_ranges
 from sim.system_calls import file_identity
 
@@ -192,7 +193,7 @@ class Comparison:
             start, end = min(zeros)[0], max(zeros)[1]
             reaches_end = end == size
             if reaches_end:
-                text = f"it ends in {count(_zeros_at_end(descriptor, start, end), 'zero byte')} where data was written"
+                text = f"it ends in {counted(_zeros_at_end(descriptor, start, end), 'zero byte')} where data was written"
             else:
                 text = f"at byte {start:,} it has zeros where data was written"
         elif size != file.size:

@@ -8,12 +8,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from node.wording import counted
 from sim.crash.explain.diagnosis import Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import ANY, AddedSync, Additions, covers, covers_step
 from sim.crash.recording.hazards import Act, Occurrence, Part, Place, Step
 from sim.crash.recording.trace import in_words, pattern
-from sim.crash.wording import count, listed, step_in_words
+from sim.crash.wording import listed, step_in_words
 
 MAX_TRIALS: Final = 5
 _NAMED: Final = 4
@@ -156,5 +157,5 @@ def confirmation(advice: Advice, with_others: bool) -> str:
     others = ", and those of the other causes" if with_others else ""
     return (
         f"This advice is confirmed: the program ran again while the test made these syncs at each such place{others}, and it "
-        f"passed all {count(advice.passed_cuts, 'cut')}."
+        f"passed all {counted(advice.passed_cuts, 'cut')}."
     )

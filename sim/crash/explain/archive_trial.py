@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from node.wording import plural
 from sim.crash.subjects import archived_check
 from sim.crash.subjects.own_files import SYSTEM_FOLDERS, USERS_FOLDERS, is_installed, is_interpreter, words_in
 from sim.crash.subjects.subject import OUTPUT, PLACE, TAIL_LINES, Finding, Kind, PackedCheck
@@ -144,7 +145,7 @@ class Trial:
             self.variables = needed(likely if suffice(likely) else candidates, [])
         except TimeoutError:
             return "variables of your environment" + (f", probably {listed(likely)}" if likely else "")
-        return f"the variable{'s' * (len(self.variables) > 1)} {listed(self.variables, len(self.variables))}"
+        return f"the {plural('variable', len(self.variables))} {listed(self.variables, len(self.variables))}"
 
     def _telling_line(self) -> str:
         lines = [line for line in self._output if line not in self._finding.details]

@@ -7,9 +7,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final
 
+from node.wording import counted
 from sim.crash.recording.trace import Op
 from sim.crash.recording.view import View
-from sim.crash.wording import count, listed
+from sim.crash.wording import listed
 
 _AROUND: Final = 8
 """Calls on each side."""
@@ -34,6 +35,6 @@ def calls_around(view: View, guilty: Sequence[int]) -> list[str]:
         if number == view.calls_made:
             lines.append("  ---- POWER CUT ----")
         if number < len(calls) and (call := calls[number]).op != Op.UNSEEN:
-            where = f": {count(call.length, 'byte')} at {call.offset:,}" if call.op == Op.WRITE else ""
+            where = f": {counted(call.length, 'byte')} at {call.offset:,}" if call.op == Op.WRITE else ""
             lines.append(f"{'>' if number in guilty else ' '} {call}{where}")
     return lines

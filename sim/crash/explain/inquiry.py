@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from node.wording import counted
 from sim.crash.cut.differences import Comparison, Damage, Difference, Key, one_of_each_kind
 from sim.crash.cut.job import Outcome
 from sim.crash.cut.replay import Replay, Unmountable
@@ -23,7 +24,6 @@ from sim.crash.explain.repair import repair
 from sim.crash.recording.hazards import Occurrence, Place, occurrences
 from sim.crash.recording.view import View
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
-from sim.crash.wording import count
 
 MAX_INQUIRIES: Final = 8
 """Of the failed cuts of one run, at most so many are examined."""
@@ -71,7 +71,7 @@ class Suspicion:
         return failed / (failed + self._reached[place, False]), failed
 
     def in_words(self, key: Key) -> str:
-        failed = f"in {self.in_failed[key]:,} of {count(self.failed, 'failed cut')}"
+        failed = f"in {self.in_failed[key]:,} of {counted(self.failed, 'failed cut')}"
         return f"{failed}, and in {self.in_passed[key]:,} of {self.passed:,} that passed" if self.passed else failed
 
 

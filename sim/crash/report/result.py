@@ -10,9 +10,10 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from node.wording import counted
 from sim.check.assertable import Assertable
 from sim.crash.subjects.subject import Kind
-from sim.crash.wording import NOT_CHECKED, count, listed, moment_in_words
+from sim.crash.wording import NOT_CHECKED, listed, moment_in_words
 from sim.foreign.recorded_disk.file_systems import DEFAULT
 
 RESULT: Final = "result.json"
@@ -92,7 +93,8 @@ class CrashCause:
         yield from (f"    {line}" for line in self.source_lines)
         yield from [f"  {self.evidence}"] if self.evidence else []
         if len(self.cuts) > 1:
-            yield f"  {count(len(self.cuts), 'cut')} failed in this way: {listed([str(cut) for cut in self.cuts], _LISTED_CUTS)}."
+            numbers = listed([str(cut) for cut in self.cuts], _LISTED_CUTS)
+            yield f"  {counted(len(self.cuts), 'cut')} failed in this way: {numbers}."
         yield from example.lines()
         if self.archive is not None:
             yield f"  for the program's maintainer: {self.archive}" + (f" ({self.archive_doubt})" if self.archive_doubt else "")

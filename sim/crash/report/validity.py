@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from node.wording import counted
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.subjects.subject import Finding, with_output
 
@@ -39,7 +40,7 @@ def notes(runs: Sequence[RecordedRun], undecided: Sequence[Finding]) -> Iterator
         return
     run = max(runs, key=lambda run: (sum(value_sizes(run)), run.end - run.first))
     writes = len(run.acknowledgements())
-    text = f"only a load of this size was tested: a run acknowledged {writes:,} write{'s' * (writes != 1)}"
+    text = f"only a load of this size was tested: a run acknowledged {counted(writes, 'write')}"
     if sizes := value_sizes(run):
         text += f" ({_size(sum(sizes))} of values, the largest of {_size(max(sizes))})"
     yield f"{text}, and sent {_size(run.end - run.first)} to the disk"

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from node.wording import counted
 from sim.crash.cut import second_cut
 from sim.crash.cut.job import Outcome
 from sim.crash.explain.advice import Advice
@@ -17,7 +18,7 @@ from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.report import validity
 from sim.crash.report.result import RESULT, CrashCause, CrashFailure, CrashResult
 from sim.crash.subjects.subject import Finding, Kind
-from sim.crash.wording import NOT_CHECKED, call_in_words, count, step_in_words
+from sim.crash.wording import NOT_CHECKED, call_in_words, step_in_words
 from sim.foreign.recorded_disk.file_systems import FileSystem
 
 MAX_HANGS: Final = 2
@@ -140,14 +141,16 @@ def _unreached_note(unreached: Sequence[str]) -> str:
     lines = [f"  {place}" for place in unreached[:_LISTED_PLACES]]
     if len(unreached) > _LISTED_PLACES:
         lines.append(f"  and {len(unreached) - _LISTED_PLACES:,} more, which {RESULT} lists")
-    text = f"{count(len(unreached), 'place')} that no cut reached. Each is a fault only if the later step depends on the earlier:"
+    text = (
+        f"{counted(len(unreached), 'place')} that no cut reached. Each is a fault only if the later step depends on the earlier:"
+    )
     return "\n".join([NOT_CHECKED + text, *lines])
 
 
 def _failure_summary(evidence: Evidence, failures: Sequence[CrashFailure]) -> str:
     kinds = Counter(failure.kind for failure in failures)
     parts = [f"{text} in {kinds[kind]:,}" for kind, text in _KINDS.items() if kinds[kind]]
-    parts[0] += f" of {count(len(evidence.judged()), 'power cut')}"
+    parts[0] += f" of {counted(len(evidence.judged()), 'power cut')}"
     summary = f"FAILED: {', and '.join(parts)}"
     if not evidence.system.get("durable", True) and kinds[Kind.LOST]:
         summary += "; with these settings, a loss is a documented trade-off"
@@ -158,21 +161,21 @@ def _coverage(evidence: Evidence) -> str:
     judged, states = len(evidence.judged()), evidence.states()
     verb = "was" if judged == 1 else "were"
     if states is None:
-        return f"{count(judged, 'power cut')} {verb} drawn at random on {evidence.file_system}"
-    return f"{judged:,} of {count(states, 'crash state')} {verb} tried on {evidence.file_system}"
+        return f"{counted(judged, 'power cut')} {verb} drawn at random on {evidence.file_system}"
+    return f"{judged:,} of {counted(states, 'crash state')} {verb} tried on {evidence.file_system}"
 
 
 def _void_reasons(evidence: Evidence) -> tuple[str, ...]:
     reasons = []
     if evidence.interrupted:
-        reasons.append(f"it was interrupted after {len(evidence.outcomes()):,} of {count(evidence.planned_cuts, 'cut')}")
+        reasons.append(f"it was interrupted after {len(evidence.outcomes()):,} of {counted(evidence.planned_cuts, 'cut')}")
     if evidence.obstacle:
         reasons.append(evidence.obstacle)
     # Each run must count, because one cannot stand in for the other.
     for run in evidence.runs:
         refused = sum(bool(outcome.unmountable) for outcome in run.outcomes)
         if refused and 2 * refused >= len(run.outcomes):
-            reasons.append(f"{evidence.file_system} refused {refused:,} of the {count(len(run.outcomes), 'disk')} of a run")
+            reasons.append(f"{evidence.file_system} refused {refused:,} of the {counted(len(run.outcomes), 'disk')} of a run")
     cuts = [(run.recorded, outcome.cut.cut.position) for run in evidence.runs for outcome in run.outcomes if outcome.judged]
     return (*reasons, *validity.void_reasons(cuts, evidence.undecided()))
 
@@ -184,14 +187,14 @@ def _notes(evidence: Evidence, failures: Sequence[CrashFailure]) -> Iterator[str
     doubts = [outcome.doubt for outcome in evidence.outcomes() if outcome.doubt]
     yield from doubts[:1]
     if second_cuts := sum(outcome.second_cuts for outcome in evidence.outcomes()):
-        yield f"the power was also cut {count(second_cuts, 'time')} while the program recovered"
+        yield f"the power was also cut {counted(second_cuts, 'time')} while the program recovered"
     elif evidence.judged() and not failures and not doubts:
         yield (
             f"{NOT_CHECKED}a cut during a recovery. The test cuts every {second_cut.EVERY}th recovery, but none of those wrote "
             "anything"
         )
     if refused := [outcome.unmountable for outcome in evidence.outcomes() if outcome.unmountable]:
-        yield f"not counted: {count(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
+        yield f"not counted: {counted(len(refused), 'cut')} after which {evidence.file_system} refused the disk ({refused[0]})"
     if untried := evidence.planned_cuts - len(evidence.outcomes()):
         if evidence.interrupted:
             yield f"{untried:,} cuts were not tried, because the test was interrupted"

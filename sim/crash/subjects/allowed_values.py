@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from node.wording import counted
 from sim.crash.recording.recorded_run import Write
 from sim.crash.subjects.subject import Finding, Kind
 
@@ -33,9 +34,9 @@ def compare(writes: Sequence[Write], position: int, found: Mapping[str, object])
             lost.append(f"{key} has the older value {_short(value)}; {_short(promised[-1].value)} was acknowledged")
     if wrong:
         also = f", and {len(lost):,} lost an acknowledged write" if lost else ""
-        return Finding(Kind.WRONG, f"{_keys(len(wrong))} had wrong data{also}", tuple(wrong[:_SHOWN_KEYS]))
+        return Finding(Kind.WRONG, f"{counted(len(wrong), 'key')} had wrong data{also}", tuple(wrong[:_SHOWN_KEYS]))
     if lost:
-        return Finding(Kind.LOST, f"{_keys(len(lost))} lost an acknowledged write", tuple(lost[-_SHOWN_KEYS:]))
+        return Finding(Kind.LOST, f"{counted(len(lost), 'key')} lost an acknowledged write", tuple(lost[-_SHOWN_KEYS:]))
     return None
 
 
@@ -49,10 +50,6 @@ def allowed_values(writes: Sequence[Write], position: int) -> dict[str, list[str
         key: [value for value in (None, *(write.value for write in history)) if compare(history, position, {key: value}) is None]
         for key, history in by_key.items()
     }
-
-
-def _keys(count: int) -> str:
-    return "1 key" if count == 1 else f"{count:,} keys"
 
 
 def _short(value: object) -> str:

@@ -136,7 +136,7 @@ class SystemClient:
             except Exception as error:
                 self._note("close", error)
 
-    def _insist(self, deadline: float, *steps: tuple[str, Callable[[Any], Any]]) -> Any:
+    def _retry_until(self, deadline: float, *steps: tuple[str, Callable[[Any], Any]]) -> Any:
         """Make a connection and take these steps, until none raises or returns False. Returns the result of the last."""
         while True:
             connection, method, slow = None, "connect", True
@@ -169,8 +169,8 @@ class SystemClient:
             self._system.create(connection, [NODE])
 
         deadline = time.monotonic() + self._timeout
-        self._insist(deadline, ("create", create))
-        self._insist(deadline, ("ready", self._ready))
+        self._retry_until(deadline, ("create", create))
+        self._retry_until(deadline, ("ready", self._ready))
         subprocess.run(["sync", "-f", DATA], check=True)  # as in a database that was set up long ago
 
     def read(self, writes: Sequence[Write], position: int, deadline: float) -> dict[str, object]:
@@ -182,7 +182,7 @@ class SystemClient:
                 found.update(self._system.read_many(connection, keys))
             return found
 
-        return cast(dict[str, object], self._insist(deadline, ("ready", self._ready), ("read", read)))
+        return cast(dict[str, object], self._retry_until(deadline, ("ready", self._ready), ("read", read)))
 
     def verify(self, writes: Sequence[Write], position: int) -> Finding | None:
         """Read until the keys are right, or have stopped changing."""
@@ -219,7 +219,7 @@ class SystemClient:
                 attempt.acknowledged = position
                 del left[0]
 
-        self._insist(time.monotonic() + self._timeout, ("ready", self._ready), ("write", write))
+        self._retry_until(time.monotonic() + self._timeout, ("ready", self._ready), ("write", write))
         return attempts
 
     def load(self, session: Session, size: LoadSize, hurry: bool = False) -> list[Write]:

@@ -16,6 +16,7 @@ from node.admin.errors import ClusterError
 from node.formats import take_version
 from sim.check.assertable import Assertable
 from sim.check.reasons import Reason, because
+from sim.check.records import TOOK_EFFECT
 from sim.check.run.decision import decision_of
 from sim.check.verdict import RunVerdict
 from sim.drill.explore.schedules import CUT, Values
@@ -145,7 +146,7 @@ def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
     decision = decision_of(verdict)
     untested = untested_in(decision)
     harmless = [reason for reason in decision.void if reason["code"] == "harmless_cut"]
-    lengths_us = [fault["until_us"] - fault["at_us"] for fault in verdict["faults"] if fault["bit"]]
+    lengths_us = [fault["until_us"] - fault["at_us"] for fault in verdict["faults"] if fault[TOOK_EFFECT]]
     lengths_us += [cut["restored_at_us"] - cut["at_us"] for cut in verdict["cuts"] if cut["restored_at_us"]]
     return Outcome(
         name=name,
@@ -154,7 +155,7 @@ def _outcome_of(verdict: RunVerdict, name: str, text: str) -> Outcome:
         outcome=decision.outcome,
         failed={check.name: check.detail for check in decision.failed},
         reasons=verdict["void_reasons"],
-        effective=[CUT] * (len(verdict["cuts"]) - len(harmless)) + [one["kind"] for one in verdict["faults"] if one["bit"]],
+        effective=[CUT] * (len(verdict["cuts"]) - len(harmless)) + [one["kind"] for one in verdict["faults"] if one[TOOK_EFFECT]],
         beyond_promise=verdict.get("beyond_promise", ""),
         acknowledged_writes=verdict["acked_updates"],
         command=verdict["command"],

@@ -9,14 +9,14 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 
 CHUNK_BYTES: Final = 1 << 20
 
 
 def damage_file(folder: Path, pattern: str, truncate: bool, rng: Random) -> str:
     """Flip a bit of one file below `folder`, or cut the file off there, durably. Returns what was done. `pattern`: for the file's
-    path within the folder, or for its name; empty: any. Raises Undrawable if no such file has data, and OSError.
+    path within the folder, or for its name; empty: any. Raises NoTarget if no such file has data, and OSError.
 
     Each written byte is equally likely. Programs fill files with zeros in advance, and damage there would test nothing."""
     files = _regular_files(folder)
@@ -24,7 +24,7 @@ def damage_file(folder: Path, pattern: str, truncate: bool, rng: Random) -> str:
     written = {path: size for path in fitting if (size := _written_bytes(folder / path))}
     if not written:
         names = ", ".join(map(str, files[:10])) or "none"
-        raise Undrawable(f"no file with data matches {pattern or '*'!r}; its files are {names}{' ...' * (len(files) > 10)}")
+        raise NoTarget(f"no file with data matches {pattern or '*'!r}; its files are {names}{' ...' * (len(files) > 10)}")
     (path,) = rng.choices(list(written), list(written.values()))
     offset = rng.randrange(written[path])
     with open(folder / path, "r+b", buffering=0) as file:

@@ -12,7 +12,7 @@ from typing import Final
 from sim.check.catalogue import LINEARIZABLE, UNFLUSHED, UNSYNCED, Needs, kind_of, needing
 from sim.check.history import WRITER
 from sim.check.reasons import because, in_words
-from sim.check.records import nodes_of
+from sim.check.records import TOOK_EFFECT, nodes_of
 from sim.check.run.all_checks import bare_verdict
 from sim.check.run.availability import (
     acknowledgements,
@@ -54,7 +54,7 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
     service = service_of(facts, operations, scenario)
     beyond = quorum.statement(of_cuts_alone=False)
     damaged = sorted(
-        {node for fault in facts["faults"] if fault["kind"] == "damage" and fault["bit"] for node in nodes_of(fault)}
+        {node for fault in facts["faults"] if fault["kind"] == "damage" and fault[TOOK_EFFECT] for node in nodes_of(fault)}
     )
     if acked and 2 * len(damaged) >= len(facts["nodes"]):
         why = because("majority_damaged", nodes=damaged)

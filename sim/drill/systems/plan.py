@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
+from node.wording import counted
 from sim.foreign.cut_disk import no_slow_disks
 from sim.foreign.isolation import isolate
 from sim.scenario import scenario as scenarios
@@ -65,7 +66,7 @@ def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:
     if scenario.workload.machine != "kv":
         changes.append(f"a key-value load replaces the scenario's ({scenario.workload.machine})")
     if scenario.cluster.nodes != nodes:
-        changes.append(f"{subject.name} runs on {nodes} node{'s' * (nodes > 1)}, not on the scenario's {scenario.cluster.nodes}")
+        changes.append(f"{subject.name} runs on {counted(nodes, 'node')}, not on the scenario's {scenario.cluster.nodes}")
     fitted = scenarios.on_cluster(
         scenarios.with_machine(scenario, "kv"), nodes, domains, "raft", "kv", scenario.cluster.placement
     )

@@ -422,12 +422,12 @@ class SystemWorld:
         return self._emit("heal", await self._do(partial(self._links.lift, label)), label=label)
 
     async def effects(self, label: str) -> LinkEffects:
-        tolls = await self._do(partial(self._links.tolls, label))
-        counted = {pair: toll.as_json() for pair, toll in sorted(tolls.items())}
+        by_direction = await self._do(partial(self._links.fault_counters, label))
+        counted = {pair: counters.as_json() for pair, counters in sorted(by_direction.items())}
         rows: list[dict[str, str | int]] = [
             {"sender": a, "receiver": b, **counts} for (a, b), counts in counted.items() if counts
         ]
-        return LinkEffects(total(tolls).as_json(), rows)
+        return LinkEffects(total(by_direction).as_json(), rows)
 
 
 def _words(command: Command) -> list[str | int | Path]:

@@ -129,7 +129,7 @@ CONTENTS: Final = {
     EntryKind.NOOP: "nothing",
     EntryKind.BLOCK: "commands",
     EntryKind.BLAKE3_BLOCK: "commands",
-    EntryKind.DIGEST: "a digest mark",
+    EntryKind.DIGEST: "a digest entry",
     EntryKind.CHECKPOINT: "a checkpoint",
 }
 

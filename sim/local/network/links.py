@@ -2,7 +2,7 @@
 
 `Links` has two implementations. `sim.local.network.relay.Relay` forwards bytes between sockets and needs no privileges.
 `sim.local.network.namespaces.NamespaceLinks` gives every node its own network and drops packets. Each fault has a label. Its
-effects are counted by label and direction (`Toll`), so that a report can tell whether a fault had any effect.
+effects are counted by label and direction (`LinkFaultCounters`), so that a report can tell whether a fault had any effect.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ Pair = tuple[str, str]
 
 
 @dataclass(slots=True)
-class Toll:
+class LinkFaultCounters:
     """Effects of one fault on one direction. Some counts stay 0: a relay cannot count packets, and a packet filter cannot count
     connections."""
 
@@ -36,39 +36,39 @@ class Toll:
     """Ends of connections (FIN or reset) that were not forwarded."""
     delayed_bytes: int = 0
 
-    def add(self, other: Toll) -> None:
-        """Add the counts of another toll to this one."""
-        for name in TOLLS:
+    def add(self, other: LinkFaultCounters) -> None:
+        """Add other counts to these."""
+        for name in COUNTER_NAMES:
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
     def as_json(self) -> dict[str, int]:
         """Return the counts that are not 0."""
-        return {name: getattr(self, name) for name in TOLLS if getattr(self, name)}
+        return {name: getattr(self, name) for name in COUNTER_NAMES if getattr(self, name)}
 
 
-TOLLS: Final = tuple(item.name for item in fields(Toll))
+COUNTER_NAMES: Final = tuple(item.name for item in fields(LinkFaultCounters))
 
 
 class Ledger:
-    """Stores one `Toll` for each label and direction."""
+    """Stores one `LinkFaultCounters` for each label and direction."""
 
     def __init__(self) -> None:
-        self._tolls: dict[str, dict[Pair, Toll]] = {}
+        self._counters: dict[str, dict[Pair, LinkFaultCounters]] = {}
 
-    def toll(self, label: str, pair: Pair) -> Toll:
+    def counters(self, label: str, pair: Pair) -> LinkFaultCounters:
         """Return the counts of a fault in a direction. The caller adds to them."""
-        return self._tolls.setdefault(label, {}).setdefault(pair, Toll())
+        return self._counters.setdefault(label, {}).setdefault(pair, LinkFaultCounters())
 
-    def of(self, label: str) -> dict[Pair, Toll]:
-        """Return the tolls of a fault in all directions that it affected."""
-        return self._tolls.get(label, {})
+    def of(self, label: str) -> dict[Pair, LinkFaultCounters]:
+        """Return the counters of a fault in all directions that it affected."""
+        return self._counters.get(label, {})
 
 
-def total(tolls: Mapping[Pair, Toll]) -> Toll:
+def total(by_direction: Mapping[Pair, LinkFaultCounters]) -> LinkFaultCounters:
     """Return the sum over all directions."""
-    result = Toll()
-    for toll in tolls.values():
-        result.add(toll)
+    result = LinkFaultCounters()
+    for counters in by_direction.values():
+        result.add(counters)
     return result
 
 
@@ -124,7 +124,7 @@ class Links(Protocol):
     def lift(self, label: str) -> int:
         """End all faults with this label, if there are any."""
 
-    def tolls(self, label: str) -> dict[Pair, Toll]:
+    def fault_counters(self, label: str) -> dict[Pair, LinkFaultCounters]:
         """Return the effects of a fault so far, even if it has ended."""
 
     def describe(self) -> list[dict[str, str | int]]:

@@ -26,8 +26,9 @@ from typing import Final
 
 import trio
 
+from node.wording import plural
 from sim.faults.shaping import check_loss
-from sim.local.network.links import OUTSIDE, LinksError, Pair, Toll, total
+from sim.local.network.links import OUTSIDE, LinkFaultCounters, LinksError, Pair, total
 from sim.local.process import now_us, stat_fields
 from sim.system_calls import enter
 
@@ -122,7 +123,7 @@ def missing_tools() -> str:
     if not missing:
         return ""
     return (
-        f"links through network namespaces need the command{'s' if len(missing) > 1 else ''} {', '.join(missing)}; "
+        f"links through network namespaces need the {plural('command', len(missing))} {', '.join(missing)}; "
         f"on Debian: apt-get install {' '.join(COMMANDS[command] for command in missing)}"
     )
 
@@ -205,7 +206,7 @@ class NamespaceLinks:
         self._numbers = {name: number for number, name in enumerate(self._domains, 1)}
         self._chains: dict[str, str] = {}
         """Label of a fault -> its chain of rules, in the order of creation. The first chain that drops a packet counts it."""
-        self._finished: dict[str, dict[Pair, Toll]] = {}
+        self._finished: dict[str, dict[Pair, LinkFaultCounters]] = {}
         """Label -> effects of faults that have ended."""
         self._chains_made = 0
 
@@ -300,7 +301,9 @@ class NamespaceLinks:
         """Return the number of bytes dropped so far in directions that start or end in the domain."""
         ends = self._of_domain(domain)
         labels = dict.fromkeys([*self._finished, *self._chains])
-        return sum(toll.dropped_bytes for label in labels for pair, toll in self.tolls(label).items() if pair in ends)
+        return sum(
+            counters.dropped_bytes for label in labels for pair, counters in self.fault_counters(label).items() if pair in ends
+        )
 
     def block(self, label: str, pairs: Iterable[Pair]) -> int:
         """Drop every packet in these directions. Raises ValueError for an unknown endpoint, or LinksError."""
@@ -331,23 +334,23 @@ class NamespaceLinks:
         self._nft(*self._jumps())
         at = now_us()
         earlier = self._finished.setdefault(label, {})
-        for pair, toll in self._read(chain).items():
-            earlier.setdefault(pair, Toll()).add(toll)
+        for pair, counters in self._read(chain).items():
+            earlier.setdefault(pair, LinkFaultCounters()).add(counters)
         self._nft(f"flush chain {_TABLE} {chain}", f"delete chain {_TABLE} {chain}")
         return at
 
-    def tolls(self, label: str) -> dict[Pair, Toll]:
+    def fault_counters(self, label: str) -> dict[Pair, LinkFaultCounters]:
         """Return the effects of a fault so far, even if it has ended."""
         active = self._read(self._chains[label]) if label in self._chains else {}
-        result: dict[Pair, Toll] = {}
-        for tolls in (self._finished.get(label, {}), active):
-            for pair, toll in tolls.items():
-                result.setdefault(pair, Toll()).add(toll)
+        result: dict[Pair, LinkFaultCounters] = {}
+        for by_direction in (self._finished.get(label, {}), active):
+            for pair, counters in by_direction.items():
+                result.setdefault(pair, LinkFaultCounters()).add(counters)
         return result
 
     def describe(self) -> list[dict[str, str | int]]:
         """Return the active labels and what they have dropped, as plain data."""
-        return [{"label": label, **total(self.tolls(label)).as_json()} for label in self._chains]
+        return [{"label": label, **total(self.fault_counters(label)).as_json()} for label in self._chains]
 
     # nftables
 
@@ -386,9 +389,9 @@ class NamespaceLinks:
         jumps = [f"add rule {_TABLE} forward jump {chain}" for chain in self._chains.values()]
         return [f"flush chain {_TABLE} forward", *jumps]
 
-    def _read(self, chain: str) -> dict[Pair, Toll]:
+    def _read(self, chain: str) -> dict[Pair, LinkFaultCounters]:
         listed = json.loads(self._nft_output("-j", "list", "chain", *_TABLE.split(), chain))
-        found: dict[Pair, Toll] = {}
+        found: dict[Pair, LinkFaultCounters] = {}
         for item in listed["nftables"]:
             rule = item.get("rule")
             if rule is None:
@@ -397,7 +400,9 @@ class NamespaceLinks:
             for part in rule["expr"]:
                 if "counter" in part:
                     counter = part["counter"]
-                    found[sender, receiver] = Toll(dropped_bytes=counter["bytes"], dropped_packets=counter["packets"])
+                    found[sender, receiver] = LinkFaultCounters(
+                        dropped_bytes=counter["bytes"], dropped_packets=counter["packets"]
+                    )
         return found
 
     def _nft(self, *lines: str) -> None:

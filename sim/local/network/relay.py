@@ -49,7 +49,7 @@ from typing import Final
 import trio
 
 from sim.faults.shaping import Loss, Rise, Shaper, Stalls
-from sim.local.network.links import OUTSIDE, Ledger, Pair, Toll
+from sim.local.network.links import OUTSIDE, Ledger, LinkFaultCounters, Pair
 from sim.local.process import now_us
 
 # The faults of a direction
@@ -92,9 +92,9 @@ class Direction:
     def silence(self, cause: str) -> None:
         """Silence this direction because of the fault `cause`. Existing connections never transmit in this direction again."""
         self._causes[cause] = None
-        toll = self.ledger.toll(cause, self.pair)
+        counters = self.ledger.counters(cause, self.pair)
         for flow in list(self._flows):
-            toll.connections_killed += flow.die(cause)
+            counters.connections_killed += flow.die(cause)
         self.shaper.forget_backlog()  # all data that was waiting for its turn is lost
 
     def restore(self, cause: str) -> None:
@@ -139,7 +139,7 @@ class Direction:
         return None if bytes_per_s is None else max(MIN_PIECE_BYTES, bytes_per_s // SLICES_PER_S)
 
     def _count_delayed(self, label: str, size: int) -> None:
-        self.ledger.toll(label, self.pair).delayed_bytes += size
+        self.ledger.counters(label, self.pair).delayed_bytes += size
 
 
 # One direction of one connection
@@ -241,7 +241,7 @@ class Flow:
         self.discarded += size
         self.counts.dropped += size
         if self.cause is not None and size:
-            self.direction.ledger.toll(self.cause, self.direction.pair).dropped_bytes += size
+            self.direction.ledger.counters(self.cause, self.direction.pair).dropped_bytes += size
 
     async def run(self, buffer: memoryview, nursery: trio.Nursery) -> None:
         """Forward until the sender closes or the connection is gone. All flows share `buffer`. `nursery` runs the task that
@@ -372,7 +372,7 @@ class Flow:
         elif not self.alive:
             self.counts.swallowed_ends += 1
             if self.cause is not None:
-                self.direction.ledger.toll(self.cause, self.direction.pair).ends_swallowed += 1
+                self.direction.ledger.counters(self.cause, self.direction.pair).ends_swallowed += 1
             if reset or not self.opposite.alive:
                 # The sender has closed its own side and will never get data again. So it does not notice that the relay closes.
                 self._close_reader()
@@ -574,7 +574,7 @@ class Relay:
             direction.remove_shaping(label)
         return now_us()
 
-    def tolls(self, label: str) -> dict[Pair, Toll]:
+    def fault_counters(self, label: str) -> dict[Pair, LinkFaultCounters]:
         """Return the effects of a fault so far, by direction."""
         return dict(self._ledger.of(label))
 
@@ -686,7 +686,7 @@ class Relay:
         try:
             if cause is not None:
                 counts.born_dead += 1
-                self._ledger.toll(cause, there.pair).dials_swallowed += 1
+                self._ledger.counters(cause, there.pair).dials_swallowed += 1
             else:
                 # If the link falls silent during this dial, complete it anyway: the node would notice if it were aborted.
                 dialled = await dial((self.host, link.forward))

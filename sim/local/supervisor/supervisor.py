@@ -146,11 +146,13 @@ class LinkFaults:
         return results.LinkFaultBegun(label=label, laid_at=at)
 
     def _counts(self, label: str) -> results.LinkFaultCounts:
-        tolls = self._links.tolls(label)
+        by_direction = self._links.fault_counters(label)
         return results.LinkFaultCounts(
-            counts=total(tolls).as_json(),
+            counts=total(by_direction).as_json(),
             by_direction=[
-                {"sender": a, "receiver": b, **toll.as_json()} for (a, b), toll in sorted(tolls.items()) if toll.as_json()
+                {"sender": a, "receiver": b, **counters.as_json()}
+                for (a, b), counters in sorted(by_direction.items())
+                if counters.as_json()
             ],
         )
 

@@ -137,7 +137,7 @@ class NodeFiles:
         written = self._written
 
         def done() -> None:
-            self._journal.mark_synced(mark)
+            self._journal.note_synced(mark)
             self._promise(entries=written)
 
         lane.put(ops, done)

@@ -300,14 +300,14 @@ class Client:
         message: Any = pick(
             rng,
             (
-                Submit(session, self.low, [self.low + 10**6], [good]),
-                Submit(session, self.low, [self.low + 200], [b"\xc1" + rng.randbytes(9)]),
-                Submit(session, self.low, [self.low + 200], [bytes(self.world.settings.max_command_bytes + 1)]),
-                Submit(session, self.low, [1, 2, 3], [good]),
-                Submit(7, self.low + 10**6, [1], [good]),
-                Submit(0, 0, [0], [good]),
-                Query(self._ignored_request, 3, 0, 10**9, b""),
-                Query(self._ignored_request, 0, 0, 10**9, rng.randbytes(5)),
+                Submit(session, self.low, [self.low + 10**6], [good]),  # a sequence number beyond the window
+                Submit(session, self.low, [self.low + 200], [b"\xc1" + rng.randbytes(9)]),  # a malformed command
+                Submit(session, self.low, [self.low + 200], [bytes(self.world.settings.max_command_bytes + 1)]),  # too long
+                Submit(session, self.low, [1, 2, 3], [good]),  # more sequence numbers than commands
+                Submit(7, self.low + 10**6, [1], [good]),  # a session that was never opened
+                Submit(0, 0, [0], [good]),  # sequence numbers begin with 1
+                Query(self._ignored_request, 3, 0, 10**9, b""),  # an unknown consistency
+                Query(self._ignored_request, 0, 0, 10**9, rng.randbytes(5)),  # a malformed query
             ),
         )
         connection.to_node(message)

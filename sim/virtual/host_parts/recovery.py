@@ -29,7 +29,7 @@ class WatchedJournal:
         self._sender = sender
         self._journal = journal
         self.rotate = journal.rotate
-        self.mark_synced = journal.mark_synced
+        self.note_synced = journal.note_synced
         self.reserve = journal.reserve
         self.room = journal.room
 

@@ -24,7 +24,7 @@ class ConstrainedElection(Oracle):
         world = self.world
         leader = world.leader()
         hub = next(name for name in world.names if name != leader)
-        world.tell_phase("faults", f"only {hub} reaches a majority, and it lacks the latest entries")
+        world.enter_phase("faults", f"only {hub} reaches a majority, and it lacks the latest entries")
         for client in world.clients:
             client.active = True
             client.load = dataclasses.replace(client.load, sleep=0.0)

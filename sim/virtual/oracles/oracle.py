@@ -130,7 +130,8 @@ class Oracle(Observer):
         """A client has the result of an operation."""
 
     def finished(self) -> None:
-        """The run has ended without a failure. All faults are over, and all nodes have caught up, unless too many are lost."""
+        """The run has ended without a failure. All faults are over, and all nodes have caught up, unless too many are lost.
+        Not called if the run has skipped its final checks, as after an older disk has lost committed entries."""
 
 
 class JournalOracle(Oracle):

@@ -42,7 +42,7 @@ class SlowLeaders:
     def expect(self, situation: str, suspects: Sequence[str]) -> None:
         """Note that the faults have changed. `situation` describes them. From now on, only `suspects` may be reported as slow."""
         self._situation, self._suspects = situation, suspects
-        self._world.tell_phase("quorum", situation)
+        self._world.enter_phase("quorum", situation)
 
     def demand(self, done: Callable[[], bool], otherwise: str, limit_us: int) -> None:
         """`done` must become true in time."""

@@ -45,7 +45,7 @@ class ElectionSafety(Oracle):
 
 class Monotonic(Oracle):
     """Until a node restarts, its term, commit index and applied index never decrease, and its vote within a term never
-    changes."""
+    changes. The commit index is compared only at changes of the role, the term or the leader."""
 
     name = "monotonic state"
 
@@ -264,11 +264,11 @@ class ResultsFitIntoMemory(Oracle):
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         if not self._most or index % 32 or host.replica is None or host.name in self.world.diverged:
             return
-        for row in msgpack.unpackb(host.replica.state.sessions.dump()):
-            size = sum(len(result) for *_, result in row[4])
+        for session, _low, _high, _last_index, results, *_ in msgpack.unpackb(host.replica.state.sessions.dump()):
+            size = sum(len(result) for *_, result in results)
             if size > self._most:
                 self.violated(
-                    f"{host.name} stores {size} bytes of results for session {row[0]}; at most {self._most} are allowed",
+                    f"{host.name} stores {size} bytes of results for session {session}; at most {self._most} are allowed",
                     host.name,
                 )
 

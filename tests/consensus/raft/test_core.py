@@ -10,7 +10,7 @@ from raft_solo import THREE, Solo, entries, snapshot
 from consensus.core import EntryKind, Role, encode_entry
 from consensus.raft import Timing
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import AppendEntriesReply, LentEntries, Ping, ReadReply, RequestVote, RequestVoteReply, Succeed
+from consensus.raft.messages import AppendEntriesReply, LentEntries, Ping, ReadReply, RequestVote, RequestVoteReply, TimeoutNow
 
 TIMING = Timing()
 
@@ -80,7 +80,7 @@ def test_a_follower_keeps_its_leader_and_its_barriers_while_the_term_goes_on(eve
         solo.core.resign(solo.clock, solo.out)
     elif event == "declines to take over":
         solo.core.set_priority(0)
-        solo.give("n2", Succeed(1, 1))
+        solo.give("n2", TimeoutNow(1, 1))
     else:
         solo.ack("n3", 1)
     solo.give("n2", ReadReply(1, 7, True, 1))

@@ -11,7 +11,7 @@ from consensus.core import Out, Role
 from consensus.raft import Timing
 from consensus.raft.election import Election
 from consensus.raft.membership import of_names
-from consensus.raft.messages import LentEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply, Succeed
+from consensus.raft.messages import LentEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
 from consensus.raft.persistent import PersistentState
 
 ELECTION = Timing().election
@@ -60,7 +60,7 @@ def test_a_server_takes_over_only_if_it_can_lead_now(obstacle: str | None) -> No
         solo.core.resign(solo.clock, solo.out)
     if obstacle == "full disk":
         solo.core.disk_space(0, solo.clock, solo.out)
-    solo.give("n2", Succeed(1, 1))
+    solo.give("n2", TimeoutNow(1, 1))
     assert solo.core.role == (Role.FOLLOWER if obstacle else Role.CANDIDATE)
 
 
@@ -72,7 +72,7 @@ def test_an_earlier_write_does_not_make_the_own_vote_of_a_candidate_count() -> N
     solo.follow(1)
     solo.append("n2", 1, 0, 0, entries(1))
     earlier = solo.out.ticket
-    solo.give("n2", Succeed(1, 1))
+    solo.give("n2", TimeoutNow(1, 1))
     solo.core.persisted(earlier, solo.clock, solo.out)
     solo.give("n3", RequestVoteReply(2, True))
     assert solo.core.observe().role == "candidate"

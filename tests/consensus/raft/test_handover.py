@@ -11,7 +11,7 @@ from consensus.core import Out, RefusalCode, Role
 from consensus.raft import Timing
 from consensus.raft.handover import Backoff, Handover
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import AppendEntriesReply, Ping, Pong, PreVote, RequestVote, RequestVoteReply, Succeed
+from consensus.raft.messages import AppendEntriesReply, Ping, Pong, PreVote, RequestVote, RequestVoteReply, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
 
@@ -41,7 +41,7 @@ def beat(solo: Solo, priorities: dict[str, int], full: bool = False) -> None:
 def test_a_leader_on_battery_power_hands_over_at_its_next_heartbeat() -> None:
     solo = leader(on_battery=True)
     beat(solo, {"n2": 0, "n3": 1})
-    assert solo.said(Succeed) == [("n3", Succeed(1, 1))]
+    assert solo.said(TimeoutNow) == [("n3", TimeoutNow(1, 1))]
 
 
 def test_a_leader_stays_if_no_member_is_better_or_able_to_lead() -> None:
@@ -49,14 +49,14 @@ def test_a_leader_stays_if_no_member_is_better_or_able_to_lead() -> None:
         solo = leader(on_battery=True)
         for _ in range(9):
             beat(solo, priorities, full)
-        assert solo.said(Succeed) == []
+        assert solo.said(TimeoutNow) == []
         assert solo.core.role == Role.LEADER
 
 
 def test_a_member_with_a_higher_priority_must_first_be_available_for_some_time() -> None:
     solo = leader()
     began = solo.clock
-    while not solo.said(Succeed):
+    while not solo.said(TimeoutNow):
         beat(solo, {"n2": 1, "n3": 5})
     assert solo.clock - began >= TIMING.settle
     # A member that was gone for a moment has to wait again.
@@ -67,7 +67,7 @@ def test_a_member_with_a_higher_priority_must_first_be_available_for_some_time()
     for _ in range(4):
         beat(solo, {"n2": 1})
     back = solo.clock
-    while not solo.said(Succeed):
+    while not solo.said(TimeoutNow):
         beat(solo, {"n2": 1, "n3": 5})
     assert solo.clock - back >= TIMING.settle
 
@@ -82,17 +82,17 @@ def test_proposals_are_refused_during_a_handover_and_accepted_again_if_it_fails(
     while solo.propose(b"x") is not None:
         beat(solo, {"n2": 1, "n3": 0})
     assert solo.clock - began <= TIMING.election + TIMING.heartbeat
-    solo.said(Succeed)
+    solo.said(TimeoutNow)
     for _ in range(5):
         beat(solo, {"n2": 1, "n3": 0})
-    assert solo.said(Succeed) == []  # no other attempt soon
+    assert solo.said(TimeoutNow) == []  # no other attempt soon
 
 
 def test_a_follower_takes_over_at_once_when_its_leader_asks() -> None:
     solo = Solo()
     solo.follow(1, entries(1, 1))
     solo.read(7)
-    solo.give("n2", Succeed(1, 2))
+    solo.give("n2", TimeoutNow(1, 2))
     assert solo.core.role == Role.CANDIDATE
     assert [token for token, _ in solo.refused] == [7]  # its leader will not answer any more
     assert solo.said(PreVote) == []
@@ -100,10 +100,12 @@ def test_a_follower_takes_over_at_once_when_its_leader_asks() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sender", "message"), [("n3", Succeed(1, 2)), ("n2", Succeed(0, 2)), ("n2", Succeed(1, 3))], ids=["sender", "term", "log"]
+    ("sender", "message"),
+    [("n3", TimeoutNow(1, 2)), ("n2", TimeoutNow(0, 2)), ("n2", TimeoutNow(1, 3))],
+    ids=["sender", "term", "log"],
 )
 def test_a_follower_ignores_a_request_that_is_not_from_its_leader_or_came_before_the_last_entries(
-    sender: str, message: Succeed
+    sender: str, message: TimeoutNow
 ) -> None:
     solo = Solo()
     solo.follow(1, entries(1, 1))
@@ -115,7 +117,7 @@ def test_a_follower_on_battery_power_does_not_take_over() -> None:
     solo = Solo()
     solo.follow(1, entries(1))
     solo.core.set_priority(0)
-    solo.give("n2", Succeed(1, 1))
+    solo.give("n2", TimeoutNow(1, 1))
     assert solo.core.role == Role.FOLLOWER
 
 
@@ -132,7 +134,7 @@ def test_a_leader_that_is_shut_down_asks_a_member_to_take_over() -> None:
     solo.give("n3", AppendEntriesReply(1, True, 1, 0, 0, 0, False, 1))
     solo.core.resign(solo.clock, solo.out)
     solo.take()
-    assert [message for _, message in solo.said(Succeed)] == [Succeed(1, 1)]
+    assert [message for _, message in solo.said(TimeoutNow)] == [TimeoutNow(1, 1)]
     assert solo.core.role == Role.FOLLOWER
 
 
@@ -141,7 +143,7 @@ def test_a_leader_that_is_shut_down_asks_nobody_if_no_member_would_take_over() -
     beat(solo, {"n2": 0, "n3": 0})
     solo.core.resign(solo.clock, solo.out)
     solo.take()
-    assert (solo.said(Succeed), solo.core.role) == ([], Role.FOLLOWER)
+    assert (solo.said(TimeoutNow), solo.core.role) == ([], Role.FOLLOWER)
 
 
 def test_a_server_that_has_resigned_reports_a_new_priority_only_after_it_rejoins() -> None:
@@ -176,7 +178,7 @@ class Search:
         for peer in [peer for peer, message in out.now if type(message) is Ping]:
             self.handover.answered(peer)
             self.handover.able(peer, now, out)
-        return [peer for peer, message in out.now if type(message) is Succeed]
+        return [peer for peer, message in out.now if type(message) is TimeoutNow]
 
 
 @pytest.mark.parametrize(
@@ -212,7 +214,7 @@ def test_a_leader_on_battery_power_does_not_wait_for_the_pause_after_earlier_att
     solo.quiet()
     solo.core.set_priority(0)
     beat(solo, {"n2": 1, "n3": 5})
-    assert solo.said(Succeed) == [("n3", Succeed(1, 1))]
+    assert solo.said(TimeoutNow) == [("n3", TimeoutNow(1, 1))]
     # The node checks its power supply again and again. That must not end the pause after an attempt on battery.
     until = solo.core.backoff.until
     solo.core.set_priority(0)

@@ -11,7 +11,7 @@ from consensus.core import ENTRY_HEADER_SIZE, EntryKind, RefusalCode, Role, enco
 from consensus.raft import Timing
 from consensus.raft.member_change import FAREWELL
 from consensus.raft.membership import of_names, read_texts
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Ping, Pong, Succeed
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Ping, Pong, TimeoutNow
 from consensus.raft.progress import MAX_APPEND_BYTES
 from consensus.raft.reads import FREQUENT
 
@@ -192,7 +192,7 @@ def test_a_leader_hands_over_only_after_it_has_committed_an_entry_of_its_term() 
     solo.ack("n3", 1)
     solo.expire()
     solo.give("n2", Pong(1, True))
-    assert receivers(solo, Succeed) == ["n2"]
+    assert receivers(solo, TimeoutNow) == ["n2"]
 
 
 # ----------------------------------------------------------------------------------- changes of the members
@@ -207,7 +207,7 @@ def test_a_leader_that_will_be_removed_hands_over_first_although_its_peers_lag_b
     reply(solo, "n2 n3", 3)
     solo.expire()
     solo.give("n2", Pong(1, True))
-    assert receivers(solo, Succeed) == ["n2"]
+    assert receivers(solo, TimeoutNow) == ["n2"]
     assert solo.core.observe().membership == ("n2", "n3", "n1 old")
 
 

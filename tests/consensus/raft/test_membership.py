@@ -16,7 +16,7 @@ from consensus.raft.handover import Backoff, Handover
 from consensus.raft.log import Log
 from consensus.raft.member_change import FAREWELL, MemberChange
 from consensus.raft.membership import MAX_MEMBER_CHARS, MAX_MEMBERS, Member, Membership, decode, of_names, read_member, read_texts
-from consensus.raft.messages import AppendEntriesReply, PreVote, Succeed
+from consensus.raft.messages import AppendEntriesReply, PreVote, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
 from consensus.raft.timing import Timing
@@ -163,7 +163,7 @@ def test_a_leader_that_is_alone_can_remove_itself_only_in_favour_of_another_serv
     solo.ack("n2", 4)
     solo.later(1)
     assert solo.core.role == Role.FOLLOWER
-    assert ("n2", Succeed(solo.core.term, 4)) in solo.now
+    assert ("n2", TimeoutNow(solo.core.term, 4)) in solo.now
 
 
 def test_a_change_after_which_too_few_members_would_be_up_waits_and_can_be_given_up() -> None:
@@ -227,7 +227,7 @@ def test_a_removed_leader_steps_down_without_a_successor_if_no_member_would_take
         solo.give("n2", AppendEntriesReply(1, True, index, 0, 0, 0, priority=0))
     solo.later(1)
     assert solo.core.observe().membership == ("n2",)
-    assert (solo.core.role, solo.said(Succeed)) == (Role.FOLLOWER, [])
+    assert (solo.core.role, solo.said(TimeoutNow)) == (Role.FOLLOWER, [])
 
 
 # ------------------------------------------------------------------ when each step is taken, and what the steps are

@@ -8,7 +8,7 @@ from raft_solo import Solo
 
 from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.messages import AppendEntriesReply, Ping, Pong, RequestVote, Succeed
+from consensus.raft.messages import AppendEntriesReply, Ping, Pong, RequestVote, TimeoutNow
 
 SECOND = 1_000_000
 
@@ -89,7 +89,7 @@ def test_a_leader_stays_for_the_sake_of_reads_if_a_needed_domain_is_dark() -> No
 def until_asked(solo: Solo, answer: Pong | None) -> int:
     """Let n2 follow the leader until it is asked to take over. Returns how long that took."""
     began = solo.clock
-    while not solo.said(Succeed):
+    while not solo.said(TimeoutNow):
         assert solo.core.role == Role.LEADER
         assert solo.clock - began < 20 * SECOND
         solo.give("n2", AppendEntriesReply(solo.core.term, True, solo.core.state.log.last_index, 0, 0, 0))

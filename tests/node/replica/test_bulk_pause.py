@@ -70,7 +70,7 @@ def test_the_replica_sleeps_until_the_end_of_the_pause():
 
     submit(bench, IMPORT)
 
-    assert bench.replica.bulk_waits
+    assert bench.replica.holds_bulk_load
     assert bench.replica.idle_until(bench.now) == bench.now + BULK_PAUSE_US
 
 
@@ -81,7 +81,7 @@ def test_an_import_goes_on_as_soon_as_the_snapshot_is_written():
     bench.finish_all()
 
     assert proposed(bench) == [IMPORT]
-    assert not bench.replica.bulk_waits
+    assert not bench.replica.holds_bulk_load
 
 
 def test_an_import_does_not_wait_while_few_old_rows_are_kept():

@@ -39,21 +39,55 @@ RING = Ring()
 ANN = RING.signer("ann")
 
 
-def test_an_outcome_tells_where_its_commands_are_in_the_log_and_goes_to_the_connection_that_last_used_the_session() -> None:
+def with_two_copies_proposed() -> Bench:
+    """Returns a leader that has proposed the commands 1 and 2 twice, each time for another connection."""
     bench = leading()
     ask(bench, submit(1, 2), "old connection")
     ask(bench, submit(1, 2), "alice")
-    bench.commit(*decode_block(bench.core.proposed.pop(0)[1]))
-    ((who, outcome),) = bench.effects.clients
-    assert who == "alice"
+    return bench
+
+
+def commit_next(bench: Bench) -> list[tuple[Any, Any]]:
+    """Commit the oldest proposal. Returns the replies."""
+    _, payload = bench.core.proposed.pop(0)
+    return list(bench.commit(*decode_block(payload)).clients)
+
+
+def test_an_outcome_has_the_index_the_places_and_the_chain_of_its_entry() -> None:
+    bench = with_two_copies_proposed()
+
+    ((_, outcome),) = commit_next(bench)
+
     assert (outcome.index, outcome.places, outcome.chain) == (2, [0, 1], bench.state.chain)
-    # The second copy of the commands is in another entry. They are not applied again: the session table has their first outcome.
-    again = bench.commit(*decode_block(bench.core.proposed.pop(0)[1])).clients
-    assert [(m.index, m.seqs, m.places, m.chain) for _, m in again] == [
-        (2, [1], [0], outcome.chain),
-        (2, [2], [1], outcome.chain),
-    ]
+
+
+def test_an_outcome_goes_to_the_connection_that_last_used_the_session() -> None:
+    bench = with_two_copies_proposed()
+
+    ((connection, _),) = commit_next(bench)
+
+    assert connection == "alice"
+
+
+def test_a_second_copy_gets_the_first_outcome_and_is_not_applied() -> None:
+    bench = with_two_copies_proposed()
+    ((_, first),) = commit_next(bench)
+
+    again = [(reply.index, reply.seqs, reply.places, reply.chain) for _, reply in commit_next(bench)]
+
+    assert again == [(2, [1], [0], first.chain), (2, [2], [1], first.chain)]
     assert bench.state.machine.query(get(b"k")).endswith(b"1;2;")
+
+
+def test_long_commands_among_many_short_ones_are_spread_over_several_entries() -> None:
+    bench = leading()
+    # Parts with equal numbers of commands would put all the long ones into the first entry.
+    commands = [put(b"k", bytes(60_000))] * 14 + [put(b"k", b"v")] * 4000
+
+    ask(bench, Submit(LATER, 0, list(range(1, len(commands) + 1)), commands), "alice")
+
+    assert len(bench.core.proposed) > 1
+    assert max(len(payload) for _, payload in bench.core.proposed) <= BLOCK_BYTES
 
 
 LATER = 100 * PLACES

@@ -19,9 +19,9 @@ from node.replica.digests import (
     MAX_WAIT_INTERVALS,
     PART_WAIT_US,
     ByzantineDigestWatch,
+    DigestSchedule,
     DigestWatch,
     Finding,
-    MarkSchedule,
 )
 
 GOOD, BAD, WORSE = b"g" * 32, b"b" * 32, b"w" * 32
@@ -230,7 +230,7 @@ SECOND = 1_000_000
 
 def time_of_next_mark(hashed_for: int, entries_until: int, hastened: bool = False, is_loading: bool = False) -> int:
     """Returns the second of the next mark, after a digest that asks for a wait of `hashed_for` seconds."""
-    marks = MarkSchedule(SECOND)
+    marks = DigestSchedule(SECOND)
     marks.postpone(0, parts=hashed_for * SECOND // PART_WAIT_US, is_loading=is_loading)
     if hastened:
         marks.hasten(0)

@@ -72,8 +72,10 @@ def test_a_message_that_the_core_adds_in_persisted_waits_for_the_later_tickets()
     bench.record(1)
     bench.record(2)
     bench.core.then(lambda out: out.wait.append(("n2", "ack")))
-    assert bench.finish(bench.jobs[0]).peers == []
-    assert bench.finish(bench.jobs[0]).peers == [("n2", "ack")]
+    first, second = bench.jobs
+
+    assert bench.finish(first).peers == []
+    assert bench.finish(second).peers == [("n2", "ack")]
 
 
 def test_a_job_that_is_reported_twice_is_handled_once() -> None:

@@ -12,7 +12,7 @@ from node.chunks import Lazy
 from node.disk import SNAPSHOT, Truncate
 from node.protocol import Chunk, DigestReport
 from node.ranking import RankingMachine, commands
-from node.replica.digests import MarkSchedule
+from node.replica.digests import DigestSchedule
 from node.replica.snapshots import BULK_RESTS
 from node.state.state import ReplicatedState
 from node.storage import snapshot
@@ -122,7 +122,7 @@ def test_snapshots_are_rarer_while_most_of_the_work_is_an_import(imported: int, 
 @pytest.mark.parametrize("imported", [False, True])
 def test_the_schedule_of_marks_is_told_of_an_import(monkeypatch: pytest.MonkeyPatch, imported: bool) -> None:
     bench, told = Bench(QUIET, RankingMachine()), []
-    monkeypatch.setattr(MarkSchedule, "postpone", lambda marks, now, parts, is_loading: told.append(is_loading))
+    monkeypatch.setattr(DigestSchedule, "postpone", lambda marks, now, parts, is_loading: told.append(is_loading))
     bench.state._apply_commands([commands.import_rows("file", 0, [1], [2]) if imported else commands.observe([(1, 2)])])
 
     bench.commit(kind=EntryKind.DIGEST)

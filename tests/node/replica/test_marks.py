@@ -399,7 +399,7 @@ def new_backlog() -> Backlog:
 def test_only_a_digest_mark_can_be_skipped_for_a_later_one(kind: EntryKind) -> None:
     backlog = new_backlog()
     backlog.entries.append(encode_entry(2, 1, EntryKind.DIGEST, b""))
-    assert backlog.can_skip_mark(encode_entry(1, 1, kind, b"")) is (kind is EntryKind.DIGEST)
+    assert backlog.can_skip_digest(encode_entry(1, 1, kind, b"")) is (kind is EntryKind.DIGEST)
 
 
 @pytest.mark.parametrize("delivered", [1, 2, 3])

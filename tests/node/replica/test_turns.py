@@ -111,7 +111,7 @@ def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_mean
     bench.commit(kind=EntryKind.DIGEST)
     turns = 0
     while bench.state.digest_unfinished:
-        assert not bench.replica._may_mark()
+        assert not bench.replica._may_propose_digest()
         bench.now += PORTION_PAUSE
         bench.turn()
         turns += 1

@@ -42,7 +42,7 @@ class Leader:
 
     def commit(self):
         [block] = self.writes.blocks()
-        self.writes.proposed(None)
+        self.writes.finish_proposal(None)
         self.apply(block)
         return decode_block(block)
 
@@ -125,7 +125,7 @@ def test_every_block_of_a_new_cluster_has_the_first_command_until_it_is_applied(
     for seq in range(1, blocks.MAX_GROUPS + 1):
         leader.submit(seq, OBSERVE)
     made = leader.writes.blocks()
-    leader.writes.proposed(None)
+    leader.writes.finish_proposal(None)
     assert [decode_block(block)[:2] for block in made] == [[NEEDS, [blocks.FIRST, FIRST]]] * 2
     assert max(len(decode_block(block)) for block in made) == blocks.MAX_GROUPS
     for block in reversed(made):

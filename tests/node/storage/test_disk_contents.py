@@ -50,7 +50,7 @@ class Written:
     def _add(self, journal: Journal, new: list[Record]) -> None:
         ops, mark = journal.append(new)
         self.disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
 
     def place(self, index: int) -> int:
         return self.disk.contents(FIRST).index(b"payload %d" % index)
@@ -84,7 +84,7 @@ def test_the_journal_goes_on_after_the_damage_and_a_new_segment_ends_it() -> Non
     journal = written.start().journal
     ops, mark = journal.append(batch(10))
     written.disk.perform(ops)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
     again = written.start()
     assert entries_in(again.recovered.records) == 3
     assert records.last_promise(again.recovered.after_damage) == (1, "n2", (1, 10))
@@ -117,7 +117,7 @@ def test_a_client_cannot_send_a_command_that_looks_like_a_later_batch() -> None:
     for _ in range(3):
         ops, mark = journal.append([promise(1, None, (0, 0))])
         theirs.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
     forged = theirs.contents(FIRST)[50:]
     written = Written(3)
     journal = written.start().journal

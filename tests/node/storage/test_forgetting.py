@@ -59,7 +59,7 @@ def used(*first: tuple[int, bytes]) -> CountingDisk:
     for _ in range(4):
         ops, mark = journal.append([OLD])
         disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
     return disk
 
 

@@ -100,7 +100,7 @@ class Node:
             self.jobs.pop(0)
             self.promised = durable
             if tell:
-                self.journal.mark_synced(mark)
+                self.journal.note_synced(mark)
 
     def cut(self, seed: int) -> None:
         self.disk.cut(Random(seed))

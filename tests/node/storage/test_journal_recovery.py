@@ -47,7 +47,7 @@ def restart(disk: MemoryDisk, archive: bool = False, reserve: int = 4096) -> tup
 def write(disk: MemoryDisk, journal: Journal, *records: bytes) -> None:
     ops, mark = journal.append([(7, record) for record in records])
     disk.perform(ops)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
 
 
 def with_files(files: dict[str, bytes]) -> MemoryDisk:
@@ -119,7 +119,7 @@ def test_a_segment_begins_with_the_state_and_replaces_all_older_ones() -> None:
     ops, mark = journal.rotate([(1, b"term"), (2, b"vote")])
     assert journal.size == 0
     disk.perform(ops)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
     write(disk, journal, b"new")
     assert journal.size > 0
     assert disk.names() == [SECOND]
@@ -336,11 +336,11 @@ def test_marks_only_grow_and_marks_of_older_segments_are_ignored() -> None:
     _, second = journal.append([(7, b"b")])
     _, third = journal.rotate([])
     _, fourth = journal.append([(7, b"c")])
-    assert first < second < third < fourth == journal.mark
+    assert first < second < third < fourth == journal.position
     assert journal.append([]) == ([], fourth)
-    journal.mark_synced(second)
+    journal.note_synced(second)
     with pytest.raises(ValueError, match="never given out"):
-        journal.mark_synced(fourth + 1)
+        journal.note_synced(fourth + 1)
 
 
 def test_a_batch_records_as_durable_only_what_was_reported_as_synced() -> None:
@@ -349,7 +349,7 @@ def test_a_batch_records_as_durable_only_what_was_reported_as_synced() -> None:
     first, mark = journal.append([(7, b"synced")])
     second, _ = journal.append([(7, b"in flight")])
     disk.perform(first)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
     third, _ = journal.append([(7, b"behind it")])
     disk.perform(merge([second, third])[:1])
     batches = parse_segment(FIRST, 1, disk.read(FIRST), ME).batches
@@ -381,11 +381,11 @@ def test_a_rotation_syncs_the_old_segment_first_and_retires_it_last() -> None:
 def test_a_record_of_an_invalid_kind_is_refused_and_nothing_is_appended() -> None:
     disk = fresh()
     journal, _ = restart(disk)
-    before = journal.mark
+    before = journal.position
     for kind in (-1, 256):
         with pytest.raises(ValueError, match=f"kind {kind}"):
             journal.append([(1, b""), (kind, b"x")])
-    assert journal.mark == before
+    assert journal.position == before
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256])

@@ -337,7 +337,7 @@ def add_journal(disk: MemoryDisk) -> None:
     for term in range(1, 7):
         ops, mark = journal.append([promise(term, "the third" if term == 3 else None, (0, 0))])
         disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
     disk.restart()
 
 

@@ -203,7 +203,7 @@ def folder(tmp_path: Path) -> Folder:
                 so_far.append(record)
                 ops, mark = journal.append([record])
             perform(path, ops)
-            journal.mark_synced(mark)
+            journal.note_synced(mark)
         return path
 
     return make

@@ -24,7 +24,7 @@ from sim.drill.view import ClientView
 from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import KINDS, ScenarioError, ScenarioFault, deal
-from sim.scenario.targets import Undrawable, directions
+from sim.scenario.targets import NoTarget, directions
 from sim.virtual.cluster import Machine
 
 
@@ -308,7 +308,7 @@ def test_directions_may_name_the_leader_and_the_clients() -> None:
     given = plan("partition", pairs=("leader>outside", "n1>leader", "n2>leader"))
     domains = deal(5, 3)
     assert directions(given, domains, "n2", random.Random(1)) == [("n2", "outside"), ("n1", "n2")]
-    with pytest.raises(Undrawable, match="there is no leader"):
+    with pytest.raises(NoTarget, match="there is no leader"):
         directions(given, domains, None, random.Random(1))
 
 

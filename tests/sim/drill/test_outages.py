@@ -14,7 +14,7 @@ from sim.drill.outages import Outages
 from sim.drill.view import ClientView
 from sim.faults.effects import CutEffects
 from sim.scenario.scenario import PowerCut
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 from sim.virtual.cluster import Machine
 
 
@@ -65,7 +65,7 @@ async def test_a_cut_of_the_leader_waits_until_an_honest_node_leads(
     await made.run(cut("leader"))
     assert switch.calls == [("cut", "C"), ("restore", "C")]
     assert made.records[0]["leader_domain"] is True
-    with pytest.raises(Undrawable, match="all recent leaders were in domains with a Byzantine node"):
+    with pytest.raises(NoTarget, match="all recent leaders were in domains with a Byzantine node"):
         await outages_with(switch, ["n2"], monkeypatch).run(cut("leader"))
 
 

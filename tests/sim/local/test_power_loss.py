@@ -39,21 +39,21 @@ print(len(records), flush=True)
 while True:
     ops, mark = journal.append([(1, b"%d" % (len(records) + i) + b"#" * 1500) for i in range(3)])
     disk.perform(ops)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
     records += [(1, b"%d" % (len(records) + i) + b"#" * 1500) for i in range(3)]
     print(len(records), flush=True)
     if len(records) % 30 == 0:
         ops, mark = journal.rotate(records)
         disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
 """
 """A program that appends records forever, and prints how many are durable."""
 
 
-def wait_for(platter: Path, state: str) -> bool:
+def wait_for(marks_folder: Path, state: str) -> bool:
     deadline = time.monotonic() + 10
     while time.monotonic() < deadline:
-        if trap_state(platter) == state:
+        if trap_state(marks_folder) == state:
             return True
         time.sleep(0.001)
     return False
@@ -62,32 +62,32 @@ def wait_for(platter: Path, state: str) -> bool:
 @pytest.mark.medium
 @pytest.mark.process
 def test_a_power_cut_between_a_write_and_its_fsync_loses_no_record_that_was_reported_as_durable(tmp_path: Path) -> None:
-    data, platter = tmp_path / "data", tmp_path / "platter"
-    first = FileDisk(data, platter)
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
+    first = FileDisk(data, marks_folder)
     first.perform(Journal.create_ops(ME, 1 << 16))
     first.close()
     reported = lost = 0
     for turn in range(6):
-        process = subprocess.Popen([sys.executable, "-c", NODE, str(data), str(platter)], stdout=subprocess.PIPE, cwd=ROOT)
+        process = subprocess.Popen([sys.executable, "-c", NODE, str(data), str(marks_folder)], stdout=subprocess.PIPE, cwd=ROOT)
         assert process.stdout is not None
         found = int(process.stdout.readline())
         assert found >= reported, "a promised record was lost"
         for _ in range(3 + turn):
             process.stdout.readline()
-        arm_trap(platter)
-        assert wait_for(platter, "holding")
+        arm_trap(marks_folder)
+        assert wait_for(marks_folder, "holding")
         os.kill(process.pid, signal.SIGKILL)
         lines = process.stdout.read().split(b"\n")[:-1]
         process.wait(10)
         process.stdout.close()
         reported = int(lines[-1]) if lines else found + 3 * (3 + turn)
-        loss = cut_power(data, platter, Random(turn))
+        loss = cut_power(data, marks_folder, Random(turn))
         assert loss.in_trap
         assert loss.unsynced_bytes > 4000, "the bytes of the write whose fsync never came"
-        assert trap_state(platter) == "off"
+        assert trap_state(marks_folder) == "off"
         lost += loss.dropped_bytes + loss.torn_bytes
     assert lost > 0
-    disk = FileDisk(data, platter)
+    disk = FileDisk(data, marks_folder)
     records = Journal.open(disk, ME, archive=True)[1].records
     disk.close()
     assert len(records) >= reported
@@ -119,17 +119,17 @@ def test_a_folder_without_marks_loses_nothing(tmp_path: Path) -> None:
 
 
 def test_after_a_cut_no_undo_file_remains_and_the_marks_match_the_files(tmp_path: Path) -> None:
-    data, platter = tmp_path / "data", tmp_path / "platter"
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
     for seed in range(20):
-        disk = FileDisk(data, platter)
+        disk = FileDisk(data, marks_folder)
         for name in disk.names():
             disk.perform([Remove(name)])
         disk.perform([SyncDirectory(), Create("a"), Create("b"), Append("b", b"b" * 999), SyncDirectory()])
         disk.perform([Rename("a", "b"), Create("c"), Remove("c"), Create("c"), Append("c", b"c")])
         disk.close()
-        cut_power(data, platter, Random(seed))
-        assert sorted(path.name for path in platter.iterdir()) == ["marks", "marks.new", "trap"]
-        state = read_marks(data, platter)
+        cut_power(data, marks_folder, Random(seed))
+        assert sorted(path.name for path in marks_folder.iterdir()) == ["marks", "marks.new", "trap"]
+        state = read_marks(data, marks_folder)
         assert state.pending == []
         assert {name: extent.synced for name, extent in state.files.items()} == {
             path.name: path.stat().st_size for path in data.iterdir()
@@ -158,7 +158,7 @@ def test_a_damaged_journal_is_one_from_which_a_node_can_start(tmp_path: Path) ->
     for number in range(9):
         ops, mark = journal.append([(1, b"%d" % number)])
         disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
     disk.close()
     damage_journal(tmp_path / "data", Random(1))
     found = Journal.open(FileDisk(tmp_path / "data"), ME, reserve=0, heal=True)[1]
@@ -167,13 +167,13 @@ def test_a_damaged_journal_is_one_from_which_a_node_can_start(tmp_path: Path) ->
 
 
 def test_the_power_can_be_cut_after_a_disk_with_unsynced_changes_was_erased(tmp_path: Path) -> None:
-    data, platter = tmp_path / "data", tmp_path / "platter"
-    disk = FileDisk(data, platter)
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
+    disk = FileDisk(data, marks_folder)
     disk.perform([Create("old.seg"), Append("old.seg", b"old"), Sync("old.seg"), SyncDirectory()])
     disk.perform([Remove("old.seg"), Create("new.seg")])
     disk.close()
-    erase_disk(data, platter)
+    erase_disk(data, marks_folder)
     for seed in range(8):
-        cut_power(data, platter, Random(seed))
+        cut_power(data, marks_folder, Random(seed))
     assert list(data.iterdir()) == []
-    arm_trap(platter)
+    arm_trap(marks_folder)

@@ -11,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from node.wording import duration
 from sim.report import html
 from sim.report.data import load_run
 from sim.report.html import render
 from sim.report.run_folder import RunFolderError
-from sim.report.svg import Scale, compact, decades, dots, duration, text_width, ticks
+from sim.report.svg import Scale, compact, decades, dots, text_width, ticks
 from sim.report.timeline import timeline
 
 VOID_TAGS = {"meta", "link", "br", "hr", "img", "input"}

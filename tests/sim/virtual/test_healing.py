@@ -11,6 +11,7 @@ from node.protocol import Answer
 from sim.faults.fault import Fault
 from sim.virtual.clients.connection import SimulatedConnection
 from sim.virtual.healing import Healing
+from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Violation, committed
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, observed
@@ -29,28 +30,42 @@ def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detect
     first, second = world.hosts["n1"], world.hosts["n2"]
     world.note_divergence(first.name, 3, "test")
     second.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
-    assert Healing(world).divergence_is_detected()
+    assert Healing(world).heal_and_await_divergence_alarm()
     world.diverged.clear()
     world.note_divergence(second.name, 9, "test")
-    assert not Healing(world).divergence_is_detected()
+    assert not Healing(world).heal_and_await_divergence_alarm()
     assert not world.diverged
 
 
-def test_a_node_may_reply_in_the_turn_that_ends_its_quarantine_but_not_before() -> None:
+def quarantined() -> tuple[World, Host, list[tuple[Any, Any]]]:
+    """Returns a world, a host that has just found that its state is wrong, and a reply for a client."""
     world = begun()
     host = world.hosts["n1"]
     connection = SimulatedConnection(world.clients[0].name, host)
-    reply: list[tuple[Any, Any]] = [(connection, Answer(1, 0, b"", None, "stale", b""))]
     host.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
-    host.sender.to_clients(reply)  # made before the finding, in the same turn
+    return world, host, [(connection, Answer(1, 0, b"", None, "stale", b""))]
+
+
+def test_a_node_may_reply_in_the_turn_that_begins_its_quarantine_but_not_later() -> None:
+    world, host, reply = quarantined()
+
+    host.sender.to_clients(reply)  # this one may have been made before the finding
     world.timeline.run(world.timeline.now + 1)
+
     with pytest.raises(Violation, match="n1 replies, although"):
         host.sender.to_clients(reply)
+
+
+def test_a_node_may_reply_in_the_turn_that_ends_its_quarantine() -> None:
+    world, host, reply = quarantined()
+    world.timeline.run(world.timeline.now + 1)
     effects = Effects()
     effects.events, effects.clients = [("repaired", {"index": 7})], reply
-    assert host.replica is not None
-    host.replica.turn = lambda now: effects  # type: ignore[method-assign]
-    host.handle([])
+    host.replica.turn = lambda now: effects
+
+    host.handle([])  # raises Violation if the oracle sees the reply before the repair
+
+    assert world.notes["repaired"] == 1
 
 
 def test_the_repair_ends_every_fault_also_a_hostile_client() -> None:

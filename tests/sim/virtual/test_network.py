@@ -55,15 +55,26 @@ def test_a_cut_link_drops_new_messages_and_those_on_their_way_and_the_other_dire
     there, back = world.network.links["n1", "n2"], world.network.links["n2", "n1"]
     there.send(RequestVoteReply(99, True))
     by = ActiveFault(world, Fault(9, "loss", 0, 0))
+
     there.cut(by)
-    there.cut(by)
+
     assert sent(world, there, 10) == []
     assert len(sent(world, back, 10)) == 10
-    assert by.effects["dropped"] == 11
-    there.mend(by)
-    assert sent(world, there, 5) == [], "cut twice, mended once"
-    there.mend(by)
-    assert len(sent(world, there, 5)) == 5
+    assert by.effects["dropped"] == 10 + 1  # one was already on its way
+
+
+def test_a_link_that_was_cut_twice_must_be_mended_twice() -> None:
+    world = world_of(low=1_000, spread=1)
+    link = world.network.links["n1", "n2"]
+    by = ActiveFault(world, Fault(9, "loss", 0, 0))
+    link.cut(by)
+    link.cut(by)
+
+    link.mend(by)
+    assert sent(world, link, 5) == []
+
+    link.mend(by)
+    assert len(sent(world, link, 5)) == 5
 
 
 def test_messages_on_a_clogged_link_arrive_when_the_fault_ends() -> None:

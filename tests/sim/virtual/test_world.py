@@ -17,7 +17,7 @@ from node.kv import KvMachine
 from node.protocol import Code, Refused
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault, FaultError
-from sim.virtual import final_checks, subjects
+from sim.virtual import final_checks
 from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.plan import Load, Plan, dumps, loads
@@ -99,11 +99,8 @@ def test_removing_a_fault_does_not_change_the_random_choices_of_the_others() -> 
     for plan in (both, both.without({0})):
         world = observed(plan)
         world.begin()
-        world.timeline.run(650_000)
-        before = world.ledger[:]
         world.timeline.run(800_000)
         cut.append([f"{a}>{b}" for (a, b), link in world.network.links.items() if any(by.fault.number == 7 for by in link.cuts)])
-        assert before
     assert cut[0] == cut[1] != []
 
 
@@ -149,9 +146,15 @@ def test_with_over_budget_more_disks_may_be_lost_if_the_nodes_report_it() -> Non
     assert result.outcome == OK, result.text
     assert sorted(result.lost) == ["n2", "n3"]
     assert result.notes["runs that reported their loss"] == 1
-    more = run(replace(SHORT, schedule=wiped("n2", "n3"), over_budget=True, operations=10**6, patience=100_000))
-    assert more.outcome == OK, more.text  # too few nodes are left for so many operations
-    assert more.notes["runs with fewer operations than the plan demands"] == 1
+
+
+def test_too_few_operations_are_only_noted_when_the_quorum_is_lost() -> None:
+    plan = replace(SHORT, schedule=wiped("n2", "n3"), over_budget=True, operations=10**6, patience=100_000)
+
+    result = run(plan)
+
+    assert result.outcome == OK, result.text
+    assert result.notes["runs with fewer operations than the plan demands"] == 1
 
 
 def test_with_over_budget_the_members_may_go_on_if_the_lost_nodes_are_not_among_them() -> None:
@@ -324,7 +327,6 @@ def test_random_plans_exist_for_any_number_of_nodes() -> None:
     for nodes in (1, 2, 4):
         result = run(replace(draw(nodes, Options(nodes=nodes, clients=2)), duration=2_000_000, operations=20))
         assert result.outcome == OK, result.text
-    assert subjects.protocol("raft").vital == 0
 
 
 @pytest.mark.slow

@@ -233,12 +233,44 @@ def test_a_budget_grows_with_every_request_and_with_time() -> None:
 async def test_a_session_that_expired_while_idle_is_replaced_unnoticed(autojump_clock: MockClock, world: World) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
-        world.sessions[:] = [0]
+        world.expire_sessions()
         pending = client.begin(b"y")
         assert (await pending.wait()).result == b"did y"
         assert (pending.session, pending.seq) == (client.writes.session, 1)
         assert pending.session != 101
     assert [(seq, command) for _, seq, command in world.log] == [(1, b"x"), (1, b"y")]
+
+
+async def test_commands_of_several_frames_keep_their_order_in_a_new_session(autojump_clock: MockClock, world: World) -> None:
+    # Two of these do not fit into one frame, so each is refused on its own.
+    commands = [bytes([number]) * 600_000 for number in range(3)]
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        world.expire_sessions()
+
+        await gather([client.begin(command) for command in commands])
+
+    assert [command[0] for _, _, command in world.log[1:]] == [0, 1, 2]
+
+
+async def test_a_refused_retry_does_not_say_that_the_first_copy_had_no_effect(autojump_clock: MockClock, world: World) -> None:
+    def apply_silently(peer: Peer, message: Submit) -> list[Any]:
+        peer.apply(message)
+        return []
+
+    def refuse_as_too_long(peer: Peer, message: Submit) -> list[Any]:
+        return [peer.refused(0, message.session, message.seqs, Code.BAD_COMMAND)]
+
+    world.peers["n1"].scripts[Submit] = apply_silently
+    world.peers["n2"].scripts[Submit] = refuse_as_too_long
+    async with client_of(world) as client:
+        pending = client.begin(b"long")
+        await trio.sleep(0.1)
+        assert len(world.log) == 1
+
+        world.lead("n2")
+
+        assert await gather([pending]) == [OutcomeUnknown]
 
 
 async def test_a_lost_session_fails_only_the_commands_that_may_have_been_applied(autojump_clock: MockClock, world: World) -> None:
@@ -253,7 +285,7 @@ async def test_a_lost_session_fails_only_the_commands_that_may_have_been_applied
         world.peers["n1"].scripts[Submit] = apply_silently
         doubtful = [client.begin(b"d%d" % i) for i in range(3)]
         await trio.sleep(0.02)
-        world.sessions[:] = [0]
+        world.expire_sessions()
         world.lead("n2")  # n1 never answers; n2 does not know the session
         await trio.sleep(0.001)
         certain = [client.begin(b"c%d" % i) for i in range(3)]

@@ -94,10 +94,10 @@ def test_a_creation_or_rename_that_failed_for_lack_of_space_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, op: Create | Rename
 ) -> None:
     """A full disk must not stop a node, and the durability marks must not mention a file that was never created."""
-    data, platter = tmp_path / "data", tmp_path / "platter"
-    disk = FileDisk(data, platter)
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
+    disk = FileDisk(data, marks_folder)
     disk.perform([Create("a", 64), Create("c", 64), Append("c", b"old"), SyncDirectory()])
-    before = durability_marks.read_marks(data, platter).files
+    before = durability_marks.read_marks(data, marks_folder).files
     real = os.open
 
     def open_known(path: str | Path, flags: int, *args: int) -> int:
@@ -112,12 +112,12 @@ def test_a_creation_or_rename_that_failed_for_lack_of_space_can_be_repeated(
             disk.perform([Sync("a"), op])
         assert caught.value.done == 1
     monkeypatch.undo()
-    found = durability_marks.read_marks(data, platter)
+    found = durability_marks.read_marks(data, marks_folder)
     assert (found.files.keys(), found.kept, found.pending) == (before.keys(), {}, [])
-    assert not list(platter.glob("kept-*"))
+    assert not list(marks_folder.glob("kept-*"))
     disk.perform([op, SyncDirectory()])
     disk.close()
-    assert durability_marks.read_marks(data, platter).files.keys() == {path.name for path in data.iterdir()}
+    assert durability_marks.read_marks(data, marks_folder).files.keys() == {path.name for path in data.iterdir()}
 
 
 def test_short_writes_are_finished(disk: FileDisk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,22 +166,22 @@ def test_two_threads_write_different_files_at_once(tmp_path: Path) -> None:
 
 def test_marks_survive_a_restart_and_their_file_stays_small(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(durability_marks, "COMPACT_AT_BYTES", 500)
-    data, platter = tmp_path / "data", tmp_path / "platter"
-    disk = FileDisk(data, platter)
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
+    disk = FileDisk(data, marks_folder)
     disk.perform([Create("a"), Create("b"), SyncDirectory()])
     for _ in range(100):
         disk.perform([Append("a", b"12345"), Sync("a")])
     disk.perform([Append("a", b"67890"), Rename("b", "c"), Create("d"), Remove("c")])
-    assert (platter / "marks").stat().st_size < 1500
+    assert (marks_folder / "marks").stat().st_size < 1500
     disk.close()
-    before = durability_marks.read_marks(data, platter)
+    before = durability_marks.read_marks(data, marks_folder)
     assert before.files["a"] == durability_marks.Extent(500, 500)
     assert [op.kind for op in before.pending] == ["r", "c", "u"]
-    again = FileDisk(data, platter)
-    assert durability_marks.read_marks(data, platter) == before
+    again = FileDisk(data, marks_folder)
+    assert durability_marks.read_marks(data, marks_folder) == before
     again.perform([SyncDirectory()])
     again.close()
-    assert durability_marks.read_marks(data, platter).pending == []
+    assert durability_marks.read_marks(data, marks_folder).pending == []
 
 
 def test_an_invalid_mark_is_reported_with_its_line(tmp_path: Path) -> None:
@@ -231,9 +231,9 @@ while True:
 
 @pytest.mark.process
 def test_the_marks_contain_every_sync_that_finished_before_the_process_was_killed(tmp_path: Path) -> None:
-    data, platter = tmp_path / "data", tmp_path / "platter"
+    data, marks_folder = tmp_path / "data", tmp_path / "platter"
     root = Path(module.__file__).parents[2]
-    process = subprocess.Popen([sys.executable, "-c", WRITER, str(data), str(platter)], stdout=subprocess.PIPE, cwd=root)
+    process = subprocess.Popen([sys.executable, "-c", WRITER, str(data), str(marks_folder)], stdout=subprocess.PIPE, cwd=root)
     assert process.stdout is not None
     for _ in range(20):
         process.stdout.readline()
@@ -242,7 +242,7 @@ def test_the_marks_contain_every_sync_that_finished_before_the_process_was_kille
     process.wait(10)
     process.stdout.close()
     told = int(rest[-1]) if rest else 2000
-    synced = durability_marks.read_marks(data, platter).files["a"].synced
+    synced = durability_marks.read_marks(data, marks_folder).files["a"].synced
     assert told <= synced <= told + 100
     assert (data / "a").read_bytes()[:synced] == b"x" * synced
 

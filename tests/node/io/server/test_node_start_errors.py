@@ -101,10 +101,10 @@ def _damage(made: RealCluster) -> None:
     journal, _ = Journal.open(disk, Identity(made.cluster, "n1"), reserve=0)
     starts = []
     for term in range(1, 4):
-        starts.append(journal.mark & ((1 << 48) - 1))
+        starts.append(journal.position & ((1 << 48) - 1))
         ops, mark = journal.append([records.hard_state(term, "n1")])
         disk.perform(ops)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
     disk.close()
     path = made.home("n1") / "data" / "journal-0000000000000001.seg"
     data = bytearray(path.read_bytes())

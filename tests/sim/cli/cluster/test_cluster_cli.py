@@ -319,7 +319,7 @@ def write_log(cluster: layout.Cluster, node: str, payloads: list[bytes]) -> Path
             entry = encode_entry(index, 1, EntryKind.BLOCK, payload)
             ops, mark = journal.append([(records.ENTRY, entry), records.commit(index)])
             disk.perform(ops)
-            journal.mark_synced(mark)
+            journal.note_synced(mark)
     finally:
         disk.close()
     return max(data.glob("journal-*.seg"))

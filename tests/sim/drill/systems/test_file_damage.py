@@ -9,7 +9,7 @@ import pytest
 
 from sim.drill.run import run_drill
 from sim.drill.systems.file_damage import damage_file
-from sim.scenario.targets import Undrawable
+from sim.scenario.targets import NoTarget
 from sim.systems.system import System
 
 DATA = b"abcdefgh"
@@ -39,7 +39,7 @@ def test_a_pattern_chooses_the_file_or_the_error_lists_them(tmp_path):
     (tmp_path / "big").write_bytes(DATA * 1000)
     (tmp_path / "small.wal").write_bytes(DATA)
     assert "small.wal" in damage_file(tmp_path, "*.wal", False, Random(1))
-    with pytest.raises(Undrawable, match=r"its files are big, small\.wal"):
+    with pytest.raises(NoTarget, match=r"its files are big, small\.wal"):
         damage_file(tmp_path, "*.db", False, Random(1))
 
 

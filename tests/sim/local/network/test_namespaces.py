@@ -73,12 +73,15 @@ def test_packets_are_dropped_only_in_the_blocked_direction_and_counted_for_the_f
         assert all(hears(sockets, *pair) for pair in pairs)
         links.block("cut", [("n1", "n2"), (OUTSIDE, "n3")])
         assert [pair for pair in pairs if not hears(sockets, *pair)] == [("n1", "n2"), (OUTSIDE, "n3")]
-        tolls = links.tolls("cut")
-        assert {pair: toll.dropped_packets for pair, toll in tolls.items()} == {("n1", "n2"): 1, (OUTSIDE, "n3"): 1}
-        assert tolls["n1", "n2"].dropped_bytes == 20 + 8 + len(b"hello")  # the headers of IP and UDP count, too
+        by_direction = links.fault_counters("cut")
+        assert {pair: counters.dropped_packets for pair, counters in by_direction.items()} == {
+            ("n1", "n2"): 1,
+            (OUTSIDE, "n3"): 1,
+        }
+        assert by_direction["n1", "n2"].dropped_bytes == 20 + 8 + len(b"hello")  # the headers of IP and UDP count, too
         links.lift("cut")
         assert hears(sockets, "n1", "n2")
-        assert links.tolls("cut") == tolls  # counts remain after the fault
+        assert links.fault_counters("cut") == by_direction  # counts remain after the fault
 
 
 @pytest.mark.slow
@@ -120,7 +123,7 @@ def test_an_open_connection_loses_its_packets_too_and_goes_on_after_the_heal(lin
         links.lift("cut")
         accepted.settimeout(5)
         assert accepted.recv(10) == b"late"
-        assert links.tolls("cut")["n1", "n2"].dropped_packets >= 1
+        assert links.fault_counters("cut")["n1", "n2"].dropped_packets >= 1
 
 
 @pytest.mark.slow
@@ -130,8 +133,8 @@ def test_packets_above_a_rate_limit_are_dropped(links: NamespaceLinks) -> None:
         links.limit("slow", [("n1", "n2")], 1000)
         for _ in range(100):
             sockets["n1"].sendto(bytes(1000), (address(2), 7000))
-        toll = links.tolls("slow")["n1", "n2"]
-        assert 80 < toll.dropped_packets < 100
+        counters = links.fault_counters("slow")["n1", "n2"]
+        assert 80 < counters.dropped_packets < 100
 
 
 @pytest.mark.slow

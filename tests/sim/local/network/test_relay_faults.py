@@ -1,5 +1,5 @@
-"""Tests of network faults at the relay: blocked, delayed and slow directions, and the counted effects of each fault (its tolls).
-The names of the tests refer to the numbered rules in `sim.local.network.relay`."""
+"""Tests of network faults at the relay: blocked, delayed and slow directions, and the counted effects of each fault (its
+by_direction). The names of the tests refer to the numbered rules in `sim.local.network.relay`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from relay_world import World, hears_nothing, listening, pair, until
 from trio.testing import MockClock
 
 from sim.local.network import relay as relay_module
-from sim.local.network.links import Toll
+from sim.local.network.links import LinkFaultCounters
 from sim.local.network.relay import Relay
 
 
@@ -28,11 +28,11 @@ async def test_bytes_lost_one_way_are_counted_to_their_fault_and_direction_and_t
             assert await dialled.receive_some() == b"heard"
             assert await other_end.receive_some() == b"apart"
         assert await hears_nothing(accepted)
-        tolls = world.relay.tolls("bridge")
-        assert {pair: toll.as_json() for pair, toll in tolls.items()} == {
+        by_direction = world.relay.fault_counters("bridge")
+        assert {pair: counters.as_json() for pair, counters in by_direction.items()} == {
             ("n1", "n2"): {"dropped_bytes": 700, "connections_killed": 1}
         }
-        assert world.relay.tolls("another") == {}
+        assert world.relay.fault_counters("another") == {}
 
 
 async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(world: World) -> None:
@@ -44,12 +44,12 @@ async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(
         await dialled.send_all(b"x" * 40)
         await dialled.aclose()
         await until(lambda: world.relay.counts["n1>n2"].swallowed_ends == 1)
-        assert world.relay.tolls("first")["n1", "n2"].as_json() == {
+        assert world.relay.fault_counters("first")["n1", "n2"].as_json() == {
             "dropped_bytes": 40,
             "connections_killed": 1,
             "ends_swallowed": 1,
         }
-        assert not world.relay.tolls("second")["n1", "n2"].as_json()
+        assert not world.relay.fault_counters("second")["n1", "n2"].as_json()
 
 
 @pytest.mark.medium
@@ -64,8 +64,8 @@ async def test_rule_4_a_dial_is_swallowed_whichever_direction_is_cut_and_counted
         assert await hears_nothing(dialled)
         world.relay.lift("one way")
         assert await hears_nothing(dialled, 0.02)
-        toll = world.relay.tolls("one way")["n1", "n2"]
-        assert (toll.dials_swallowed, toll.dropped_bytes) == (1, len(b"anyone?"))
+        counters = world.relay.fault_counters("one way")["n1", "n2"]
+        assert (counters.dials_swallowed, counters.dropped_bytes) == (1, len(b"anyone?"))
         await pair(world, listener)
 
 
@@ -75,10 +75,10 @@ async def test_two_faults_on_one_direction_open_it_only_when_both_are_lifted(wor
         world.relay.block("a", [("n1", "n2")])
         world.relay.block("b", [("n1", "n2")])
         assert await hears_nothing(await world.dial())
-        assert world.relay.tolls("a")["n1", "n2"].dials_swallowed == 1  # the older fault counts it
+        assert world.relay.fault_counters("a")["n1", "n2"].dials_swallowed == 1  # the older fault counts it
         world.relay.lift("a")
         assert await hears_nothing(await world.dial())
-        assert world.relay.tolls("b")["n1", "n2"].dials_swallowed == 1
+        assert world.relay.fault_counters("b")["n1", "n2"].dials_swallowed == 1
         world.relay.lift("b")
         await pair(world, listener)
 
@@ -103,7 +103,7 @@ async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 400_000)
         assert await timed(dialled, accepted, b"late") == pytest.approx(0.4, abs=0.001)
-        assert world.relay.tolls("slow")["n1", "n2"].delayed_bytes == 4
+        assert world.relay.fault_counters("slow")["n1", "n2"].delayed_bytes == 4
         back_before = trio.current_time()
         await accepted.send_all(b"prompt")
         assert await dialled.receive_some() == b"prompt"
@@ -141,7 +141,7 @@ async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_c
             nursery.start_soon(send, one, one_end)
             nursery.start_soon(send, two, two_end)
         assert max(took) >= 0.39
-        held_up = world.relay.tolls("trickle")["n1", "n2"].delayed_bytes
+        held_up = world.relay.fault_counters("trickle")["n1", "n2"].delayed_bytes
         assert 36_000 <= held_up < 40_000  # everything except what was sent without delay
 
 
@@ -160,7 +160,7 @@ async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: World) -> 
         dialled, accepted = await pair(world, listener)
         world.relay.limit("wide", [("n1", "n2")], 1_000_000)
         await timed(dialled, accepted, bytes(1000))
-        assert not world.relay.tolls("wide").get(("n1", "n2"), Toll()).as_json()
+        assert not world.relay.fault_counters("wide").get(("n1", "n2"), LinkFaultCounters()).as_json()
 
 
 async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_clock: MockClock, world: World) -> None:
@@ -169,7 +169,7 @@ async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_cl
         world.relay.limit("trickle", [("n1", "n2")], 1)
         backlog = bytes(range(200))
         await dialled.send_all(backlog)
-        await until(lambda: world.relay.tolls("trickle").get(("n1", "n2"), Toll()).delayed_bytes > 0)
+        await until(lambda: world.relay.fault_counters("trickle").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes > 0)
 
         world.relay.lift("trickle")
 
@@ -181,7 +181,7 @@ async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 300_000)
         await dialled.send_all(b"first")
-        await until(lambda: world.relay.tolls("slow").get(("n1", "n2"), Toll()).delayed_bytes == 5)
+        await until(lambda: world.relay.fault_counters("slow").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes == 5)
         world.relay.lift("slow")
         assert await timed(dialled, accepted, b"second", b"first") > 0.1
 
@@ -192,12 +192,12 @@ async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(vi
         world.relay.delay("slow", [("n1", "n2")], 150_000)
         await dialled.send_all(b"x" * 900)
         await dialled.send_eof()
-        await until(lambda: world.relay.tolls("slow").get(("n1", "n2"), Toll()).delayed_bytes == 900)
+        await until(lambda: world.relay.fault_counters("slow").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes == 900)
         await trio.sleep(0.02)
         world.relay.block("cut", [("n1", "n2")])
         assert await hears_nothing(accepted, 0.3)
-        toll = world.relay.tolls("cut")["n1", "n2"]
-        assert (toll.dropped_bytes, toll.ends_swallowed) == (900, 1)
+        counters = world.relay.fault_counters("cut")["n1", "n2"]
+        assert (counters.dropped_bytes, counters.ends_swallowed) == (900, 1)
 
 
 async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(virtual_clock: MockClock, world: World) -> None:
@@ -210,7 +210,7 @@ async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(v
             if scope.cancelled_caught:
                 break
         assert scope.cancelled_caught
-        held = world.relay.tolls("slow")["n1", "n2"].delayed_bytes
+        held = world.relay.fault_counters("slow")["n1", "n2"].delayed_bytes
         window = relay_module.DELAY_WINDOW_BYTES
         assert window <= held <= window + relay_module.CHUNK_BYTES
         assert await hears_nothing(accepted, 0.02)

@@ -23,7 +23,7 @@ def test_a_journal_on_a_full_disk_rotates_once_and_opens_again() -> None:
     disk.lay(FullDisk(Random(1), 0))
     ops, mark = journal.append([(1, b"x" * 1000)])
     disk.perform(ops)
-    journal.mark_synced(mark)
+    journal.note_synced(mark)
     disk.perform(journal.rotate([(1, b"y")])[0])
     for seed in range(20):
         disk.cut(Random(seed))
@@ -58,7 +58,7 @@ def test_after_a_failed_fsync_every_call_fails_and_the_unsynced_record_is_lost()
         journal, _ = Journal.open(disk, ME, reserve=4096)
         first, mark = journal.append([(1, b"synced")])
         disk.perform(first)
-        journal.mark_synced(mark)
+        journal.note_synced(mark)
         disk.lay(SyncError(Random(seed)))
         with pytest.raises(DiskError, match="fsync failed"):
             disk.perform(journal.append([(1, b"dirty")])[0])

@@ -44,12 +44,12 @@ class Node:
         self.promised.append(b"%d:" % len(self.promised) + b"#" * size)
         ops, mark = self.journal.append([(3, self.promised[-1])])
         self.disk.perform(ops)
-        self.journal.mark_synced(mark)
+        self.journal.note_synced(mark)
 
     def rotate(self) -> None:
         ops, mark = self.journal.rotate([(3, data) for data in self.promised])
         self.disk.perform(ops)
-        self.journal.mark_synced(mark)
+        self.journal.note_synced(mark)
 
     def run(self, steps: int) -> None:
         for _ in range(steps):
