@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from node.wording import duration
 from sim.check.history import SYSTEM, Operation
 from sim.check.run.availability import RANK_LIMIT_US, failure, rates
 from sim.report.data import Run, Samples, later_gaps
@@ -22,7 +23,6 @@ from sim.report.svg import (
     crosses,
     decades,
     dots,
-    duration,
     fitting,
     group,
     line,

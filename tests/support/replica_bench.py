@@ -165,7 +165,7 @@ class Bench:
             requests=requests,
         )
         self.replica.start(self.now)
-        self.replica.queries._next_pace = self.replica._marks.deadline = NEVER
+        self.replica.queries._next_pace = self.replica._digest_schedule.deadline = NEVER
         self.jobs: list[Job] = []
         self.effects = Effects()
         self.turn()

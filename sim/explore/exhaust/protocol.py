@@ -194,8 +194,8 @@ def _reset(core: RaftCore, ticket: int) -> None:
     state = core.state
     state._durable_ticket = max(0, state._durable_ticket - ticket)
     state._vote_ticket = max(0, state._vote_ticket - ticket)
-    for write in state._pending:
-        write[0] -= ticket
+    for write in state._unfinished_writes:
+        write.ticket -= ticket
     core.acknowledgements.of.clear()  # no disk is rolled back in a search
     core.reach.answered.clear()
     state._synced_at = state._sync_took = core.health.rehearsal.received_bytes = 0  # no pulse is sent in a search

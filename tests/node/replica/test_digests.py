@@ -168,7 +168,7 @@ def test_no_replica_is_named_whose_report_equals_the_majoritys_and_memory_is_lim
                 best = max(values, key=values.count)
                 assert values.count(best) >= 3
                 assert said[index][found.node] != best
-    assert len(one._marks) <= KEPT
+    assert len(one._by_index) <= KEPT
 
 
 def test_only_the_newest_findings_are_remembered() -> None:

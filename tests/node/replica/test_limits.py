@@ -101,7 +101,7 @@ def test_a_leader_proposes_its_limits_once_and_those_in_the_log_apply_whatever_t
     bench = Bench(Settings(barrier=1 << 50, digest=1_000_000, max_sessions=7, max_state_bytes=5 << 20))
     bench.lead()
     bench.commit(open_group("n2", 1, ANN))
-    bench.replica._marks.deadline = 0
+    bench.replica._digest_schedule.deadline = 0
     bench.now += 1
     bench.turn()
     groups = [group for kind, payload in bench.core.proposed if payload for group in decode_block(payload)]
