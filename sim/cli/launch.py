@@ -56,9 +56,10 @@ def ridethrough() -> None:
 
     \b
     Start a cluster:       ridethrough cluster up
-    Cut a domain's power:  ridethrough cluster cut A
+    Roll a model back:     ridethrough model rollback VERSION
+    Partition a cluster:   ridethrough cluster partition n1,n2
     A first drill:         ridethrough drill run quick
-    Simulate 100 runs:     ridethrough partition explore --seeds 100
+    Compare protocols:     ridethrough bench protocols
     Crash-test a program:  ridethrough crash-test --system sqlite"""
 
 

@@ -88,20 +88,20 @@ def test_a_large_state_is_hashed_over_several_turns_and_compared_less_often(keys
         turns += 1
     assert turns == -(-keys // 1_000)
     assert not effects.again
-    assert bench.replica._marks.deadline == bench.now + intervals * interval
+    assert bench.replica._digest_schedule.deadline == bench.now + intervals * interval
     bench.replica.receive_peer("n2", StateWanted(0), bench.now)
-    assert bench.replica._marks.deadline == bench.now + interval, "n2 waits for the next comparison"
+    assert bench.replica._digest_schedule.deadline == bench.now + interval, "n2 waits for the next comparison"
 
 
 def test_an_entry_after_a_long_digest_delays_the_next_mark() -> None:
     interval = 1_000_000
     bench = Bench(Settings(barrier=NEVER, digest=interval))
-    bench.replica._marks.postpone(bench.now, parts=20 * interval // PART_WAIT_US)
+    bench.replica._digest_schedule.postpone(bench.now, parts=20 * interval // PART_WAIT_US)
     bench.now += MAX_WAIT_INTERVALS * interval - 1
 
     bench.commit(open_group("elsewhere", 1))
 
-    assert bench.replica._marks.deadline == bench.now + interval
+    assert bench.replica._digest_schedule.deadline == bench.now + interval
 
 
 def test_the_portions_of_a_long_digest_grow_and_no_further_mark_is_proposed_meanwhile() -> None:

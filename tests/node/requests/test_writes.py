@@ -98,7 +98,7 @@ def test_a_closed_connection_does_not_cost_the_others_their_answers() -> None:
     batcher, state = new_batcher()
     open_elsewhere(state)
     submit(batcher, [1])
-    batcher.proposed(None)
+    batcher.finish_proposal(None)
     batcher.open("b", OpenSession(1), "bob")
     batcher.open("closed", OpenSession(1), "eve")
     batcher.forget("closed")

@@ -74,7 +74,7 @@ def test_the_drill_fails_if_the_hostile_client_can_write_in_the_sessions_of_othe
         return apply(self, group, *rest[:4], self.owner_of(group[1]) or "")
 
     monkeypatch.setattr(Sessions, "apply", apply_as_owner)
-    monkeypatch.setattr(WriteBatcher, "_foreign", lambda *rest: None)
+    monkeypatch.setattr(WriteBatcher, "_check_owner", lambda *rest: None)
     assert exit_code(run(tmp_path)) == FAILED
 
 

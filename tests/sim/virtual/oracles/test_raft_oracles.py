@@ -27,7 +27,7 @@ def log(*terms: int, first: int = 1) -> list[Record]:
 
 def restart(durable: list[Record], unsynced: list[Record], found: list[Record]) -> None:
     """Let a node lose its power after it has synced some records and only written others, and come back with the log `found`."""
-    host: Any = SimpleNamespace(name="n1", healing=False)
+    host: Any = SimpleNamespace(name="n1", started_with_damage=False)
     oracle = RaftLog(SimpleNamespace(names=["n1"], first_members=["n1"]))  # type: ignore[arg-type]
     oracle.formatted(host)
     for job, records in enumerate((durable, unsynced)):
