@@ -94,6 +94,9 @@ class BaseHost(Receiver):
     def pass_to_replica(self, sender: str, message: Any) -> None:
         raise NotImplementedError
 
+    def job_done(self, lane: int, number: int) -> None:
+        raise NotImplementedError
+
     def due(self) -> int:
         raise NotImplementedError
 

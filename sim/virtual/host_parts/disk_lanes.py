@@ -9,7 +9,6 @@ from typing import Final
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
 from node.storage.journal import merge
 from sim.virtual.host_parts.base import BaseHost
-from sim.virtual.host_parts.turn_queue import JOB_DONE, TurnQueue
 
 JobPosition = tuple[int, int, Sequence[Op], int, int, int]
 """Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
@@ -28,9 +27,8 @@ class DiskLanes:
     """The lanes of a host's disk. Each performs its jobs, which are lists of writes and syncs, one after the other. A sync takes
     virtual time, and faults can happen meanwhile."""
 
-    def __init__(self, host: BaseHost, turns: TurnQueue) -> None:
+    def __init__(self, host: BaseHost) -> None:
         self._host = host
-        self._turns = turns
         self._draw = host.world.streams.of(f"disk/{host.name}").random
         self._queues: dict[int, deque[Job]] = {}
         self._working: dict[int, bool] = {}
@@ -150,7 +148,7 @@ class DiskLanes:
                 hook(host, number)
             if host.trap is not None and host.die_if_trapped("after the sync"):
                 return
-        self._turns.queue_or_handle((JOB_DONE, lane, number))
+        host.job_done(lane, number)
         if host.life == life and self._queues[lane] and not self._working[lane]:
             self._work(lane)
 
