@@ -28,7 +28,9 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         # All these entries are committed and durable on this server, and may have been dropped from memory.
         if entries:
             sometimes("entries come that are committed here already")
-        return acknowledgement(state, last, message.round)
+        return AppendEntriesReply(
+            state.term, True, last, hint_index=0, hint_term=0, round=message.round, full=state.full, priority=state.priority
+        )
     log = state.log
     if previous < log.base_index:
         # All entries up to `base_index` are committed and were dropped from memory. If the logs agree there, they agree before.
@@ -64,11 +66,14 @@ def append_entries(state: PersistentState, message: AppendEntries, now: int, out
         sometimes("a leader's commit index is beyond the last entry of its message")
         commit = last
     state.commit_to(commit, out)
-    return acknowledgement(state, last, message.round)
+    return AppendEntriesReply(
+        state.term, True, last, hint_index=0, hint_term=0, round=message.round, full=state.full, priority=state.priority
+    )
 
 
 def acknowledgement(state: PersistentState, index: int, read_round: int) -> AppendEntriesReply:
-    """Return the reply that says that this log agrees with the leader's up to `index`."""
+    """Return the reply that says that this log agrees with the leader's up to `index`. `append_entries` makes the same reply
+    itself, to spare a call for each heartbeat."""
     return AppendEntriesReply(
         state.term,
         success=True,

@@ -61,6 +61,7 @@ class Host(BaseHost):
         self.disk.perform(Journal.create_ops(self.identity, reserve=RESERVE_BYTES))
         self._power_rng: Random = world.streams.of(f"power/{name}")
         self.turn_queue = TurnQueue(self)
+        self.queue_or_handle = self.turn_queue.queue_or_handle
         self.sender = WatchedSender(self)
         self.lanes = DiskLanes(self)
         self._timeline = world.timeline
@@ -337,10 +338,6 @@ class Host(BaseHost):
         if self.replica is not None and connection.life == self.life:
             # Client messages wait until the sockets are polled again, so that commands that arrive together share a log entry.
             self.turn_queue.queue((FROM_CLIENT, connection, message), self._timeline.now + TURN_US)
-
-    def job_done(self, lane: int, number: int) -> None:
-        """Let the replica handle the end of a disk job, at once or in its next turn."""
-        self.turn_queue.queue_or_handle((JOB_DONE, lane, number))
 
     def due(self) -> int:
         """The virtual time at which the replica needs its next turn."""

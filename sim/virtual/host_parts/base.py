@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -32,6 +32,8 @@ class BaseHost(Receiver):
         self.clock = clock
         self.network: Network
         """Set by `listen`."""
+        self.queue_or_handle: Callable[[Input], None]
+        """Gives the replica an input, at once or in its next turn. Set by `Host`."""
         self.identity = Identity(CLUSTER, name)
         self.replica: Replica | None = None
         self.life = 0
@@ -92,9 +94,6 @@ class BaseHost(Receiver):
         raise NotImplementedError
 
     def pass_to_replica(self, sender: str, message: Any) -> None:
-        raise NotImplementedError
-
-    def job_done(self, lane: int, number: int) -> None:
         raise NotImplementedError
 
     def due(self) -> int:

@@ -9,6 +9,7 @@ from typing import Final
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
 from node.storage.journal import merge
 from sim.virtual.host_parts.base import BaseHost
+from sim.virtual.host_parts.turn_queue import JOB_DONE
 
 JobPosition = tuple[int, int, Sequence[Op], int, int, int]
 """Where a job continues: (number of the process, lane, operations, index of the next operation, number of the job, time at which
@@ -128,7 +129,7 @@ class DiskLanes:
                         self._delayed[self._delays] = after
                         world.timeline.after(host.sync_delay_us, self._sync_after_delay, self._delays)
                     else:
-                        self._finish_sync(after)
+                        world.timeline.after(self._sync_time(lane), self._continue, after)
                     return
                 disk.perform([op])
                 if world.trace is not None and type(op) is Append:
@@ -148,7 +149,7 @@ class DiskLanes:
                 hook(host, number)
             if host.trap is not None and host.die_if_trapped("after the sync"):
                 return
-        host.job_done(lane, number)
+        host.queue_or_handle((JOB_DONE, lane, number))
         if host.life == life and self._queues[lane] and not self._working[lane]:
             self._work(lane)
 
