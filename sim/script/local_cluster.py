@@ -484,6 +484,7 @@ class LocalCluster(ScriptedCluster):
                 protocol=cluster.protocol,
                 machine=cluster.machine,
                 limits=limits,
+                first_state=verification.first_state_of(cluster) if operations else None,
             )
             return verification.verify(evidence)
 

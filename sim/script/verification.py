@@ -10,10 +10,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
+from node.admin.errors import ClusterError
 from node.io.config import config, plugins
 from node.io.config.abilities import abilities_of
 from node.io.server.recovery import make_machine
 from node.settings import Settings
+from node.storage import first_state
 from sim.check.audit.audit import ArchivedLog, AuditReport
 from sim.check.catalogue import LINEARIZABLE, kind_of
 from sim.check.formats.own import convert
@@ -26,6 +28,7 @@ from sim.check.run.all_checks import check_audit, check_digests, check_of
 from sim.check.run.replicated import NodeState
 from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import check_without_log
+from sim.local.folder.layout import ClusterFolder
 from sim.local.results import ClusterStatus
 
 WRITES: Final = "writes_in_log"
@@ -47,6 +50,8 @@ class Evidence:
     protocol: str
     machine: str
     limits: config.Limits
+    first_state: list[bytes] | None = None
+    """The state before entry 1, if this is a BFT cluster that was recovered from a backup."""
     digests: Mapping[str, tuple[int, bytes]] = field(default_factory=dict)
     """Node -> (applied index, digest of its state now), if that can be read. It replaces the older digest in `status`."""
     oracles: Check | None = None
@@ -117,6 +122,20 @@ def verify(evidence: Evidence) -> Verification:
     )
 
 
+def first_state_of(cluster: ClusterFolder) -> list[bytes] | None:
+    """Return the state with which a recovered BFT cluster began; None for any other cluster. Raises ClusterError."""
+    described = cluster.settings.get("first_state")
+    if described is None:
+        return None
+    problems = []
+    for place in cluster.nodes:
+        try:
+            return first_state.read(cluster.node_folder(place.id), described["root"])
+        except ValueError as error:
+            problems.append(f"{place.id}: {error}")
+    raise ClusterError(f"the log cannot be replayed without the cluster's first state: {'; '.join(problems)}")
+
+
 def _mistakes(status: ClusterStatus | None) -> Iterator[Check]:
     """A real node goes on after its state machine has returned something of a wrong type, and only reports it."""
     for name, node in status.nodes.items() if status else ():
@@ -173,7 +192,8 @@ def _first_state(evidence: Evidence) -> NodeState:
     settings = Settings(
         max_sessions=limits.max_sessions, max_result_bytes=limits.max_result_bytes, max_state_bytes=limits.max_state_bytes
     )
-    return NodeState(make_machine(evidence.machine), settings.first_limits(signed=abilities_of(evidence.protocol).byzantine))
+    first_limits = settings.first_limits(signed=abilities_of(evidence.protocol).byzantine)
+    return NodeState(make_machine(evidence.machine), first_limits, evidence.first_state)
 
 
 def _digests(evidence: Evidence) -> dict[str, tuple[int, bytes]]:

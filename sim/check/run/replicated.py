@@ -15,9 +15,12 @@ from sim.check.run.acknowledged_writes import Effect
 class NodeState:
     """Implements `sim.check.run.acknowledged_writes.ReplayState` with the nodes' own `ReplicatedState`."""
 
-    def __init__(self, machine: Machine, limits: Limits = DEFAULT) -> None:
-        """`machine` must be in its initial state. `limits` (of sessions and results) must be those with which the nodes began."""
+    def __init__(self, machine: Machine, limits: Limits = DEFAULT, first_state: list[bytes] | None = None) -> None:
+        """`machine` must be in its initial state. `limits` (of sessions and results) must be those with which the nodes began.
+        `first_state`: the snapshot with which a recovered BFT cluster began."""
         self._state = ReplicatedState(machine, limits)
+        if first_state is not None:
+            self._state.restore(first_state)
 
     @property
     def chain(self) -> bytes:

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from virtual_drills import explained, failed, made, run
 
-from sim.drill import judge
+from sim.check.run import all_checks
+from sim.check.verdict import Check
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.workload.synthetic import synthetic
@@ -48,9 +49,14 @@ def test_with_a_plain_rollback_the_poison_comes_back(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_one_fake_user_does_no_harm_and_raises_no_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     late: list[str] = []
-    monkeypatch.setattr(
-        judge, "weigh_stalls", lambda _, checks, *rest: late.extend(c.name for c in checks if len(c.delays) > c.tolerated)
-    )
+    decide = all_checks.decide
+
+    def note_late_checks(results: Any, **options: Any) -> Any:
+        results = list(results)
+        late.extend(one.name for one in results if isinstance(one, Check) and len(one.delays) > one.tolerated)
+        return decide(results, **options)
+
+    monkeypatch.setattr(all_checks, "decide", note_late_checks)
     verdict = verdict_of(tmp_path, {"users = 2000": "users = 1"})
     assert failed(verdict) == ["poison_alarm", "poison_gone"]
     assert late == ["poison_alarm", "poison_gone", "quality_restored"]

@@ -231,8 +231,10 @@ def test_progress_is_required_only_during_faults_that_leave_a_quorum_of_honest_m
 ) -> None:
     verdict = run(made(tmp_path, liar + FAULTS), tmp_path / "run")
     assert exit_code(verdict) == PASSED, explained(verdict)
-    assert [fault["progress"] for fault in verdict["faults"]] == [not liar, not liar]
-    assert check(verdict, "progress_during_faults")["counted"] == (0 if liar else 2)
+    # If a fault hits the liar itself, the three honest members are still a quorum.
+    leaves_quorum = [not liar or verdict["faults"][0]["leader"] == "n4", not liar]
+    assert [fault["progress"] for fault in verdict["faults"]] == leaves_quorum
+    assert check(verdict, "progress_during_faults")["counted"] == sum(leaves_quorum)
     assert check(verdict, "progress_after_heals")["counted"] > 0
     assert verdict["faults"][0]["counts"]["dropped_messages"] > 50
 
