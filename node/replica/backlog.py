@@ -42,6 +42,8 @@ class Backlog:
         """Index of the newest entry that the core has delivered."""
         self.since_checkpoint: list[bytes] = []
         """Entries applied since the last checkpoint, an entry at which all replicas take a snapshot. Only used in a BFT log."""
+        self._checkpoint = (state.applied_index, state.applied_term)
+        """Index and round of that checkpoint."""
         self._replay_to = replay_to
         self._bft = bft
         self._digests = digests
@@ -99,8 +101,20 @@ class Backlog:
         """Whether the queue holds every entry of the log from entry 1 on. The state can then be rebuilt without a snapshot."""
         return self.last_index == len(self.entries)
 
-    def forget_up_to(self, checkpoint: int) -> None:
-        """Drop the applied entries up to the index `checkpoint`, because a snapshot is taken there."""
+    def allows_snapshot_at(self, index: int, term: int) -> bool:
+        """Return whether a peer can have a snapshot of this entry, as far as the delivered entries show. In a BFT log, it must be
+        a checkpoint of that round. A liar's snapshot of another entry might match no block of the journal, and this node could
+        then not start again."""
+        if not self._bft:
+            return index <= self.last_index
+        if (index, term) == self._checkpoint:
+            return True
+        place = index - (self.last_index - len(self.entries) + 1)
+        return 0 <= place < len(self.entries) and entry_position(self.entries[place]) == (index, term, _CHECKPOINT)
+
+    def forget_up_to(self, checkpoint: int, term: int) -> None:
+        """Drop the applied entries up to the index `checkpoint`, because a snapshot is taken there. `term`: that entry's."""
+        self._checkpoint = (checkpoint, term)
         later = self.state.applied_index - checkpoint
         del self.since_checkpoint[: len(self.since_checkpoint) - later]
 
@@ -123,6 +137,7 @@ class Backlog:
         is checked)."""
         self.state.restore(chunks, None if chain is None else (index, chain))
         self._count_again(0)
+        self._checkpoint = (index, self.state.applied_term)
         ahead = self.last_index - index
         while len(self.entries) > max(0, ahead):
             self.entries.popleft()

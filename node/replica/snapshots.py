@@ -141,7 +141,7 @@ class SnapshotSearch:
 
     def offered(self, sender: NodeId, offer: StateOffer, now: int, effects: Effects) -> None:
         """Fetch the snapshot that a peer offers, if it was requested from this peer and is useful."""
-        known = self._may_be_ahead or offer.index <= self._backlog.last_index
+        known = self._may_be_ahead or self._backlog.allows_snapshot_at(offer.index, offer.term)
         if sender == self._source and offer.index > self._above and known:
             meta = SnapshotMeta(offer.index, offer.term, offer.chain, tuple(offer.members), offer.root, offer.size)
             self._compaction.offered(sender, meta, now, effects)
@@ -254,7 +254,7 @@ class SnapshotSchedule:
 
     def take_at_checkpoint(self, state: StateCopy, effects: Effects) -> None:
         """Take a snapshot of the state at a checkpoint. Later entries may have been applied while its digest was computed."""
-        self._backlog.forget_up_to(state.index)
+        self._backlog.forget_up_to(state.index, state.term)
         self._compaction.take_at_checkpoint(state, self._members(), effects)
 
     def offer(self, peer: NodeId, index: int, effects: Effects) -> None:

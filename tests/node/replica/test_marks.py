@@ -154,7 +154,7 @@ def test_entries_that_were_applied_while_a_checkpoint_was_hashed_are_kept_for_a_
     entries = [encode_entry(index, 1, EntryKind.NOOP, b"") for index in range(1, 4 + later)]
     for entry in entries:
         backlog.state.apply(entry, backlog.note_next(entry))
-    backlog.forget_up_to(3)
+    backlog.forget_up_to(3, term=1)
     backlog.take_back()
     assert list(backlog.entries) == entries[3:]
 
