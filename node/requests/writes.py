@@ -298,6 +298,8 @@ class WriteBatcher:
     def refuse(self, code: Code, reason: str, leader: NodeId | None = None) -> list[Reply]:
         """Refuse all unproposed groups. Returns the refusals to send."""
         replies: list[Reply] = []
+        # A leader that is busy, or lacks disk space or power domains, must still answer the requests that it has accepted.
+        client_stays = code == Code.BUSY or leader == self._node
         for pending in self.unproposed:
             self._opening.pop(pending.nonce, None)
             if pending.connection is None:
@@ -307,10 +309,9 @@ class WriteBatcher:
             self._count_refused(code, len(pending.seqs))
             if code == Code.NOT_LEADER:
                 sometimes("a request is refused and told who leads")
-            if code != Code.BUSY or pending.session in self._claimed:
-                # Normally the client continues at another node, so this node need not answer its earlier requests. But a leader
-                # that is just busy must still answer those that it has accepted. A session in `_claimed` is removed in any case,
-                # because it may not exist.
+            if not client_stays or pending.session in self._claimed:
+                # A client that continues at another node needs no answers to its earlier requests from this one. A session in
+                # `_claimed` is removed in any case, because it may not exist.
                 self._reply_to.pop(pending.session, None)
                 self._claimed.pop(pending.session, None)
         self.unproposed, self._bytes = [], 0

@@ -167,12 +167,15 @@ def test_a_follower_refuses_commands_names_the_leader_and_reports_no_outcomes() 
     assert bench.commit(*decode_block(payload)).clients == []
 
 
-def test_a_busy_leader_still_reports_the_outcomes_of_earlier_commands() -> None:
+@pytest.mark.parametrize("code", [RefusalCode.BUSY, RefusalCode.NO_SPACE, RefusalCode.NO_QUORUM])
+def test_a_leader_that_refuses_a_command_still_reports_the_outcomes_of_earlier_ones(code: RefusalCode) -> None:
     bench = leading()
     ask(bench, submit(1))
-    bench.core.refusal = Refusal(RefusalCode.BUSY, "too much", "n1")
+    bench.core.refusal = Refusal(code, "not now", "n1")
+
     (refused,) = ask(bench, submit(2))
-    assert (refused.code, refused.seqs) == (Code.BUSY, [2])
+
+    assert (refused.code, refused.seqs) == (Code[code.name], [2])
     (outcome,) = commit_proposed(bench)
     assert (type(outcome), outcome.seqs) == (Outcome, [1])
 
