@@ -15,6 +15,7 @@ import dataclasses
 import json
 import queue
 import resource
+import signal
 import subprocess
 import sys
 import tempfile
@@ -152,9 +153,10 @@ def run_order(order: Order) -> Iterator[Row]:
             yield row
             if time.monotonic() > until:
                 return
-        if worker.wait() != 0:
+        if (code := worker.wait()) != 0:
             errors.seek(0)
-            raise MutantError(f"{', '.join(order.mutants) or 'the control'}: the worker failed:\n{errors.read()[-2000:]}")
+            how = f"was killed by signal {-code} ({signal.strsignal(-code)})" if code < 0 else "failed"
+            raise MutantError(f"{', '.join(order.mutants) or 'the control'}: the worker {how}:\n{errors.read()[-2000:]}")
     finally:
         worker.kill()
         worker.wait()

@@ -350,3 +350,15 @@ def test_a_scope_also_catches_a_mutant_of_liveness(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(mutants_runner, "SCOPE_S", 3.0)
     (mutant,) = pick(["new-member-asks-for-nothing"])
     assert pursue(Finding(mutant=mutant), [by_scopes], Terms()).scope == "witness-and-new-member"
+
+
+def test_if_a_signal_ends_the_worker_the_error_names_it(tmp_path: Path) -> None:
+    # A mutant of the ranking model can end the process like this, without a word on standard error.
+    own = tmp_path / "own.toml"
+    own.write_text(
+        "[[mutant]]\nname = 'dies'\nremoves = 'nothing'\nfile = 'node/kv/machine.py'\nold = 'class KvMachine'\n"
+        'new = "import signal; signal.raise_signal(signal.SIGKILL)\\nclass KvMachine"\n'
+    )
+
+    with pytest.raises(MutantError, match="signal 9"):
+        list(seeds("raft", [str(own)], "", 0, 1))
