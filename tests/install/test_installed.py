@@ -141,7 +141,7 @@ def test_a_guided_campaign_passes(programs: Path, tmp_path: Path) -> None:
 
 
 def test_the_mutant_of_the_readme_fails(programs: Path, tmp_path: Path) -> None:
-    (line,) = re.findall(r"ridethrough (partition shrink \d+ --mutant \S+)", (ROOT / "README.md").read_text(encoding="utf-8"))
+    (line,) = re.findall(r"ridethrough (partition shrink \d+ --mutant [\w-]+)", (ROOT / "README.md").read_text(encoding="utf-8"))
     words = shlex.split(line.replace("shrink", "replay"))
     done = attempt(tmp_path, programs / "ridethrough", *words, "--json")
     replayed = json.loads(done.stdout)
