@@ -222,10 +222,12 @@ class Trials:
         users = [user] * len(items)
         self._apply(commands.publish(version), commands.freeze(), commands.import_rows(frozen, 0, users, items))
         biases = self._live("biases", items)
-        self._apply(commands.unfreeze(), commands.import_rows(again, 0, users, items))
+        # One row at first, because later ones can draw its item as a negative sample, and so take its step back exactly.
+        self._apply(commands.unfreeze(), commands.import_rows(again, 0, users[:1], items[:1]))
         self._expect(
             "rows that a frozen model has recorded train it the second time", self._live("biases", items) != biases, True
         )
+        self._apply(commands.import_rows(again, 1, users[1:], items[1:]))
         self._apply(commands.rollback(version, reset=True), commands.import_rows(third, 0, users, items))
         self._expect_between("the votes of 3 rows that are imported again after a reset", self._votes(items), 2.85, 3.15)
 

@@ -151,3 +151,13 @@ def test_no_id_expires_for_the_small_limit_on_bytes_that_a_seed_has_for_the_key_
     result = observed(draw(105, Options(machine="ranking/churn"))).run()
 
     assert result.outcome == "ok", result.text
+
+
+@pytest.mark.medium
+def test_a_repeated_import_whose_negative_samples_cancel_its_steps_is_no_violation() -> None:
+    # In this seed, each of the three imported items is also drawn once as a negative sample, and ends with its old bias.
+    request = Request(Options(nodes=3, kinds=("partition", "trap"))).with_machine(None)
+
+    result, _ = worker.run_plan(request, request.plan(40))
+
+    assert result.outcome == "ok"
