@@ -533,6 +533,15 @@ def test_a_barrier_serves_the_queries_of_earlier_barriers_but_not_of_later_ones(
     assert ready(one, 3 * OVERLAP_US) == [0, 1]
 
 
+def test_without_overlap_the_next_barrier_waits_for_the_end_of_the_one_in_progress() -> None:
+    one, _ = overlapping(1)
+    one.may_overlap = False
+
+    one.add("a", query(1, LINEARIZABLE), OVERLAP_US)
+
+    assert one.wants_barrier(OVERLAP_US) is None
+
+
 def test_the_number_of_barriers_in_progress_is_limited() -> None:
     one, _ = overlapping(MAX_ASKED)
 
