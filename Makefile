@@ -53,7 +53,7 @@ native: $(READY) ## compile the simulator's hot modules now (2 to 5 minutes); a 
 
 PROTOCOL ?= raft
 
-drill: $(DRILLS) ## the main job: cut the power of each domain in turn while a model learns, then check everything (PROTOCOL=bft, SCENARIO=tiktok-2026)
+drill: $(DRILLS) ## cut the power of each domain in turn while a model learns, then check everything (PROTOCOL=bft, SCENARIO=tiktok-2026)
 	$(BIN)/python scripts/drill.py run $(if $(SCENARIO),$(SCENARIO),--protocol $(PROTOCOL))
 
 # Markers in the test files fix the tiers (see pyproject.toml). TESTS="PATH..." takes only a part of a tier.

@@ -59,8 +59,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.option.quick:
         longer = {item for item in items if any(item.get_closest_marker(tier) for tier in LONGER_TIERS)}
         config.hook.pytest_deselected(items=[item for item in items if item in longer])
-        # The main job takes longest. If it came last, the other workers would have nothing to do meanwhile.
-        items[:] = sorted((item for item in items if item not in longer), key=lambda item: item.path.name != "test_main_job.py")
+        # The end-to-end tests take longest. If they came last, the other workers would have nothing to do meanwhile.
+        items[:] = sorted((item for item in items if item not in longer), key=lambda item: item.path.name != "test_end_to_end.py")
 
 
 @pytest.hookimpl(wrapper=True)

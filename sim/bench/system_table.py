@@ -112,7 +112,7 @@ def measure(name: str, seed: int, folder: Path, say: Callable[[str], None]) -> R
 
 
 def fill(row: Row, verdicts: Mapping[str, RunVerdict]) -> None:
-    """Enter the figures of the verdicts, by scenario. What a void run has not refuted stays unknown."""
+    """Enter the figures of each scenario's verdict into the row. From a void run, count failures and ignore passes."""
     for scenario, verdict in verdicts.items():
         row.version = verdict["system"]["version"]
         passed = {check["name"]: check["passed"] for check in verdict["checks"] if not (check["passed"] and verdict["void"])}

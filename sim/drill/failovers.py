@@ -71,7 +71,7 @@ class Failovers(ABC):
 
     @abstractmethod
     def _has_failed_over(self, disturbance: Disturbance) -> bool:
-        """Return whether a cut or fault has done its job."""
+        """Return whether another node has taken over since the cut or fault began."""
 
     @abstractmethod
     def _obstacle(self, disturbance: Disturbance, active: Collection[Disturbance]) -> str:

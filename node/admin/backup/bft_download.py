@@ -81,7 +81,8 @@ class _Attempt:
     dropped: bool = False
 
     def is_needless(self, running: list[_Attempt]) -> bool:
-        """Whether an earlier attempt is about as fast. Its blocks do not count: a Byzantine member may send years of them."""
+        """Return whether an earlier attempt is about as fast as this one. Count only the bytes of the earlier attempt's snapshot,
+        because a Byzantine member can fake progress by sending old blocks."""
         gains = [other.snapshot_bytes - before for other, before in self.earlier.items() if other in running]
         gained = max(gains, default=0)
         return gained >= TRIAL_BYTES and self.verified_bytes < 2 * gained

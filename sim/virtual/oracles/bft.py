@@ -29,7 +29,7 @@ from sim.virtual.oracles.oracle import Oracle
 
 
 class BftLog(SignedLog):
-    """Agreement and validity, for a log whose own entries are digest marks and checkpoints."""
+    """Agreement and validity, for a log whose own entries are digest entries and checkpoints."""
 
     name = "bft log"
 

@@ -91,7 +91,7 @@ def test_a_proof_of_any_committed_entry_shows_its_payload_and_its_block() -> Non
             assert shown.payload == b"batch %d of round %d" % (place, block.round)
         else:
             assert (shown.kind, shown.payload) == (block.mark, b"")
-    assert any(block.mark for block in PATH[:4]), "one of the proven entries is a digest mark"
+    assert any(block.mark for block in PATH[:4]), "one of the proven entries is a digest entry"
 
 
 def test_a_block_without_a_child_in_the_next_round_is_proven_by_a_later_committed_block() -> None:

@@ -113,7 +113,7 @@ def hear(bench: Bench, sender: str, *messages: Any) -> Effects:
 
 
 def mark(bench: Bench) -> DigestReport:
-    """Commit a digest mark. Returns the replica's report."""
+    """Commit a digest entry. Returns the replica's report."""
     return bench.commit(kind=EntryKind.DIGEST).peers[0][1]
 
 
@@ -130,7 +130,7 @@ def diverge(bench: Bench, report: DigestReport) -> str:
 
 
 def snapshot_of(marks: int) -> tuple[Manifest, list[Chunk]]:
-    """Returns a peer's snapshot of a log that consists of digest marks, and its pieces."""
+    """Returns a peer's snapshot of a log that consists of digest entries, and its pieces."""
     peer = Bench()
     for _ in range(marks):
         mark(peer)

@@ -110,7 +110,7 @@ def test_a_forged_or_malformed_request_is_refused_at_once_and_as_a_whole() -> No
 
 def with_applied_commands() -> tuple[Bench, int, Outcome]:
     """Returns a replica that has applied the commands 1, 2 and 4 of a session, that session, and their outcome. Command 3 is left
-    out, so that a later request can mix an applied command with a new replica."""
+    out, so that a later request can mix an applied command with a new one."""
     replica = bench()
     session = opened(replica)
     ask(replica, "c", ANN.submit(session, 0, [1, 2, 4], [COMMAND] * 3))

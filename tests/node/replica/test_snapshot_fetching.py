@@ -31,7 +31,7 @@ def state_at(index: int) -> ReplicatedState:
 
 
 def snapshot_at(index: int) -> tuple[SnapshotMeta, list[Chunk]]:
-    """Returns the description and the pieces of a snapshot of a log that has only digest marks."""
+    """Returns the description and the pieces of a snapshot of a log that has only digest entries."""
     state = state_at(index)
     chunks = state.snapshot()
     manifest = snapshot.make_manifest(ME, index, 1, state.chain, MEMBERS, chunks)

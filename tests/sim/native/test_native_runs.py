@@ -299,10 +299,10 @@ def test_real_nodes_run_compiled_modules_where_they_have_been_built(built: Path,
         assert not measured.recorder.errors
 
 
-def test_the_main_job_passes_on_the_compiled_build() -> None:
+def test_the_end_to_end_tests_pass_on_the_compiled_build() -> None:
     """These tests check that their nodes and campaigns are compiled if there is a build."""
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "tests/test_main_job.py"],
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "tests/test_end_to_end.py"],
         cwd=ROOT, capture_output=True, text=True, timeout=1200, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr

@@ -1,5 +1,5 @@
 """Tests of network faults at the relay: blocked, delayed and slow directions, and the counted effects of each fault (its
-by_direction). The names of the tests refer to the numbered rules in `sim.local.network.relay`."""
+`LinkFaultCounters`). The names of the tests refer to the numbered rules in `sim.local.network.relay`."""
 
 from __future__ import annotations
 

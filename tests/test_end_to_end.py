@@ -1,4 +1,4 @@
-"""The main job from end to end: real nodes lose a power domain, and each protocol goes through a short campaign.
+"""End-to-end tests: real nodes lose a power domain, and each protocol goes through a short campaign.
 
 These tests must pass on one core beside a busy loop. So they wait for events, and their only deadline guards against hanging.
 They use the compiled build if there is one; tests/sim/native runs them again with it."""
