@@ -238,10 +238,16 @@ async def _status_of(member: Member, dial: Callable[[Member], Awaitable[FrameStr
     with trio.move_on_after(ASK_EVERY_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
         async with contextlib.aclosing(await dial(member)) as frames:
             # The oldest version, because the member may run an earlier release.
-            await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client")), wire.encode(StatusRequest(1))])
+            await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client"))])
             frames.max_frame = MAX_ANSWER_BYTES
-            for _ in range(MAX_READS):
-                for message in await frames.receive():
+            for read in range(MAX_READS):
+                messages = await frames.receive()
+                if not messages:
+                    return None
+                for message in messages:
                     if isinstance(message, Status | Goodbye):
                         return message
+                if read == 0:
+                    # Until a BFT member has answered the Hello, it takes this node for a peer, and refuses requests.
+                    await frames.send([wire.encode(StatusRequest(1))])
     return None

@@ -1,9 +1,11 @@
 """Tests that a BFT member with a revoked certificate is not ready, and that neither a liar nor an outage has that effect."""
 
+import contextlib
 from types import SimpleNamespace
 
 import pytest
 import trio
+from real_node import RealCluster
 
 from node.io.security.credentials import revoked_text
 from node.io.server import watches
@@ -66,3 +68,22 @@ async def test_refusals_of_a_former_certificate_do_not_count(member):
     member.certificate = 2
 
     assert await member.is_ready_after({})
+
+
+@pytest.mark.medium
+@pytest.mark.process
+async def test_a_real_member_answers_the_question_of_another_and_logs_no_warning(tmp_path):
+    with contextlib.closing(RealCluster(tmp_path, 4, protocol="bft")) as cluster:
+        node = cluster.start("n1")
+        await trio.to_thread.run_sync(node.wait_for, "serving")
+
+        async def dial_as_n2(member):
+            return await cluster.connect(member.id, cluster.home("n2"))
+
+        answer = None
+        with trio.fail_after(60):
+            while answer is None:  # on a busy machine, a question can time out
+                answer = await watches._status_of(cluster.members[0], dial_as_n2, cluster.cluster)
+
+        assert isinstance(answer, Status), answer
+        assert node.events("connection_closed") == []
