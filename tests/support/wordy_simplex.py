@@ -1,5 +1,6 @@
 """Simplex with a Byzantine member whose messages are far too large. Only real nodes can send all of them."""
 
+import itertools
 from collections.abc import Iterator
 from typing import Any
 
@@ -14,7 +15,8 @@ from ridethrough import ByzantineContext, ByzantineStrategy, EntryKind
 from sim.examples.simplex import NOTARIZE, SKIP, CatchUp, Request, Simplex, Votes, own_vote
 
 MESSAGES = 6
-"""How many messages each peer gets."""
+"""How many different messages each peer gets. They are repeated, because the liar can take so long to encode one that it loses
+its connections, and the message with them."""
 
 
 class Wordy(ByzantineStrategy):
@@ -23,7 +25,7 @@ class Wordy(ByzantineStrategy):
 
     def __init__(self, own: ByzantineContext) -> None:
         super().__init__(own)
-        self._left = self._messages()
+        self._lies_to_tell = itertools.cycle(self._messages())
         self._heard: set[str] = set()
 
     def incoming(self, sender: str, message: Any, now: int) -> list[tuple[str, Any]]:
@@ -33,8 +35,8 @@ class Wordy(ByzantineStrategy):
     def tick(self, now: int) -> list[tuple[str, Any]]:
         if len(self._heard) < len(self.seat.peers):
             return []
-        message = next(self._left, None)
-        return [] if message is None else [(peer, message) for peer in self.seat.peers]
+        message = next(self._lies_to_tell)
+        return [(peer, message) for peer in self.seat.peers]
 
     def _messages(self) -> Iterator[Any]:
         yield CatchUp(wire.MAX_INT)

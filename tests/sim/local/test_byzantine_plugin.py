@@ -147,11 +147,15 @@ def test_real_nodes_keep_their_writes_through_power_cuts_while_one_of_them_equiv
 
 @pytest.mark.slow
 def test_real_nodes_go_on_after_messages_that_are_far_too_large(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def logs() -> str:
+        return "".join(path.read_text() for path in tmp_path.glob("c/nodes/*/log.jsonl"))
+
     monkeypatch.chdir(Path(wordy_simplex.__file__).parent)  # plugins are searched in the current folder
     protocol = "wordy_simplex:Attacked"
     with LocalCluster(tmp_path / "c", protocol=protocol, machine="kv", settings=SETTINGS, byzantine={"n2": "wordy"}) as cluster:
         lies = 3 * wordy_simplex.MESSAGES
-        cluster.wait_for(lambda status: sum((status.nodes["n2"].lies_told or {}).values()) == lies, timeout=90, what="all lies")
+        cluster.wait_for(lambda status: sum((status.nodes["n2"].lies_told or {}).values()) >= lies, timeout=90, what="all lies")
+        cluster.wait_for(lambda _: "nested" in logs(), timeout=180, what="a refusal of the nested lists")
 
         with cluster.client() as client:
             client.submit(put(b"after", b"new"), deadline_s=30)
@@ -159,10 +163,8 @@ def test_real_nodes_go_on_after_messages_that_are_far_too_large(tmp_path: Path, 
         cluster.down()
         assert cluster.verify().passed
 
-    logs = "".join(path.read_text() for path in tmp_path.rglob("log.jsonl"))
-    assert "nested" in logs
     # The write alone proves little, because the liar would order it even if no correct leader could send its block.
-    assert logs.count("bad_message") == 0
+    assert logs().count("bad_message") == 0
 
 
 DRILL = f"""
