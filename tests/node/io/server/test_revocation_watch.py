@@ -35,26 +35,27 @@ class Member:
 
 
 @pytest.fixture
-async def member(monkeypatch, nursery, autojump_clock):
+async def member(monkeypatch, nursery):
+    """Each test must name `autojump_clock` itself, because pytest-trio ignores a clock that only a fixture asks for."""
     return Member(monkeypatch, nursery)
 
 
-async def test_a_member_that_two_others_refuse_is_not_ready(member):
+async def test_a_member_that_two_others_refuse_is_not_ready(member, autojump_clock):
     assert not await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
 
 
 @pytest.mark.parametrize("answers", [{}, {"n2": REVOKED}, {"n2": REVOKED, "n3": Goodbye("too many connections")}])
-async def test_a_member_without_a_quorum_stays_ready_whatever_one_liar_says(member, answers):
+async def test_a_member_without_a_quorum_stays_ready_whatever_one_liar_says(member, answers, autojump_clock):
     assert await member.is_ready_after(answers)
 
 
-async def test_a_member_is_ready_again_when_its_new_certificate_is_accepted(member):
+async def test_a_member_is_ready_again_when_its_new_certificate_is_accepted(member, autojump_clock):
     await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
 
     assert await member.is_ready_after({"n2": REVOKED, "n3": WELCOME})
 
 
-async def test_a_member_is_ready_again_when_it_is_in_touch_with_a_quorum(member):
+async def test_a_member_is_ready_again_when_it_is_in_touch_with_a_quorum(member, autojump_clock):
     await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
 
     member.is_fresh = True
@@ -62,7 +63,7 @@ async def test_a_member_is_ready_again_when_it_is_in_touch_with_a_quorum(member)
     assert await member.is_ready_after({})
 
 
-async def test_refusals_of_a_former_certificate_do_not_count(member):
+async def test_refusals_of_a_former_certificate_do_not_count(member, autojump_clock):
     await member.is_ready_after({"n2": REVOKED, "n3": REVOKED})
 
     member.certificate = 2
