@@ -31,6 +31,8 @@ LONGEST_PAUSE: Final = 20
 can cost several election timeouts, and each server that is elected makes its own."""
 CHOICE_TIMEOUTS: Final = 6
 """A leader tries for this many election timeouts to hand over to a chosen peer. That is enough for a survey and a request."""
+IGNORED_SURVEYS: Final = 2
+"""A peer that has been sent this many surveys, and has never answered one, is taken to run a release that knows none."""
 
 
 class Backoff:
@@ -83,7 +85,8 @@ class Handover:
         """Server -> when it was last reported that it could lead."""
         self._answered: set[NodeId] = set()
         """Peers that have ever answered a survey of this leader."""
-        self._surveys = 0  # how many were made in a row
+        self._surveys: dict[NodeId, int] = {}
+        """Peer -> how many surveys in a row it has been sent."""
         self._survey_at = 0
         self._until = 0
         """When the leader gives up waiting for its successor."""
@@ -123,20 +126,22 @@ class Handover:
         self._better_since = {peer: self._better_since.get(peer, now) for peer in better}
         self._due = [peer for peer in better if now - self._better_since[peer] >= settle]
         if now < self._backoff.until or not (self._due or lacks_domains):
-            self._due, self._surveys = [], 0
+            self._due, self._surveys = [], {}
             return
         for peer in self._due:
             # A node of a release without surveys never answers one. It is asked all the same, unless the reason is a lack of
             # domains: if one is dark, a successor could not even answer reads.
-            cannot_say = self._surveys >= 2 and peer not in self._answered and not lacks_domains
+            ignores_surveys = self._surveys.get(peer, 0) >= IGNORED_SURVEYS and peer not in self._answered
+            cannot_say = ignores_surveys and not lacks_domains
             if cannot_say or self._is_able(peer, now):
                 self._ask(peer, now, out)
                 return
         if now >= self._survey_at:
             self._survey_at = now + self._timing.election
-            self._surveys = min(self._surveys + 1, 2)
+            surveyed = list(peers) if lacks_domains else self._due
+            self._surveys = {peer: min(self._surveys.get(peer, 0) + 1, IGNORED_SURVEYS) for peer in surveyed}
             ping = Ping(state.term, True)
-            out.now += [(peer, ping) for peer in (peers if lacks_domains else self._due)]
+            out.now += [(peer, ping) for peer in surveyed]
 
     def answered(self, peer: NodeId) -> None:
         """Note that a peer has answered a survey."""

@@ -59,6 +59,18 @@ def test_the_best_member_is_passed_over_for_one_that_reaches_a_majority() -> Non
     assert world.elected == [(1, "n1"), (2, "n3")]
 
 
+def test_a_member_that_becomes_better_during_the_surveys_of_another_is_surveyed_too() -> None:
+    world = led_by_n1(5, settle=0)
+    world.cut_links("hub", lambda a, b: "n1" in (a, b))
+    world.hosts["n2"].core.set_priority(2)
+    world.run(SECOND)
+
+    world.hosts["n3"].core.set_priority(3)
+
+    assert committed_of_100(world) == 100
+    assert world.elected == [(1, "n1")]
+
+
 @pytest.mark.parametrize(("domains", "needed"), [("AAB", 2), ("AABBC", 3)])
 def test_a_leader_that_is_cut_off_from_a_needed_domain_hands_over_and_is_not_asked_back(domains: str, needed: int) -> None:
     world = led_by_n1(len(domains), domains, commit_domains=needed, settle=SECOND)
