@@ -7,6 +7,7 @@ real node wastes its CPU time, memory or network.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 import msgpack
@@ -322,6 +323,22 @@ REFUSED_WITHIN_US: Final = 500_000
 """Microseconds that a slow and busy node may take to refuse a query after its deadline."""
 
 
+@dataclass(slots=True)
+class _OpenQuery:
+    """A query that has arrived at a node, and lacks a reply. The network may deliver it twice. Each copy then has its own place
+    in the queue, its own deadline and its own reply, but a reply does not say which copy it is for."""
+
+    consistency: int
+    first_deadline: int
+    """That of the first copy, by the node's clock."""
+    last_deadline: int = 0
+    """That of the last copy, by the node's clock."""
+    last_true_deadline: int = 0
+    """The same in virtual time."""
+    copies: int = 0
+    """How many copies lack a reply."""
+
+
 class QueriesInTime(Oracle):
     """A query that any node may answer is refused as busy only if the queue for such queries is full. Linearizable queries wait
     for a quorum in another queue. After its deadline, a query is never answered, but soon refused. Not checked if the settings of
@@ -331,40 +348,55 @@ class QueriesInTime(Oracle):
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
-        self._open: dict[tuple[str, int], dict[tuple[Any, int], tuple[int, int, int]]] = {}
-        """(node, number of its process) -> (connection, request) -> (deadline by the node's clock, deadline in virtual time,
-        consistency)."""
+        self._open: dict[tuple[str, int], dict[tuple[Any, int], _OpenQuery]] = {}
+        """(node, number of its process) -> (connection, request) -> the query."""
 
     def queried(self, host: Host, connection: Any, message: Any) -> None:
         if not self.world.settings.refuse_late:
             return
-        life = (host.name, host.life)
+        waiting = self._open.setdefault((host.name, host.life), {})
+        asked = (connection, message.request)
+        query = waiting.get(asked)
+        if type(message) is Query:
+            waiting[asked] = self._with_copy(query, host, message)
+        elif query is not None:
+            query.copies -= 1
+            if not query.copies:
+                del waiting[asked]
+            self._check_reply(query, host, message)
+
+    def _with_copy(self, query: _OpenQuery | None, host: Host, message: Query) -> _OpenQuery:
+        """Returns `query` with a copy that has just arrived. None: this is the first one."""
+        now = self.world.timeline.now
+        timeout = min(message.timeout_us, MAX_TIMEOUT_US)
+        deadline = host.clock.read(now) + timeout
+        if query is None:
+            query = _OpenQuery(message.consistency, deadline)
+        if message.min_index and message.consistency == Consistency.ANY:
+            # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat it
+            # like a bounded query: it waits for an answer of any node, but refusing it as busy is no violation.
+            query.consistency = Consistency.BOUNDED
+        query.last_deadline = deadline
+        query.last_true_deadline = now + timeout
+        query.copies += 1
+        return query
+
+    def _check_reply(self, query: _OpenQuery, host: Host, message: Any) -> None:
         now = self.world.timeline.now
         local = host.clock.read(now)
-        asked = (connection, message.request)
-        if type(message) is Query:
-            timeout = min(message.timeout_us, MAX_TIMEOUT_US)
-            kind = message.consistency
-            if message.min_index and kind == Consistency.ANY:
-                # The query may have to wait for this entry in the other queue, and is refused as busy if that is full. So treat
-                # it like a bounded query: it waits for an answer of any node, but refusing it as busy is no violation.
-                kind = Consistency.BOUNDED
-            self._open.setdefault(life, {})[asked] = (local + timeout, now + timeout, kind)
-            return
-        until, true_until, consistency = self._open.get(life, {}).pop(asked, (NEVER, NEVER, Consistency.LINEARIZABLE))
         if type(message) is Answer:
-            if local > until:
-                late = local - until
-                self.violated(f"{host.name} answers a query {late} us after its deadline", host.name)
+            if local > query.last_deadline:
+                self.violated(f"{host.name} answers a query {local - query.last_deadline} us after its deadline", host.name)
             return
         # The node's clock may have jumped ahead, which gave the node no time to refuse the query. So compare true times.
-        late = now - max(true_until, host.paused_until)
+        late = now - max(query.last_true_deadline, host.paused_until)
         if late > REFUSED_WITHIN_US:
             self.violated(f"{host.name} refuses a query {late} us after its deadline", host.name)
-        if message.code == Code.BUSY and consistency == Consistency.ANY and local <= until:
+        if message.code == Code.BUSY and query.consistency == Consistency.ANY and local <= query.first_deadline:
             # With a slow model, a linearizable query that has its quorum stands in the same line as all others.
             one_line = self.world.settings.model > 0
-            others = sum(one_line or kind != Consistency.LINEARIZABLE for _, _, kind in self._open[life].values())
+            waiting = self._open[host.name, host.life].values()
+            others = sum(other.copies for other in waiting if one_line or other.consistency != Consistency.LINEARIZABLE)
             if others + 1 < self.world.settings.queries_in_queue:
                 self.violated(
                     f"{host.name} refuses a query that any node may answer, although only {others} others wait", host.name
@@ -373,10 +405,11 @@ class QueriesInTime(Oracle):
     def finished(self) -> None:
         now = self.world.timeline.now
         for host in self.world.hosts.values():
-            for (connection, _), (_, until, _) in self._open.get((host.name, host.life), {}).items():
+            for (connection, _), query in self._open.get((host.name, host.life), {}).items():
                 connected = not connection.closed and connection.life == host.life
-                if connected and host.running and not host.lied and now > until + REFUSED_WITHIN_US:
-                    self.violated(f"{host.name} has not replied to a query {now - until} us after its deadline", host.name)
+                late = now - query.last_true_deadline
+                if connected and host.running and not host.lied and late > REFUSED_WITHIN_US:
+                    self.violated(f"{host.name} has not replied to a query {late} us after its deadline", host.name)
 
 
 SLOW_US: Final = 1_000_000

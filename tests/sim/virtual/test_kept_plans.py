@@ -58,6 +58,10 @@ from sim.virtual.world import observed
 # believed it to be down. The fault then gave it its newest disk back, which lacked the vote.
 # a-slow-piece-of-a-snapshot-outlasts-the-repair: a false alarm. A piece that had begun at 2.5 KiB a second was still under way
 # when the time for catching up was over.
+# a-successor-that-no-survey-has-asked: the leader counted its surveys of n5 for n3, too. So it took n3 for a node of a release
+# that answers none, and asked it to take over, although it reached no quorum.
+# bft-copies-of-a-query-fill-the-queue: a false alarm. The network delivered queries twice, and each copy took a place in the
+# queue. The oracle counted both as one, which left with the first reply.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 

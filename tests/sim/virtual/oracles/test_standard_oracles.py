@@ -6,10 +6,11 @@ import functools
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from node.protocol import DigestReport
+from node.protocol import Answer, Code, Consistency, DigestReport, Query, QueryRefused
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import (
     MAX_OVERDUE_TURNS,
@@ -18,6 +19,7 @@ from sim.virtual.oracles.standard import (
     DivergenceIsFound,
     FatalEntry,
     IdleSessions,
+    QueriesInTime,
 )
 from sim.virtual.timeline import Timeline
 
@@ -33,6 +35,75 @@ def world() -> Any:
         replica = SimpleNamespace(state=state)
         made.hosts[name] = SimpleNamespace(name=name, applied=0, replica=replica)
     return made
+
+
+# ----------------------------------------------------------------------------------------------- queries in time
+
+TIMEOUT_US = 100_000
+
+
+class Queries:
+    """Shows the oracle the queries and replies on one connection to a node whose queue has two places."""
+
+    def __init__(self) -> None:
+        self.world = world()
+        self.world.settings = SimpleNamespace(refuse_late=True, model=0, queries_in_queue=2)
+        clock = SimpleNamespace(read=lambda now: now)
+        self._host = SimpleNamespace(name="n1", life=1, clock=clock, paused_until=0, running=True, lied=False)
+        self.world.hosts = {"n1": self._host}
+        self._connection = Mock(closed=False, life=1)
+        self.oracle = QueriesInTime(self.world)
+
+    def arrives(self, request: int) -> None:
+        self._show(Query(request=request, query=b"", consistency=Consistency.ANY, max_age=0, timeout_us=TIMEOUT_US))
+
+    def answers(self, request: int) -> None:
+        self._show(Answer(request, 1, b"", 0, "fresh", b""))
+
+    def refuses(self, request: int) -> None:
+        self._show(QueryRefused(request, Code.BUSY, "", None))
+
+    def _show(self, message: Any) -> None:
+        self.oracle.queried(self._host, self._connection, message)
+
+
+def test_a_query_may_be_refused_while_copies_of_queries_fill_the_queue() -> None:
+    node = Queries()
+    for request in (1, 1, 2, 2):
+        node.arrives(request)
+
+    node.refuses(1)
+    node.refuses(2)
+    node.answers(1)
+
+    with pytest.raises(Violation, match="only 0 others wait"):
+        node.refuses(2)
+
+
+def test_a_late_answer_to_the_second_copy_of_a_query_is_a_violation() -> None:
+    node = Queries()
+    node.arrives(1)
+    node.arrives(1)
+    node.answers(1)
+
+    node.world.timeline.run(TIMEOUT_US + 7)
+
+    with pytest.raises(Violation, match="7 us after its deadline"):
+        node.answers(1)
+
+
+def test_each_copy_of_a_query_has_its_own_deadline() -> None:
+    node = Queries()
+    node.arrives(1)
+    node.world.timeline.run(TIMEOUT_US // 2)
+    node.arrives(1)
+
+    node.world.timeline.run(TIMEOUT_US + 1)
+    node.refuses(1)
+    node.world.timeline.run(10 * TIMEOUT_US)
+
+    with pytest.raises(Violation, match="has not replied"):
+        node.oracle.finished()
 
 
 # ------------------------------------------------------------------------------------------------- idle sessions
