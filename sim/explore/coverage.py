@@ -141,6 +141,9 @@ def places() -> dict[str, str]:
 
 def in_source(source: str, name: str) -> list[tuple[str, str]]:
     """Returns (mark, `name:line`) for the marks in a module's source, ordered by line. Raises MarkError."""
+    # Every campaign reads all modules of a node, and most have no mark. Parsing those would take seconds.
+    if "sometimes" not in source:
+        return []
     calls = [
         call
         for call in ast.walk(ast.parse(source, name))

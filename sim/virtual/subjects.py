@@ -205,10 +205,16 @@ def timing_of(plan: Plan, kind: type[T], title: str) -> T:
     return kind(**plan.timing)
 
 
+@cache
+def _stock(name: str) -> Any:
+    """Returns a built-in protocol or machine. The drawing of one plan asks for its protocol many times."""
+    return resolve_name(STOCK[name])
+
+
 def protocol(spec: str) -> ProtocolSubject:
     """Returns the protocol named by `spec`: `raft`, `bft`, or a plugin (`node.io.config.plugins.protocol`). A plugin may also be
     a `ProtocolSubject`. Raises SubjectError."""
-    found = resolve_name(STOCK[spec]) if spec in ("raft", "bft") else plugins.protocol(spec)
+    found = _stock(spec) if spec in ("raft", "bft") else plugins.protocol(spec)
     if isinstance(found, ProtocolSubject):
         return found
     if found.byzantine:
@@ -223,7 +229,7 @@ def machine(spec: str) -> MachineSubject:
     `MachineSubject.workload` is called."""
     if spec == "kv":
         return MachineSubject("kv", KvMachine, KvWorkload)
-    found = resolve_name(STOCK[spec]) if spec in STOCK and spec.startswith("ranking") else plugins.machine(spec)
+    found = _stock(spec) if spec in STOCK and spec.startswith("ranking") else plugins.machine(spec)
     if isinstance(found, MachineSubject):
         return found
     find_workload = cache(partial(plugins.workload, spec))
