@@ -28,6 +28,8 @@ help: ## say what there is
 .venv/.drills: PACKAGES := -e '.[baselines,data,systems]' mypy setuptools
 .venv/.docs: PACKAGES := -e '.[docs]'
 .venv/.tests: PACKAGES := -e '.[test]'
+# The model compiles on one core, so mypy fills its cache on another. `check` reports what it has found.
+.venv/.tests: MEANWHILE := $(BIN)/mypy --num-workers 2 >/dev/null 2>&1;
 $(READY): PACKAGES := -e '.[data,dev]'
 .venv/.drills .venv/.docs .venv/.tests $(READY): pyproject.toml constraints.txt $(wildcard .venv/pyvenv.cfg) $(REPAIR)
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
@@ -41,7 +43,7 @@ $(READY): PACKAGES := -e '.[data,dev]'
 	@$(BIN)/pip install --quiet --disable-pip-version-check --no-compile -c constraints.txt $(PACKAGES)
 	@# pip removes only the files that it has installed, and Python would take a folder with caches for the package.
 	@for copy in $(COPIES); do test -e "$$copy/__init__.py" || rm -rf "$$copy"; done
-	@$(BIN)/python -c 'import node.ranking; node.ranking.warm()'
+	@$(BIN)/python -c 'import node.ranking; node.ranking.warm()' & compiling=$$!; $(MEANWHILE) wait $$compiling
 	@touch $@
 
 setup: $(READY) ## make the virtual environment, with all tools
@@ -60,7 +62,9 @@ drill: $(DRILLS) ## cut the power of each domain in turn while a model learns, t
 # One worker for each core, because real processes have deadlines. A file stays with one worker, which makes its fixtures once.
 WORKERS ?= auto
 TESTS ?= tests
-PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist loadfile -rfEs
+SLOWEST ?= 10
+DISTRIBUTION ?= loadfile
+PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist $(DISTRIBUTION) -rfEs --slowest $(SLOWEST)
 # For the tiers whose tests take seconds: a test that hangs fails, and shows where each of its threads is.
 NO_HANGING := -o faulthandler_timeout=300 -o faulthandler_exit_on_timeout=true
 

@@ -13,6 +13,7 @@ import pytest
 import skips
 from cores import Cores
 from hypothesis import HealthCheck, settings
+from slowest import Slowest
 
 # Tests share the cores with other tests, so the time that an example takes says nothing about the code.
 # Where the variable CI is set, `settings()` is Hypothesis's own profile for CI: a commit then always gets the same examples.
@@ -27,6 +28,7 @@ WHOLE_FILE_IS_LONGER = re.compile(rf"^pytestmark = .*pytest\.mark\.({'|'.join(LO
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the cores' transcripts and the dashboard's screenshot")
     parser.addoption("--quick", action="store_true", help="only the tests of `make test`: those that are not medium or slow")
+    parser.addoption("--slowest", type=int, default=0, metavar="N", help="at the end, list the N slowest files and tests")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -34,6 +36,8 @@ def pytest_configure(config: pytest.Config) -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     # pytest-xdist puts the temporary folders of a run's workers side by side.
     config.stash[CORES] = Cores(Path(config.option.basetemp).parent if hasattr(config, "workerinput") else None)
+    if config.option.slowest:
+        config.pluginmanager.register(Slowest(config.option.slowest))
 
 
 @pytest.hookimpl(wrapper=True)
