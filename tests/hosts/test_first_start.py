@@ -15,7 +15,10 @@ def test_three_hosts_start_as_the_guide_says_and_come_back_after_a_blackout(host
     hosts.boot(1, 2, 3)
     hosts.operate(command(PAGE, f"ridethrough cluster deploy {CLUSTER}"))
     installations = command(PAGE, f"scp -r {CLUSTER}").splitlines()
-    for printed in hosts.side_by_side(hosts.operate, installations):
+    first = hosts.operate(installations[0])
+    assert "compiled the ranking model" in first
+    hosts.copy_compiled_model(1, to=(2, 3))
+    for printed in (first, *hosts.side_by_side(hosts.operate, installations[1:])):
         assert printed.endswith(" serves\n")
 
     application = Application(hosts, "ranking")

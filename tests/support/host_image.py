@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import fcntl
+import hashlib
 import shutil
 import subprocess
 import sys
+import time
 from importlib import metadata
 from pathlib import Path
 
 from node.admin.deployment.files import PACKAGES
+from sim.installation import ROOT
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 
@@ -21,6 +25,9 @@ WHEELS = "/srv/wheels"
 """Where a host finds the folder that is its package index."""
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
 """Debian's release -> the version of its Python. The first is the oldest that the guide allows."""
+INSTALLATION = ("--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", "--dpkgopt=force-unsafe-io")
+"""The options of mmdebstrap. Without the last one, dpkg syncs each file that it unpacks."""
+ARCHIVES = ROOT / ".cache" / "debian"
 
 
 def missing() -> str:
@@ -39,6 +46,22 @@ def run(*words: object) -> None:
     assert done.returncode == 0, f"{words}\n{done.stdout}{done.stderr}"
 
 
+def installed_debian(release: str) -> Path:
+    """Return an archive of a new installation. Making one takes a minute, so all workers and all runs of a week share it."""
+    recipe = hashlib.sha256(repr(INSTALLATION).encode()).hexdigest()[:12]
+    archive = ARCHIVES / f"{release}-{time.strftime('%G-week-%V')}-{recipe}.tar"
+    ARCHIVES.mkdir(parents=True, exist_ok=True)
+    with (ARCHIVES / f"{release}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not archive.exists():
+            for outdated in ARCHIVES.glob(f"{release}-*.tar"):
+                outdated.unlink()
+            unfinished = ARCHIVES / f"{release}-unfinished.tar"
+            run("mmdebstrap", *INSTALLATION, release, unfinished)
+            unfinished.rename(archive)
+    return archive
+
+
 class Image:
     """`disk`: the file system of a new host. `key`: lets root log in there. `wheels`: the packages that its pip can install."""
 
@@ -46,7 +69,8 @@ class Image:
         """`key`: that of another image; None makes a new one. `linked_opt`: /opt is a link to /var/opt, as on CoreOS."""
         self.disk, self.key, self.wheels = folder / "disk.img", key or folder / "key", folder / "wheels"
         root = folder / "root"
-        run("mmdebstrap", "--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", debian, root)
+        root.mkdir()
+        run("tar", "--extract", "--numeric-owner", "--xattrs", "--file", installed_debian(debian), "--directory", root)
         if linked_opt:
             (root / "opt").rmdir()
             (root / "opt").symlink_to("var/opt")

@@ -195,6 +195,12 @@ class Hosts:
             assert process.returncode == 0, f"{command}\n{printed}"
             return printed
 
+    def copy_compiled_model(self, source: int, to: Iterable[int]) -> None:
+        """Give hosts without a node the machine code that another has made, which saves each of them most of a minute."""
+        pack = f"ssh root@{self[source].address} 'cd /var/cache && tar --create ridethrough/machine-code.*'"
+        for number in to:
+            self.operate(f"{pack} | ssh root@{self[number].address} tar --extract --no-same-owner --directory /var/cache")
+
     def service(self, number: int, name: str) -> str:
         """Return a property of the node's service, such as MainPID."""
         return self.on_host(number, f"systemctl show --value --property={name} ridethrough").strip()
