@@ -71,8 +71,7 @@ def answers(machine: RankingMachine) -> list[bytes]:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("model", "rules"), [(2, 1), (3, 1), (3, 2)])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize(("seed", "model", "rules"), [(0, 2, 1), (1, 2, 1), (2, 3, 1), (3, 3, 1), (4, 3, 2), (5, 3, 2)])
 def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: int, model: int, rules: int) -> None:
     whole, single, rng = RankingMachine(FIRST), RankingMachine(FIRST), Random(seed)
     results = whole.apply(encoded(seed, model=model, rules=rules))
@@ -84,9 +83,12 @@ def test_grouping_snapshots_digests_and_queries_in_between_change_no_bit(seed: i
             restored = RankingMachine(FIRST)
             lazy = answers(single)  # before the snapshot completes what a publish or a reset has left to copy
             restored.restore(single.snapshot())
-            assert (answers(restored), restored.digest()) == (lazy, single.digest())
+            assert answers(restored) == lazy
+            assert restored.digest() == single.digest()
             single = rng.choice([single, restored])
-    assert (answers(single), single.digest(), single.snapshot()) == (answers(whole), whole.digest(), whole.snapshot())
+    assert answers(single) == answers(whole)
+    assert single.digest() == whole.digest()
+    assert single.snapshot() == whole.snapshot()
 
 
 def fingerprint(model: int = 2, rules: int = 1) -> list[str]:

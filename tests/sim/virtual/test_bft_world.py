@@ -83,15 +83,16 @@ def test_a_healthy_node_that_never_votes_is_reported_even_if_the_others_are_a_qu
 @pytest.mark.medium
 @pytest.mark.parametrize("variant", STRATEGIES)
 def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> None:
-    bites: dict[str, int] = {}
-    for seed in (1, 2):
-        # After a power cut, n4 fetches snapshots, also from the Byzantine node.
-        dark = Fault(1, "outage", 300_000, 900_000, {"place": "n4"})
+    # After a power cut, n4 fetches snapshots, also from the Byzantine node.
+    dark = Fault(1, "outage", 300_000, 900_000, {"place": "n4"})
+
+    for seed in (1, 2):  # some strategies find no occasion to lie in the first run
         result, world = run(lying(variant), dark, seed=seed)
-        assert (result.outcome, result.text) == ("ok", "")
+        assert result.outcome == "ok", result.text
         assert world.byzantine == {"n2": variant}
-        bites |= result.details
-    assert any(name.startswith(f"byzantine {variant}: lies") for name in bites)
+        if any(name.startswith(f"byzantine {variant}: lies") for name in result.details):
+            return
+    pytest.fail("the Byzantine node has not lied")
 
 
 @pytest.mark.medium

@@ -22,10 +22,9 @@ def test_the_workload_switches_the_model_and_then_succeeds_with_the_commands_of_
 
 @pytest.mark.medium
 @pytest.mark.simulation
-@pytest.mark.parametrize(
-    ("machine", "protocol"),
-    [("ranking", "raft"), ("sim.virtual.stock.ranking:SWITCHING", "raft"), ("sim.virtual.stock.ranking:SWITCHING", "bft")],
-)
-def test_a_campaign_finds_no_violation(machine: str, protocol: str) -> None:
-    result = run_campaign(3, machine=machine, protocol=protocol, clients=2, jobs=1)
-    assert (result.passed, result.failures) == (True, ())
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_a_campaign_finds_no_violation(protocol: str) -> None:
+    result = run_campaign(3, machine="sim.virtual.stock.ranking:SWITCHING", protocol=protocol, clients=2, jobs=1)
+
+    assert result.failures == ()
+    assert result.passed

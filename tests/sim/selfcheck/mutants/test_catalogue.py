@@ -6,6 +6,7 @@ from __future__ import annotations
 import ast
 import json
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -40,15 +41,18 @@ STOCK = ("sim/virtual/stock/bft.py", "sim/virtual/stock/byzantine.py")
 """These files have two safeguards of the protocol: how many equal replies clients need, and how nonces are drawn."""
 
 
+@cache
+def original_code(file: str) -> str:
+    return ast.dump(ast.parse((ROOT / file).read_text()))
+
+
 @pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.parametrize("name", list(MUTANTS))
 def test_a_mutant_applies_to_the_current_source_and_compiles(name: str) -> None:
     mutant = MUTANTS[name]
     for file, text in mutate([mutant]).items():
-        before = (ROOT / file).read_text()
-        assert text != before
-        assert ast.dump(ast.parse(text)) != ast.dump(ast.parse(before)), "the mutant changes only comments or layout"
+        assert ast.dump(ast.parse(text)) != original_code(file), "the mutant changes only comments or layout"
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)

@@ -88,8 +88,7 @@ def test_a_condition_whose_evaluation_may_do_more_matters_whatever_its_value_is(
 @pytest.mark.medium
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_random_mutant_changes_one_place_and_compiles(protocol: str) -> None:
-    for number in range(1, 31):
-        (mutant,) = pick([f"random:{protocol}:5:{number}"], protocol)
+    for mutant in pick([f"random:{protocol}:5:{number}" for number in range(1, 31)], protocol):
         assert mutant.purpose == ANY
         ((file, text),) = mutate([mutant]).items()
         assert ast.dump(ast.parse(text)) != ast.dump(ast.parse((ROOT / file).read_text()))
