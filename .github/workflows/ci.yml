@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -11,11 +13,12 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    # A hunt after a change of many files runs nearly all mutants.
+    timeout-minutes: ${{ matrix.part == 'hunt' && 300 || 90 }}
     strategy:
       fail-fast: false
       matrix:
-        part: [gate, manual, deployed, systems, rest]
+        part: ${{ fromJSON(github.event_name == 'schedule' && '["hunt"]' || '["gate", "manual", "deployed", "systems", "rest"]') }}
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
       image: python:3.11-bookworm
@@ -35,4 +38,8 @@ jobs:
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
           [ ! -e "$setting" ] || echo 0 > "$setting"
-      - run: .ci/run --long ${{ matrix.part }}
+      - if: matrix.part != 'hunt'
+        run: .ci/run --long ${{ matrix.part }}
+      # Two days, because GitHub may start a scheduled run late, or drop it.
+      - if: matrix.part == 'hunt'
+        run: .ci/run --long hunt "$(git rev-list --first-parent --max-count 1 --before '2 days ago' HEAD)"
