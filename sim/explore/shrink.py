@@ -16,7 +16,7 @@ from consensus.quorum import max_witnesses
 from sim.explore import worker
 from sim.explore.failure_kinds import signature
 from sim.explore.request import HARNESS, Request, play
-from sim.explore.time_limit import Hung, limited
+from sim.explore.time_limit import Hung
 from sim.faults.aimed import attacks
 from sim.faults.aimed.drawing import until_leader
 from sim.faults.fault import Fault
@@ -25,6 +25,7 @@ from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS, fitted
 from sim.virtual.plan import Plan, unusual
 from sim.virtual.result import CRASH, OK, RunResult
+from sim.virtual.timeline import Timeline
 from sim.virtual.trace import Trace
 
 OTHER_SEEDS: Final = (4, 25, 150)
@@ -94,9 +95,10 @@ class Shrinker:
         """Shrink a plan. Raises NotFailing if it passes, HarnessFailed if the run ends without a verdict, and SubjectError or
         FaultError if it cannot be run."""
         self._deadline = time.perf_counter() + self._budget
+        timeline = Timeline()
         try:
-            with limited(worker.LIMIT_S):
-                result, _ = play(self._request, plan)
+            with worker.limited_run(plan, timeline):
+                result, _ = play(self._request, plan, None, timeline)
         except Hung as limit:
             raise HarnessFailed(f"the run was stopped after {limit}") from None
         if result.outcome == OK:
@@ -201,9 +203,10 @@ class _BudgetSpent(Exception):
 
 def _run(request: Request, plan: Plan, trace: Trace | None = None) -> RunResult | None:
     """Run a plan. Returns its result, or None if the plan cannot be run or does not end in time."""
+    timeline = Timeline()
     try:
-        with limited(worker.LIMIT_S):
-            return play(request, plan, trace)[0]
+        with worker.limited_run(plan, timeline):
+            return play(request, plan, trace, timeline)[0]
     except (ValueError, Hung):
         return None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 AGAIN_S: Final = 1.0
@@ -23,27 +23,33 @@ class Hung(BaseException):
 
 
 @contextlib.contextmanager
-def limited(seconds: float) -> Iterator[None]:
+def limited(seconds: float, has_advanced: Callable[[], bool] = lambda: False) -> Iterator[None]:
     """Raise Hung in the block after this many seconds of CPU time, or after `WAITING` times as many of real time. Has no
-    effect outside the main thread."""
+    effect outside the main thread. If `has_advanced` returns True when the time is over, the block gets as much again."""
     if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "setitimer"):
         yield
         return
 
     def ring(number: int, _frame: Any) -> None:
+        if has_advanced():
+            start()
+            return
         limit, kind = (seconds, "CPU") if number == signal.SIGPROF else (seconds * WAITING, "real")
         raise Hung(f"{limit:.1f} s of {kind} time")
 
     timers = ((signal.SIGPROF, signal.ITIMER_PROF, seconds), (signal.SIGALRM, signal.ITIMER_REAL, seconds * WAITING))
     before = {number: signal.signal(number, ring) for number, _, _ in timers}
 
+    def start() -> None:
+        for _, timer, limit in timers:
+            signal.setitimer(timer, limit, AGAIN_S)
+
     def stop() -> None:
         for _, timer, _ in timers:
             signal.setitimer(timer, 0)
 
     try:
-        for _, timer, limit in timers:
-            signal.setitimer(timer, limit, AGAIN_S)
+        start()
         yield
     finally:
         try:

@@ -27,8 +27,11 @@ from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
 LIMIT_S: Final = 30
-"""Seconds of CPU time after which a run is abandoned. Nothing else ends a loop in which virtual time stands still. The limit
-works only in the main thread of a process, which is where both engines run their batches."""
+"""A run is abandoned if it needs this many seconds of CPU time for `ADVANCE_US`. Nothing else ends a loop in which virtual time
+stands still. The limit works only in the main thread of a process, which is where both engines run their batches."""
+ADVANCE_US: Final = 1_000_000
+"""A run whose virtual time advances by this much within the limit is only slow, as one of the BFT log with the ranking model can
+be. It ends all the same, because its plan bounds its virtual time."""
 HANGS: Final = "hangs"
 """Used in place of a check's name (`RunResult.oracle`) if a run was abandoned."""
 COLLECT_EVERY: Final = 2
@@ -114,6 +117,18 @@ def run_batch(request: Request, runs: Sequence[int | Plan], code: str = "") -> B
     return batch
 
 
+def limited_run(plan: Plan, timeline: Timeline) -> AbstractContextManager[None]:
+    """Returns the time limit for a run of `plan` on `timeline`. It raises Hung (see `LIMIT_S`)."""
+    checked_at = 0
+
+    def has_advanced() -> bool:
+        nonlocal checked_at
+        before, checked_at = checked_at, timeline.now
+        return checked_at - before >= ADVANCE_US
+
+    return limited(LIMIT_S * max(1, plan.nodes**2 // 100), has_advanced)  # messages grow with the square of the nodes
+
+
 def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[RunResult, World | None]:
     """Run a plan, within a time limit. Returns the result and the simulated cluster, which is None if the run was abandoned or
     the cluster could not be created. `trace`: records every step of the run. Raises SubjectError or FaultError if the plan cannot
@@ -121,7 +136,7 @@ def run_plan(request: Request, plan: Plan, trace: Trace | None = None) -> tuple[
     machines.preload(machines.family(plan.machine))  # compiling may take longer than the limit
     timeline, began = Timeline(), time.perf_counter()
     try:
-        with limited(LIMIT_S * max(1, plan.nodes**2 // 100)):  # messages grow with the square of the nodes
+        with limited_run(plan, timeline):
             return play(request, plan, trace, timeline)
     except Hung as limit:
         text = f"the run was stopped after {limit}"

@@ -112,6 +112,27 @@ def test_a_run_that_does_not_end_is_stopped(monkeypatch: pytest.MonkeyPatch) -> 
     assert result.text == "the run was stopped after 0.2 s of CPU time"
 
 
+def test_a_slow_run_goes_on_for_as_long_as_its_virtual_time_advances(monkeypatch: pytest.MonkeyPatch) -> None:
+    slow_seconds = 6
+
+    def crawl_and_then_creep(world: Any) -> None:
+        # Each virtual second takes less than half of the limit, but all together take more than twice as long as it.
+        for step_us in [1_000_000] * slow_seconds + [1] * 100:
+            world.timeline.run(world.timeline.now + step_us)
+            end = time.process_time() + 0.08
+            while time.process_time() < end:
+                pass
+
+    monkeypatch.setattr("sim.virtual.world.World.run", crawl_and_then_creep)
+    monkeypatch.setattr(worker, "LIMIT_S", 0.2)
+    monkeypatch.setattr("sim.explore.time_limit.WAITING", 1000)  # on a busy machine, the limit on real time would come first
+
+    (result,) = worker.run_batch(Request(), range(5, 6)).results
+
+    assert result.oracle == worker.HANGS
+    assert result.at > slow_seconds * 1_000_000
+
+
 def test_a_worker_that_runs_other_code_refuses() -> None:
     code = fingerprint()
     assert len(worker.run_batch(Request(), range(0), code).results) == 0
