@@ -16,6 +16,7 @@ from typing import Final
 import pytest
 from cores import Cores
 from documented_commands import PAGES, ROOT, Sandbox, Step, is_shown, parse, saved_files, steps
+from slowest import COMMAND_TIMES
 
 from sim.check.reasons import BUSY_MACHINE
 from sim.check.verdict import VOID
@@ -45,10 +46,11 @@ NOT_RUN: Final = {
 
 SMALLER: Final = {
     r"^make drill$": r"\g<0> SCENARIO=tests/support/one-cut.toml",
-    r"drill run quick (--seed 5|--ratings)": r"drill run tests/support/one-cut.toml \1",
+    # These two are about the training data, which is the same in both worlds.
+    r"drill run quick (--seed 5 --synthetic|--ratings)": r"drill run tests/support/one-cut.toml --world virtual \1",
+    r"drill run (quick(?= --seed 5)|default)": "drill run tests/support/one-cut.toml",
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
     r"(drill grid .*protocol-latency.*delay_ms=)1,15,30,50": r"\g<1>15,50",
-    r"drill run default": "drill run quick",
     r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
     r"partition explore .*--out found$": r"\g<0> --jobs 1",  # all seeds, because the page goes on with one of them
     r"partition shrink .*--out small$": r"\g<0>",  # to its end, because the page explains the result
@@ -145,10 +147,10 @@ NEEDS: Final[dict[str, Callable[[], str]]] = {
 }
 """Commands that not every machine can run -> a function that returns what this machine lacks. Their whole step is left out."""
 
-EXPERIMENT: Final = re.compile(
-    r"^make (drill|bench)|ridethrough (bench|crash-test|drill (run|grid|incidents|map))"
-    r"|ridethrough partition (explore|shrink|mutants|sweep|disk|byzzfuzz)"
+ON_REAL_TIME: Final = re.compile(
+    r"^make .*(drill|bench)|ridethrough (drill run (?!.*--world virtual)|bench (?!reproduce)|partition mutants --protocol local)"
 )
+"""Commands that time real nodes, and so need the machine alone."""
 
 
 def is_run(command: str) -> bool:
@@ -171,9 +173,10 @@ def name_of(page: Path) -> str:
 
 
 @pytest.fixture
-def sandbox(tmp_path: Path) -> Iterator[Sandbox]:
+def sandbox(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     with contextlib.closing(Sandbox(tmp_path)) as sandbox:
         yield sandbox
+    request.node.user_properties.append((COMMAND_TIMES, sandbox.times))
 
 
 def follow(page: Path, sandbox: Sandbox) -> None:
@@ -220,28 +223,23 @@ def carry_out(step: Step, commands: list[str], sandbox: Sandbox) -> Iterator[str
         yield f"{step} shows\n{step.shown}\nbut this was printed:\n{printed}"
 
 
-TUTORIALS: Final = [page for page in COMMANDS if page.parent.name == "tutorial"]
-OTHER_PAGES: Final = [page for page in COMMANDS if page not in TUTORIALS]
-WITH_EXPERIMENTS: Final = [page for page in OTHER_PAGES if any(map(EXPERIMENT.search, COMMANDS[page]))]
+def needs_machine_alone(page: Path) -> bool:
+    return any(ON_REAL_TIME.search(adapted(command)) for command in COMMANDS[page] if is_run(command))
+
+
+PAGES_ALONE: Final = [page for page in COMMANDS if needs_machine_alone(page)]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", TUTORIALS, ids=name_of)
-def test_a_tutorial_prints_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
-    has_deadlines = any(re.search("drill run|ridethrough bench", command) for command in COMMANDS[page])
-    with cores.alone() if has_deadlines else contextlib.nullcontext():
-        follow(page, sandbox)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("page", [page for page in OTHER_PAGES if page not in WITH_EXPERIMENTS], ids=name_of)
+@pytest.mark.parametrize("page", [page for page in COMMANDS if page not in PAGES_ALONE], ids=name_of)
 def test_the_commands_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox) -> None:
     follow(page, sandbox)
 
 
+# These come last, because each waits for the other workers' current pages.
 @pytest.mark.slow
-@pytest.mark.parametrize("page", WITH_EXPERIMENTS, ids=name_of)
-def test_the_drills_campaigns_and_benchmarks_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
+@pytest.mark.parametrize("page", PAGES_ALONE, ids=name_of)
+def test_a_page_that_times_real_nodes_prints_what_it_shows(page: Path, sandbox: Sandbox, cores: Cores) -> None:
     with cores.alone():
         follow(page, sandbox)
 
@@ -276,7 +274,8 @@ def test_every_rule_is_needed(rule: str) -> None:
 def test_the_shell_keeps_variables_and_notices_a_failure_inside_a_loop(sandbox: Sandbox) -> None:
     assert sandbox.run("word=kept").returncode == 0
     done = sandbox.run("for status in 3 0; do echo $word; (exit $status); done")
-    assert (done.returncode, done.stdout) == (3, "kept\nkept\n")
+    assert done.returncode == 3
+    assert done.stdout == "kept\nkept\n"
 
 
 def test_output_is_compared_by_its_words_and_form() -> None:

@@ -237,6 +237,8 @@ class Sandbox:
             start_new_session=True,
         )  # fmt: skip
         self._output = home / "output"
+        self.times: list[tuple[str, float]] = []
+        """(command, seconds) of all that have run."""
 
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
         """Run a command line. Its errors are part of its output, as in a terminal. The exit code is that of the last part that
@@ -249,15 +251,16 @@ class Sandbox:
         self._shell.stdin.write(f"{traps}; eval {shlex.quote(command)} </dev/null >>'{self._output}' 2>&1; echo $code\n")
         self._shell.stdin.flush()
         endless = bool(_ENDLESS.match(command))
-        deadline = time.monotonic() + SECONDS
+        began = time.monotonic()
         while not select.select([self._shell.stdout], [], [], 0.1)[0]:
-            assert time.monotonic() < deadline, f"{command} does not end:\n{self._printed()}"
+            assert time.monotonic() < began + SECONDS, f"{command} does not end:\n{self._printed()}"
             if endless and (address := re.search(r"http://127\.0\.0\.1:(\d+)\s", self._printed())):
                 with contextlib.closing(http.client.HTTPConnection("127.0.0.1", int(address[1]), timeout=60)) as connection:
                     connection.request("GET", "/")
                     assert b"<html" in connection.getresponse().read()
                 os.killpg(self._shell.pid, signal.SIGINT)
                 endless = False
+        self.times.append((command, time.monotonic() - began))
         return subprocess.CompletedProcess(command, int(self._shell.stdout.readline()), self._printed())
 
     def _printed(self) -> str:

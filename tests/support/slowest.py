@@ -7,23 +7,29 @@ from collections import Counter
 
 import pytest
 
+COMMAND_TIMES = "command times"
+"""A test that runs many commands may add (command, seconds) pairs to its `user_properties` under this name, in its teardown."""
+COMMAND_CHARACTERS = 120
+
 
 class Slowest:
-    """A plugin that lists the `count` slowest files and tests. A fixture counts for the test that has set it up."""
+    """A plugin that lists the `count` slowest files, tests and commands. A fixture counts for the test that has set it up."""
 
     def __init__(self, count: int) -> None:
         self._count = count
-        self._seconds_of_tests: Counter[str] = Counter()
-        self._seconds_of_files: Counter[str] = Counter()
+        self._seconds: dict[str, Counter[str]] = {"files": Counter(), "tests": Counter(), "commands": Counter()}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         file, _, _ = report.nodeid.partition("::")
-        self._seconds_of_tests[report.nodeid] += report.duration
-        self._seconds_of_files[file] += report.duration
+        self._seconds["files"][file] += report.duration
+        self._seconds["tests"][report.nodeid] += report.duration
+        for command, seconds in dict(report.user_properties).get(COMMAND_TIMES, ()):
+            one_line = " ".join(command.split())
+            self._seconds["commands"][one_line[:COMMAND_CHARACTERS]] += seconds
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
-        total = self._seconds_of_tests.total()
-        for what, times in (("files", self._seconds_of_files), ("tests", self._seconds_of_tests)):
-            terminalreporter.section(f"slowest {what}, of {total:.0f} s in all workers", sep="-")
+        for what, times in self._seconds.items():
+            if times:
+                terminalreporter.section(f"slowest {what}, of {times.total():.0f} s in all workers", sep="-")
             for name, seconds in times.most_common(self._count):
                 terminalreporter.line(f"{seconds:7.1f} s  {name}")
