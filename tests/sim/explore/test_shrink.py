@@ -86,7 +86,7 @@ def failing_if(needed: set[int], clients: int) -> Any:
     """Returns a replacement for `play`. Its run fails shortly after the last needed fault, if the plan has all needed faults,
     enough clients and `coded`. Otherwise it passes."""
 
-    def play_it(request: Request, plan: Plan, trace: Any = None) -> tuple[RunResult, None]:
+    def play_it(request: Request, plan: Plan, trace: Any = None, timeline: object = None) -> tuple[RunResult, None]:
         there = {fault.number: fault for fault in plan.schedule}
         result = RunResult(plan, OK, at=plan.duration)
         if needed <= set(there) and plan.clients >= clients and plan.coded:
