@@ -69,7 +69,7 @@ def test_a_campaign_is_void_if_its_ranking_seeds_had_no_answer_judged(answers: i
 def test_the_model_is_compiled_before_the_time_limit_of_a_run_begins(monkeypatch: pytest.MonkeyPatch) -> None:
     loaded: list[str] = []
     monkeypatch.setattr(machines, "preload", loaded.append)
-    monkeypatch.setattr(worker, "limited", lambda seconds: pytest.fail(f"loaded: {loaded}"))
+    monkeypatch.setattr(worker, "limited", lambda *limit: pytest.fail(f"loaded: {loaded}"))
     with pytest.raises(pytest.fail.Exception, match=r"loaded: \['ranking'\]"):
         worker.run_plan(Request(), draw(0, Options(machine="ranking")))
 
