@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 import release_surface
-from release_samples import RELEASES, recorded, unpack
+from release_samples import RELEASES, files, recorded, unpack
 
 from node.disk import Append, Sync
 from node.io.monitoring import metrics
@@ -71,10 +71,20 @@ def test_every_documented_name_exists_and_has_its_arguments(release):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("release", "line"), [(one, line) for one in RELEASES for line in recorded(one)["programs"]])
-def test_a_program_prints_its_json_keys(release, line, tmp_path):
-    (unpack(release, tmp_path) / "run").rename(tmp_path / "earlier")
-    assert release_surface.lost(recorded(release)["programs"][line], release_surface.shape(script(tmp_path, line))) == []
+@pytest.mark.parametrize("line", sorted({line for release in RELEASES for line in recorded(release)["programs"]}))
+def test_a_program_prints_the_json_keys_of_every_release(line, tmp_path):
+    printed = {}
+    for release in RELEASES:
+        before = recorded(release)["programs"].get(line)
+        if before is None:
+            continue
+        # Releases that have the same input files share a run.
+        inputs = tuple(files(release).get(word) for word in line.split())
+        if inputs not in printed:
+            folder = unpack(release, tmp_path / release)
+            (folder / "run").rename(folder / "earlier")
+            printed[inputs] = release_surface.shape(script(folder, line))
+        assert release_surface.lost(before, printed[inputs]) == [], release
 
 
 @pytest.mark.slow
