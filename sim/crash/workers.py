@@ -1,4 +1,4 @@
-"""The processes that record a run, try its cuts and look for causes: `python -m sim.crash`.
+"""The processes that record a run, try its cuts and look for causes. `sim.crash.forker` starts them.
 
 Each has mounts and a network of its own, so the caller keeps its namespaces, programs are reachable only on a private loopback,
 and the kernel removes everything when the process ends.
@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
@@ -25,9 +24,9 @@ import cloudpickle
 
 from sim import system_calls as calls
 from sim.crash import machine
+from sim.crash.forker import Forker
 from sim.crash.subjects.subject import PLACE, CrashTestError, with_output
 from sim.foreign.recorded_disk.device import Unsupported
-from sim.installation import module_command
 from sim.local.process import tail
 
 CLIENT_OUTPUT: Final = "client.log"
@@ -38,34 +37,38 @@ class OutOfTime(Exception):
 
 
 class _Worker:
-    def __init__(self, log: Path) -> None:
+    def __init__(self, forker: Forker) -> None:
+        self._forker = forker
+        self._code: int | None = None
         self.connection, theirs = Pipe()
-        with theirs, open(log, "ab") as output:
-            command = [*module_command("sim.crash"), str(theirs.fileno()), str(os.getpid())]
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, pass_fds=[theirs.fileno()],
-                start_new_session=True,
-            )  # fmt: skip
+        with theirs:
+            try:
+                self._pid = forker.fork(theirs)
+            except (EOFError, OSError):
+                self._code = forker.close()  # the connection ends at once, which is reported like the end of any worker
 
-    def close(self) -> None:
-        self.process.kill()
-        self.process.wait()
+    def close(self) -> int:
+        """End the worker. Returns its exit code."""
+        if self._code is None:
+            try:
+                self._code = self._forker.end(self._pid)
+            except (EOFError, OSError):
+                self._code = self._forker.close()
         self.connection.close()
+        return self._code
 
 
 class Workers:
-    """`folder`: gets their output. `silence_s`: the time without a message after which they must be stuck.
-
-    A test has many short jobs, and Python takes a quarter of a second to start. So the next worker is started in advance."""
+    """`folder`: gets their output. `silence_s`: the time without a message after which they must be stuck."""
 
     def __init__(self, folder: Path, silence_s: float) -> None:
         self._log = folder / CLIENT_OUTPUT
         self._silence_s = silence_s
-        self._spare: _Worker | None = None
+        self._forker: Forker | None = None
 
     def close(self) -> None:
-        if self._spare:
-            self._spare.close()
+        if self._forker:
+            self._forker.close()
 
     def run(self, jobs: Sequence[Callable[[], Iterator[object]]], deadline: float) -> Generator[Any, None, None]:
         """Run each job in a worker, and yield what they yield. Raises OutOfTime at the `deadline` of the monotonic clock."""
@@ -73,13 +76,13 @@ class Workers:
             pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
         except Exception as error:
             raise CrashTestError(f"the system cannot be copied to another process: {error}; keep connections out of it") from None
+        self._forker = self._forker or Forker(self._log)
         with contextlib.ExitStack() as stack:
             workers: dict[Any, _Worker] = {}
             for _ in jobs:
-                worker, self._spare = self._spare or _Worker(self._log), None
+                worker = _Worker(self._forker)
                 stack.callback(worker.close)
                 workers[worker.connection] = worker
-            self._spare = _Worker(self._log)
             for connection, job in zip(workers, pickles, strict=True):
                 with contextlib.suppress(ConnectionError):  # reported below
                     connection.send((sys.path, job))
@@ -99,7 +102,7 @@ class Workers:
         try:
             message = worker.connection.recv()
         except (EOFError, ConnectionError):
-            text = f"a worker process ended with code {worker.process.wait()}"
+            text = f"a worker process ended with code {worker.close()}"
             raise CrashTestError(with_output(text, tail(self._log, 0, 10))) from None
         if isinstance(message, CrashTestError):
             raise message
@@ -114,11 +117,8 @@ def _make_place() -> None:
     PLACE.mkdir()
 
 
-def main(caller: Connection, parent: int) -> None:
+def work(caller: Connection) -> None:
     """Receive the caller's module path and a job. Send what the job yields, and then None or a CrashTestError."""
-    calls.end_with_parent()
-    if os.getppid() != parent:
-        return
     sys.path[:], job = caller.recv()
     try:
         machine.isolate()
