@@ -11,6 +11,7 @@ import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
+from importlib import metadata
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from cores import Cores
 from installing import ROOT, attempt, copy_sources, environment, install, run
 from real_drills import assert_passed_or_machine_busy
 
+from node import cache, ranking
 from sim.check.verdict import PASSED, VOID
 from sim.foreign import sandbox
 from sim.local.folder.ports import find_row
@@ -38,21 +40,14 @@ with LocalCluster(nodes=3, domains=3) as cluster, cluster.feed() as feed:
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-@pytest.fixture(scope="module", params=["wheel", "git"])
-def programs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The folder with the programs of a new environment. The sources are gone."""
-    folder = tmp_path_factory.mktemp(request.param)
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The folder with the programs of a new environment, into which a wheel was installed. The sources are gone."""
+    folder = tmp_path_factory.mktemp("wheel")
     sources = copy_sources(folder / "sources")
-    if request.param == "wheel":
-        run(folder, sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", sources)
-        package = str(next(folder.glob("ridethrough-*.whl")))
-    else:
-        author = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
-        for words in (["init", "--quiet"], ["add", "."], [*author, "commit", "--quiet", "--no-gpg-sign", "-m", "sources"]):
-            run(sources, "git", *words)
-        (documented,) = re.findall(r'"(ridethrough\[data\] @ git\+.*)"', INSTALL_PAGE.read_text(encoding="utf-8"))
-        package = documented.replace("[data]", "").replace("/path/to/clone", str(sources))
-    made = install(sys.executable, folder, "--constraint", ROOT / "constraints.txt", package, "pytest")
+    run(folder, sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", sources)
+    (wheel,) = folder.glob("ridethrough-*.whl")
+    made = install(sys.executable, folder, "--constraint", ROOT / "constraints.txt", wheel, "pytest")
     shutil.rmtree(sources)
     yield made
     shutil.rmtree(folder)
@@ -67,17 +62,31 @@ def installation_stays_as_it_is(programs: Path) -> Iterator[None]:
     assert [path for path in added if path.name != "__pycache__" and path.suffix != ".pyc"] == []
 
 
-def test_a_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(
-    programs: Path, tmp_path: Path, cores: Cores, request: pytest.FixtureRequest
-) -> None:
+def installed_files(packages: Path) -> dict[str, object]:
+    """Returns path -> hash for the project's files, except those in which pip notes where it has installed, and from where."""
+    (project,) = metadata.distributions(name="ridethrough", path=[str(packages)])
+    own = [file for file in project.files if file.name not in ("direct_url.json", "RECORD") and file.parent.name != "bin"]
+    return {str(file): file.hash.value for file in own}
+
+
+def test_the_git_url_of_the_guide_installs_the_same_files_as_the_wheel(programs: Path, tmp_path: Path) -> None:
+    sources = copy_sources(tmp_path / "sources")
+    author = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
+    for words in (["init", "--quiet"], ["add", "."], [*author, "commit", "--quiet", "--no-gpg-sign", "-m", "sources"]):
+        run(sources, "git", *words)
+    (documented,) = re.findall(r'"(ridethrough\[data\] @ git\+.*)"', INSTALL_PAGE.read_text(encoding="utf-8"))
+    package = documented.replace("/path/to/clone", str(sources))
+
+    run(tmp_path, programs / "pip", "install", "--quiet", "--no-compile", "--no-deps", "--target", "from-git", package)
+
+    (from_wheel,) = programs.parent.glob("lib/python*/site-packages")
+    assert "ridethrough/__init__.py" in installed_files(from_wheel)
+    assert installed_files(tmp_path / "from-git") == installed_files(from_wheel)
+
+
+def test_a_drill_passes_on_synthetic_data_and_the_dashboard_plays_it_back(programs: Path, tmp_path: Path, cores: Cores) -> None:
     drill = [programs / "ridethrough", "drill", "run", shutil.copy(ROOT / "tests/support/one-cut.toml", tmp_path)]
-    if request.node.callspec.params["programs"] == "wheel":
-        printed = first_drill_of_an_ordinary_user(drill, tmp_path, cores)
-    else:
-        with cores.alone():
-            done = attempt(tmp_path, *drill)
-        assert done.returncode in (PASSED, VOID), done.stdout + done.stderr
-        printed = done.stderr
+    printed = first_drill_of_an_ordinary_user(drill, tmp_path, cores)
     assert "learns from synthetic data" in printed
     (report,) = tmp_path.glob("runs/*/report.html")
     assert_passed_or_machine_busy(json.loads(report.with_name("verdict.json").read_text(encoding="utf-8")))
@@ -118,9 +127,11 @@ def first_drill_of_an_ordinary_user(drill: list[Path | str], folder: Path, cores
     return printed
 
 
-@pytest.mark.parametrize("programs", ["wheel"], indirect=True)
 def test_an_ordinary_user_runs_the_same_scripts_in_both_worlds(programs: Path, tmp_path: Path) -> None:
     shutil.copy(ROOT / "tests/sim/script/test_both_worlds.py", tmp_path)
+    # The drill's test has shown that such a user can compile the model.
+    ranking.warm()
+    shutil.copytree(cache.writable_folder(), tmp_path / "cache" / "ridethrough")
     sandbox.give(tmp_path)
     variables = {"PYTHONPATH": "", "RIDETHROUGH_CACHE": "", "XDG_CACHE_HOME": str(tmp_path / "cache"), "TMPDIR": str(tmp_path)}
     log = tmp_path / "pytest.log"
@@ -145,7 +156,8 @@ def test_the_mutant_of_the_readme_fails(programs: Path, tmp_path: Path) -> None:
     words = shlex.split(line.replace("shrink", "replay"))
     done = attempt(tmp_path, programs / "ridethrough", *words, "--json")
     replayed = json.loads(done.stdout)
-    assert (done.returncode, replayed["outcome"]) == (1, "violation"), done.stderr
+    assert done.returncode == 1, done.stderr
+    assert replayed["outcome"] == "violation"
     assert shlex.split(replayed["replay"])[:2] == [str(programs / "ridethrough"), "partition"]
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from cores import Cores
-from installing import PROJECT, attempt, copy_sources, install, run
+from installing import PROJECT, ROOT, attempt, copy_sources, install, run
 from real_drills import assert_passed_or_machine_busy
 
 from sim.check.verdict import PASSED, VOID
@@ -21,6 +21,7 @@ pytestmark = pytest.mark.slow
 EXTRAS = ("data", "cluster", "systems", "tables")
 """The extras that the installed code can use."""
 OLDEST, NEWEST = PROJECT["requires-python"].removeprefix(">="), "3.14"
+ONE_CUT = ROOT / "tests/support/one-cut.toml"
 
 DESCRIBE = """
 import ensurepip, sys, sysconfig
@@ -65,13 +66,15 @@ def lowest_packages() -> list[str]:
 
 
 @pytest.mark.parametrize(("version", "packages"), [(OLDEST, "lowest"), (NEWEST, "newest"), (f"{NEWEST}t", "newest")])
-def test_every_module_is_imported_and_the_quick_drill_passes(version: str, packages: str, tmp_path: Path, cores: Cores) -> None:
+def test_every_module_is_imported_and_a_drill_passes(version: str, packages: str, tmp_path: Path, cores: Cores) -> None:
     python, sources = find_python(version), copy_sources(tmp_path / "sources")
     programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
     shutil.rmtree(sources)
     assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
+    # Before the drill, so that the other tests do not wait for the compiler.
+    run(tmp_path, programs / "python", "-c", "import ridethrough.ranking; ridethrough.ranking.warm()")
     with cores.alone():
-        done = attempt(tmp_path, programs / "ridethrough", "drill", "run", "quick", "--out", "run", "--json")
+        done = attempt(tmp_path, programs / "ridethrough", "drill", "run", ONE_CUT, "--out", "run", "--json")
     assert done.returncode in (PASSED, VOID), done.stderr
     assert_passed_or_machine_busy(json.loads(done.stdout))
     assert (tmp_path / "run" / "report.html").is_file()
