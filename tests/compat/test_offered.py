@@ -25,6 +25,7 @@ from sim.virtual.disk.memory_disk import MemoryDisk
 ROOT = Path(__file__).parents[2]
 NEVER_OFFERED = {("consensus.raft.electing.Electing", "members"), ("consensus.core.CoreView", "vouched_snapshot")}
 """Arguments of documented classes that no page and no example of a release has."""
+EXAMPLES = ("bank", "bank_properties", "bank_total", "brown_out", "fixed_leader")
 
 
 def run(folder, *words, code=0):
@@ -89,17 +90,32 @@ def test_a_program_prints_the_json_keys_of_every_release(line, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
-def test_saved_plans_and_the_examples_run(release, tmp_path):
+def test_saved_plans_run(release, tmp_path):
     unpack(release, tmp_path)
     for plan in ("raft.json", "bft.json"):
         assert script(tmp_path, f"partition.py replay {plan}")["outcome"] == "ok"
+
+
+def examples_of(release):
+    return tuple(files(release)[f"docs/examples/{name}.py"] for name in EXAMPLES)
+
+
+@pytest.mark.slow
+def test_the_examples_of_every_release_run(tmp_path):
+    # Releases that have the same examples share a run.
+    releases = {examples_of(release): release for release in RELEASES}
+    for release in releases.values():
+        run_examples(unpack(release, tmp_path / release))
+
+
+def run_examples(folder):
     for options in (
         "--protocol docs.examples.fixed_leader:FixedLeader",
         "--machine docs.examples.bank:Bank --oracle docs.examples.bank_total:BankTotal "
         "--plugin-fault docs.examples.brown_out:BROWN_OUT --fault brown-out",
     ):
-        assert script(tmp_path, f"partition.py explore --seeds 3 --jobs 1 {options}")["seeds"] == 3
-    run(tmp_path, "-m", "pytest", "docs/examples/bank_properties.py")
+        assert script(folder, f"partition.py explore --seeds 3 --jobs 1 {options}")["seeds"] == 3
+    run(folder, "-m", "pytest", "docs/examples/bank_properties.py")
 
 
 @pytest.mark.slow
@@ -108,7 +124,8 @@ def test_a_patch_through_an_old_module_path_changes_the_nodes(tmp_path):
     (tmp_path / "my_bug.py").write_text(
         "from consensus.raft.electing import Electing\nElecting._log_is_current = lambda self, last_index, last_term: True\n"
     )
-    assert script(tmp_path, "partition.py explore --seeds 200 --jobs 1 --plugin my_bug --stop-after 1", code=1)["violations"]
+    line = "partition.py explore --seeds 200 --machine kv --jobs 1 --plugin my_bug --stop-after 1"
+    assert script(tmp_path, line, code=1)["violations"]
 
 
 def test_a_simulated_disk_says_how_long_operations_take():

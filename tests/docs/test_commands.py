@@ -227,11 +227,13 @@ def needs_machine_alone(page: Path) -> bool:
     return any(ON_REAL_TIME.search(adapted(command)) for command in COMMANDS[page] if is_run(command))
 
 
-PAGES_ALONE: Final = [page for page in COMMANDS if needs_machine_alone(page)]
+PAGES_TO_FOLLOW: Final = [page for page in COMMANDS if page.parent.name != "bugs" or page.name == "README.md"]
+"""test_real_bugs.py runs the page of each bug, and checks its diagram as well."""
+PAGES_ALONE: Final = [page for page in PAGES_TO_FOLLOW if needs_machine_alone(page)]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [page for page in COMMANDS if page not in PAGES_ALONE], ids=name_of)
+@pytest.mark.parametrize("page", [page for page in PAGES_TO_FOLLOW if page not in PAGES_ALONE], ids=name_of)
 def test_the_commands_of_a_page_print_what_it_shows(page: Path, sandbox: Sandbox) -> None:
     follow(page, sandbox)
 

@@ -1,4 +1,6 @@
-"""The default campaign catches each mutant of the ranking machine, with the check that is meant for it."""
+"""The default campaign catches each mutant of the ranking machine, with the check that is meant for it.
+
+The campaigns of `.ci/run` show that the unchanged source passes the same seeds."""
 
 from __future__ import annotations
 
@@ -6,8 +8,8 @@ import pytest
 
 from sim.explore.request import Request
 from sim.selfcheck.mutants.catalogue import focus_of, load
-from sim.selfcheck.mutants.runner import run_control, seeds
-from sim.selfcheck.mutants.worker import plan_of
+from sim.selfcheck.mutants.runner import run_order
+from sim.selfcheck.mutants.worker import Order, plan_of
 
 SEEDS = 60
 ORACLES = {
@@ -54,13 +56,12 @@ def test_the_mutants_of_the_ranking_machine_run_the_seeds_of_the_default_campaig
         assert plan_of(focus_of("raft", "default"), seed) == Request().with_machine(None).plan(seed)
 
 
+def seeds_with_the_model() -> list[int]:
+    return [seed for seed in range(SEEDS) if plan_of(focus_of("raft", "default"), seed).machine.startswith("ranking")]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "oracle"), ORACLES.items())
 def test_a_mutant_is_caught_by_its_check(name: str, oracle: str) -> None:
-    assert any((row["outcome"], row["oracle"]) == ("violation", oracle) for row in seeds("raft", [name], "default", 0, SEEDS))
-
-
-@pytest.mark.slow
-def test_the_unchanged_source_passes_the_same_seeds() -> None:
-    control = run_control("default", 0, SEEDS)
-    assert (control.seeds, control.red) == (SEEDS, [])
+    order = Order(protocol="raft", mutants=[name], runs={"default": seeds_with_the_model()})
+    assert any(row["outcome"] == "violation" and row["oracle"] == oracle for row in run_order(order))

@@ -277,7 +277,7 @@ def test_the_commands_that_replay_and_shrink_print_for_a_mutant_fail_again(tmp_p
 @pytest.mark.slow
 def test_a_campaign_whose_partitions_drop_nothing_is_void() -> None:
     command = [sys.executable, "-m", "sim.selfcheck.mutants.import_hook", "partitions-drop-nothing"]
-    command += ["scripts/partition.py", "explore", "--seeds", "30", "--jobs", "1", "--json"]
+    command += ["scripts/partition.py", "explore", "--seeds", "30", "--machine", "kv", "--jobs", "1", "--json"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     found = json.loads(done.stdout)
     assert done.returncode == found["exit_code"] == 4
