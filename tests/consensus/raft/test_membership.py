@@ -57,6 +57,13 @@ def test_a_change_ends_with_exactly_the_wanted_voters(old: list[str], new: list[
     assert not last.changing
 
 
+def test_members_keep_their_votes_in_every_step_of_a_change() -> None:
+    votes = {"n1": 1, "n2": 2, "n3": 3}
+    for membership in steps(["n1", "n2"], ["n1", "n3"], votes):
+        for member in membership.members:
+            assert member.votes == votes[member.name]
+
+
 @given(sets, sets, votes_of_some)
 @settings(max_examples=50)
 def test_a_membership_survives_encoding(old: list[str], new: list[str], votes: dict[str, int]) -> None:

@@ -73,6 +73,12 @@ def test_only_the_bytes_of_a_result_above_the_short_length_are_excess(length: in
     assert session_with([1], result=bytes(length)).excess == excess
 
 
+def test_a_restored_session_has_the_same_excess() -> None:
+    session = session_with([1, 2], result=bytes(SHORT_BYTES + 500))
+
+    assert restored(session).excess == session.excess == 1000
+
+
 @pytest.mark.parametrize(
     ("groups", "low", "left"),
     [([[5], [2]], 2, [5]), ([[1], [2], [3], [4]], 3, [4]), ([[1, 2]], 1, [2]), ([[8, 10, 11]], 10, [11])],

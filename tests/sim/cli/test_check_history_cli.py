@@ -13,7 +13,7 @@ import pytest
 from script_inside import run_inside
 from wing_gong import hard
 
-from sim.check.general import CAS
+from sim.check.general import CAS, Outcome
 
 pytestmark = pytest.mark.process
 
@@ -182,10 +182,20 @@ def test_the_first_value_can_be_given(read: str, initial: str, code: int) -> Non
     assert ("--initial" in run("-", "--model", "cas-register", text=text).stdout) == (read != "nil")
 
 
+def with_times_that_go_back(read: str) -> str:
+    return f"""{{:process 0 :type :invoke :f :read :time 30}} {{:process 0 :type :ok :f :read :value {read} :time 40}}
+    {{:process 1 :type :invoke :f :write :value 3 :time 10}} {{:process 1 :type :ok :f :write :value 3 :time 20}}"""
+
+
+def test_a_history_is_undecided_if_the_check_by_its_times_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sim.cli.check_history.outcome_by_time", lambda *_: Outcome.UNDECIDED)
+
+    assert run("-", "--model", "cas-register", text=with_times_that_go_back("nil")).returncode == 3
+
+
 @pytest.mark.parametrize(("read", "codes"), [("nil", [2, 0, 1]), ("3", [1, 1, 0])])
 def test_times_that_would_change_the_verdict_are_reported(read: str, codes: list[int]) -> None:
-    text = f"""{{:process 0 :type :invoke :f :read :time 30}} {{:process 0 :type :ok :f :read :value {read} :time 40}}
-    {{:process 1 :type :invoke :f :write :value 3 :time 10}} {{:process 1 :type :ok :f :write :value 3 :time 20}}"""
+    text = with_times_that_go_back(read)
     done = [run("-", "--model", "cas-register", *order, text=text) for order in ((), ("--order", "lines"), ("--order", "time"))]
     assert [each.returncode for each in done] == codes
     assert "the time goes back from line 1 to line 2" in done[0].stdout + done[0].stderr
