@@ -51,6 +51,8 @@ SMALLER: Final = {
     r"drill run (quick(?= --seed 5)|default)": "drill run tests/support/one-cut.toml",
     r"(drill grid .*)4,7,10,13(.*--seeds) \d+": r"\g<1>4\2 2",
     r"(drill grid .*protocol-latency.*delay_ms=)1,15,30,50": r"\g<1>15,50",
+    r"(drill grid \S*overload\.toml --seeds) 5": r"\1 1",
+    r"(drill grid leader-dark .*--seeds) 5": r"\1 2",
     r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
     r"partition explore .*--out found$": r"\g<0> --jobs 1",  # all seeds, because the page goes on with one of them
     r"partition shrink .*--out small$": r"\g<0>",  # to its end, because the page explains the result
@@ -60,6 +62,7 @@ SMALLER: Final = {
     r"partition shrink .*": r"\g<0> --budget 5",
     r"partition exhaust$": r"\g<0> elections",
     r"partition mutants --protocol raft$": r"\g<0> --only votes-twice --stop 1",
+    r"partition mutants --only read-before-first-commit$": r"\g<0> --stop 1",
     r"partition mutants --protocol local$": r"\g<0> --only strangers-keep-their-places",
     r"partition mutants --random 20": "partition mutants --random 1 --seeds 4",
     r"(crash-test --system \S+ --cuts) 100": r"\1 10 --seconds 1",
