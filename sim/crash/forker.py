@@ -14,8 +14,8 @@ from multiprocessing.reduction import recv_handle, send_handle
 from pathlib import Path
 from typing import Final
 
-from sim import system_calls as calls
 from sim.installation import module_command
+from sim.local.process import die_with
 
 _FORK: Final = 0
 """The order to fork a worker. Any other order is the process id of a worker that is to be ended."""
@@ -63,7 +63,7 @@ class Forker:
 
 def fork_workers(orders: Connection, caller: int) -> Connection:
     """The forker's side: carry out orders. Returns only in a new worker, with its connection to the caller."""
-    _end_with(caller)
+    die_with(caller)
     forker = os.getpid()
     while True:
         order = orders.recv()
@@ -75,7 +75,7 @@ def fork_workers(orders: Connection, caller: int) -> Connection:
         descriptor = recv_handle(orders)
         worker = os.fork()
         if worker == 0:
-            _end_with(forker)
+            die_with(forker)
             os.setsid()
             orders.close()
             os.set_inheritable(descriptor, False)
@@ -83,9 +83,3 @@ def fork_workers(orders: Connection, caller: int) -> Connection:
             return Connection(os.dup(descriptor))
         os.close(descriptor)
         orders.send(worker)
-
-
-def _end_with(parent: int) -> None:
-    calls.end_with_parent()
-    if os.getppid() != parent:  # it has ended before that call
-        os._exit(0)
