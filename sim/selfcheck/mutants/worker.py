@@ -24,6 +24,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 from zlib import crc32
@@ -197,9 +198,10 @@ def _carry_out(order: Order) -> Iterator[Row]:
     for name, seeds in order.runs.items():
         focus = focus_of(order.protocol, name)
         run = partial(_simulate, order.protocol) if instrument_of(focus) == EXPLORE else run_lockstep
+        load = partial(_import_instrument, order.protocol, focus)
         _preload(focus)
         for seed in seeds:
-            row = _timed(seed, order.timeout_s, partial(run, focus, seed))
+            row = _timed(seed, order.timeout_s, partial(run, focus, seed), load)
             yield {"focus": name, **row}
             caught += is_caught(row, order.purpose)
             hung += row["outcome"] == HANGS
@@ -221,13 +223,29 @@ def _preload(focus: dict[str, Any]) -> None:
         preload(machine_of(focus))
 
 
+def _import_instrument(protocol: str, focus: dict[str, Any]) -> None:
+    """Import the code that runs the seeds of this focus."""
+    if instrument_of(focus) == EXPLORE:
+        from sim.virtual import subjects
+
+        import_module("sim.explore.request")
+        subjects.protocol(protocol)
+    else:
+        import_module("sim.explore.lockstep.campaign")
+
+
 def _row(outcome: str, oracle: str, text: str, crash: str = "") -> Row:
     return {"outcome": outcome, "oracle": oracle, "text": text[:400], "crash": crash, "details": {}, "trace_hash": ""}
 
 
-def _timed(seed: int | str, timeout_s: float, run: Callable[[], Row]) -> Row:
+def _timed(seed: int | str, timeout_s: float, run: Callable[[], Row], load: Callable[[], None] = lambda: None) -> Row:
+    """Call `load`, which imports what `run` needs, and then `run`. A mutant may make either of them fail or hang."""
     began = time.process_time()
     try:
+        # A short limit must not interrupt an import. A module that has registered only some of its messages cannot be imported
+        # again, so all later seeds would fail.
+        with limited(TIMEOUT_S):
+            load()
         with limited(timeout_s):
             row = run()
     except Hung as limit:

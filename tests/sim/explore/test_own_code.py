@@ -117,13 +117,19 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
 @pytest.mark.medium
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "TIMEOUT_S", 0.5)
-    finding = pursue(
-        Finding(mutant=own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")), [by_seeds], Terms(seeds=100)
-    )
-    assert (finding.verdict, finding.hangs, finding.seeds) == (HANGS, 2, 2)
+    mutant = own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")
+
+    finding = pursue(Finding(mutant=mutant), [by_seeds], Terms(seeds=100))
+
+    assert not finding.odd
+    assert finding.verdict == HANGS
+    assert finding.hangs == 2
+    assert finding.seeds == 2
     assert not finding.truncated
     (row,) = rows(Table(Terms(), [finding], [], 1.0))
-    assert (row.verdict, row.detected_share, row.until_caught) == (HANGS, 0.0, None)
+    assert row.verdict == HANGS
+    assert row.detected_share == 0.0
+    assert row.until_caught is None
 
 
 @pytest.mark.slow

@@ -362,3 +362,20 @@ def test_if_a_signal_ends_the_worker_the_error_names_it(tmp_path: Path) -> None:
 
     with pytest.raises(MutantError, match="signal 9"):
         list(seeds("raft", [str(own)], "", 0, 1))
+
+
+def test_the_time_limit_of_a_seed_does_not_interrupt_the_import_of_the_simulator(tmp_path: Path) -> None:
+    # The import takes twice as long as a seed may, and then shows by an exception that it has come so far.
+    slow_import = (
+        "import time\nend = time.process_time() + 0.2\nwhile time.process_time() < end: pass\nraise LookupError\nclass KvMachine"
+    )
+    own = tmp_path / "own.toml"
+    own.write_text(
+        "[[mutant]]\nname = 'slow'\nremoves = 'nothing'\nfile = 'node/kv/machine.py'\nold = 'class KvMachine'\n"
+        f"new = {json.dumps(slow_import)}\n"
+    )
+
+    (row,) = run_order(Order(protocol="raft", mutants=[str(own)], runs={"": [0]}, timeout_s=0.1))
+
+    assert row["outcome"] == "error"
+    assert row["oracle"] == "LookupError"
