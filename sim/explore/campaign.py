@@ -34,6 +34,9 @@ from sim.virtual.result import RunResult
 
 BATCH: Final = 25
 """Seeds per batch of a large campaign."""
+BATCH_PER_MINUTE: Final = 2
+"""Seeds per batch, for each minute of a time limit. Batches that are under way at the limit still finish, and a seed can take a
+second, so large batches would let a short campaign take several times as long as it may."""
 FOR_EVER: Final = 1 << 62
 """The number of seeds of a campaign that is limited only by time."""
 MAX_LISTED: Final = 1_000_000
@@ -122,6 +125,16 @@ def run(
     return running.summary
 
 
+def _batch_size(campaign: Campaign, slots: int) -> int:
+    if campaign.guided:
+        return GUIDED_BATCH
+    # Small campaigns use smaller batches, so that every process has work and progress is reported.
+    size = max(1, min(BATCH, campaign.seeds // (8 * slots)))
+    if campaign.minutes:
+        return int(min(size, BATCH_PER_MINUTE * max(1, campaign.minutes)))
+    return size
+
+
 class _RunningCampaign:
     def __init__(
         self, campaign: Campaign, engine: Engine, watch: Callable[[Progress], None], record: Callable[[RunResult], None]
@@ -133,8 +146,7 @@ class _RunningCampaign:
             self.guide = Guide(campaign.request, campaign.first, campaign.corpus, LAG, starters.load(campaign.request))
         self.began = time.perf_counter()
         self.end = campaign.first + campaign.seeds
-        # Small campaigns use smaller batches, so that every process has work and progress is reported.
-        self.size = GUIDED_BATCH if campaign.guided else max(1, min(BATCH, campaign.seeds // (8 * engine.slots)))
+        self.size = _batch_size(campaign, engine.slots)
         self.next = campaign.first
         """The first seed that was not submitted yet."""
         self.merged = campaign.first

@@ -127,6 +127,21 @@ def test_a_campaign_that_is_limited_only_by_time_runs_consecutive_seeds(monkeypa
     assert ran == list(range(7, 7 + len(ran)))
 
 
+def test_a_campaign_with_a_short_time_limit_ends_soon_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    ran: list[int] = []
+
+    def batch(request: Request, asked: range, code: str) -> Batch:
+        ran.extend(asked)
+        return Batch([result_of(seed) for seed in asked])
+
+    monkeypatch.setattr(campaigns, "run_batch", batch)
+    monkeypatch.setattr(campaigns.time, "perf_counter", lambda: float(len(ran)))  # each seed takes a second
+
+    found = run(Campaign(request=Request(), seeds=campaigns.FOR_EVER, minutes=0.25), slots=1)
+
+    assert 15 <= found.wall_s < 20
+
+
 def summary_of(*results: RunResult, options: Options | None = None, complete: bool = False) -> Summary:
     summary = Summary(request=Request(options or Options()), complete=complete)
     summary.take(Batch(list(results), 1.0))
