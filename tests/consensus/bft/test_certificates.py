@@ -366,3 +366,14 @@ def test_a_valid_certificate_is_not_verified_again_until_the_cache_overflows(kin
     cache(b"one too many", first)
     assert verify(first.encode()) == first
     assert solo.keys.verified == 2 * solo.committee.quorum
+
+
+@pytest.mark.parametrize(("kind", "certificate"), [("qc", qc("ab")), ("tc", tc({"a": 2, "b": 1}))])
+def test_an_invalid_certificate_is_refused_each_time_that_it_comes(
+    kind: str, certificate: QuorumCertificate | TimeoutCertificate
+) -> None:
+    verify = getattr(CertificateVerifier(FOUR, RING, GENESIS), kind)
+
+    for _ in range(2):
+        with pytest.raises(CertificateError, match="quorum"):
+            verify(certificate.encode())

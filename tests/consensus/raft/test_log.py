@@ -137,3 +137,14 @@ def test_the_latest_membership_stays_at_its_entry_until_that_is_dropped(up_to: i
         log.append(entry, 1)
     log.compact(up_to)
     assert (log.membership_index, log.membership_at(3).names) == (membership_index, FIVE)
+
+
+def test_after_a_restart_from_a_snapshot_a_truncated_change_gives_way_to_the_members_of_that_snapshot() -> None:
+    log = Log(of_names(THREE))
+    log.restart(7, 1, of_names(FIVE))
+    log.append(encode_entry(8, 1, EntryKind.MEMBERS, of_names(FIVE[:4]).encode()), 1)
+
+    log.truncate(7)
+
+    assert log.membership.names == FIVE
+    assert log.membership_at(7).names == FIVE

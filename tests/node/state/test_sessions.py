@@ -13,7 +13,7 @@ from session_table import Tally, apply, chain
 from node.limits import Limits
 from node.protocol import Code, Outcome, Refused
 from node.state.blocks import PLACES, commands_group, decode_block, encode_block, expire_group, open_group
-from node.state.sessions import Session, Sessions, excess_of
+from node.state.sessions import SHORT_BYTES, Session, Sessions, excess_of
 
 
 def test_new_commands_take_effect_in_the_order_of_the_group_whatever_their_numbers() -> None:
@@ -328,3 +328,15 @@ def test_a_session_remembers_the_same_whether_or_not_somebody_looks_at_its_resul
             assert session.done == model
         assert (session.rows, session.excess) == (len(model), sum(excess_of(row[4]) for row in model.values()))
     assert session.done == model
+
+
+def test_a_loaded_table_counts_the_same_bytes_for_long_results() -> None:
+    # Otherwise a restored node would apply commands that the others refuse for lack of memory.
+    table, loaded = Sessions(Limits()), Sessions(Limits())
+    name = table.open(1, 0, chain(1), 0).session
+    table.apply(commands_group(name, 0, [1], [b"read"]), 2, 0, chain(2), lambda commands: [bytes(SHORT_BYTES + 5000)])
+
+    loaded.load(table.dump())
+
+    assert table.remembered_bytes() > 5000
+    assert loaded.remembered_bytes() == table.remembered_bytes()

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from consensus.raft import RaftCore
 from consensus.raft.records import promise
-from node.disk import Append, Create, Remove, Rename, SyncDirectory, Truncate
+from node.disk import Append, Create, Remove, Rename, Sync, SyncDirectory, Truncate
 from node.storage import snapshot
 from node.storage.disk_contents import read_disk
 from node.storage.journal import Journal
@@ -143,12 +143,15 @@ def test_chunks_that_no_reader_would_accept_are_refused_when_written() -> None:
         make_manifest(ME, 1, 1, b"", [], [])
 
 
-def test_a_power_cut_leaves_the_old_snapshot_and_either_a_complete_new_one_or_none() -> None:
+@pytest.mark.parametrize("reserved_bytes", [0, 8192], ids=["a new file", "a reserve that is longer than the snapshot"])
+def test_a_power_cut_leaves_the_old_snapshot_and_either_a_complete_new_one_or_none(reserved_bytes: int) -> None:
     outcomes = set()
     ops = write_ops(manifest_at(40), CHUNKS)
     for count in range(len(ops) + 1):
         for seed in range(30):
             disk = disk_with(7)
+            if reserved_bytes:
+                disk.perform([Create(SPARE, reserved_bytes), Sync(SPARE), SyncDirectory()])
             disk.perform(ops[:count])
             disk.cut(Random(seed))
             notes: list[str] = []

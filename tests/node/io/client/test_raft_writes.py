@@ -12,6 +12,7 @@ from client_peer import CHAIN, Peer, World, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, Overloaded, PendingCommand
+from node.io.client.link import Channel
 from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import Budget, SessionLost
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
@@ -181,6 +182,23 @@ async def test_the_outcome_stays_unknown_if_only_the_second_copy_of_a_command_wa
         await trio.sleep(0.05)
         await world.peers["n1"].cut_connections()
         world.peers["n1"].scripts[Submit] = lambda peer, m: [peer.refused(0, m.session, m.seqs, Code.NO_QUORUM, None)]
+        with pytest.raises(OutcomeUnknown):
+            await pending.wait()
+
+
+async def test_the_outcome_stays_unknown_if_the_second_copy_of_a_command_meets_a_full_outbox(
+    autojump_clock: MockClock, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put = Channel.put
+    async with client_of(world, answer_ms=200) as client:
+        await client.submit(b"x")
+        world.peers["n1"].scripts[Submit] = lambda peer, m: []
+        pending = client.begin(b"y", deadline_s=2)
+        await trio.sleep(0.05)
+
+        # Pings still fit, so that the connection stays open.
+        monkeypatch.setattr(Channel, "put", lambda channel, message: type(message) is not Submit and put(channel, message))
+
         with pytest.raises(OutcomeUnknown):
             await pending.wait()
 

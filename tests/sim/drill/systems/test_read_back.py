@@ -47,7 +47,11 @@ class Connection:
 
 
 def read_back(
-    store: Callable[[str, float], Data], keys: Sequence[str] = "ab", kind: type[Connection] = Connection, **changes: Any
+    store: Callable[[str, float], Data],
+    keys: Sequence[str] = "ab",
+    kind: type[Connection] = Connection,
+    overwritten: Sequence[str] = (),
+    **changes: Any,
 ) -> FinalReader:
     places = [Node(number, "127.0.0.1", (1,), Path(), Path()) for number in (1, 2)]
     subject = SimpleNamespace(system=SimpleNamespace(recovery_s=None))
@@ -57,7 +61,7 @@ def read_back(
     )  # fmt: skip
     usual = {"connect": lambda node: kind(node, store), "serves": lambda node: True, "rival_leaders": []}
     observer: Any = SimpleNamespace(world=world, recovery_s=RECOVERY_S, **(usual | changes))
-    reader = FinalReader(observer, acknowledged=list(keys), refused=[], overwritten=[])
+    reader = FinalReader(observer, acknowledged=list(keys), refused=[], overwritten=overwritten)
     trio.run(reader.run, RECOVERY_S, clock=trio.testing.MockClock(autojump_threshold=0))
     return reader
 
@@ -138,3 +142,19 @@ def test_a_key_that_only_read_many_misses_is_blamed_on_the_adapter() -> None:
 
     shared = data(*"ab")
     assert "`read` finds b" in read_back(lambda node, now: shared, kind=Careless).agreement.adapter_bug
+
+
+def test_the_reading_goes_on_while_a_replica_has_an_older_value_of_an_overwritten_key() -> None:
+    current = data(*"ab") | {"register": "new"}
+
+    class Lagging(Connection):
+        async def read_many(self, keys: Sequence[str]) -> Data:
+            found = await super().read_many(keys)
+            if self.node.name == "n2" and trio.current_time() < RECOVERY_S / 2:
+                found["register"] = "old"
+            return found
+
+    reader = read_back(lambda node, now: current, kind=Lagging, overwritten=["register"])
+
+    assert not reader.agreement.obstacle
+    assert reader.readings["n2"].overwritten == {"register": "new"}

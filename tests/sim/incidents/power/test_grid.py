@@ -47,6 +47,10 @@ def test_a_part_that_fails_for_good_stays_dark_with_all_parts_that_only_it_feeds
     assert GRID.without(["utility"]) == {"utility"}
 
 
+def test_an_outage_inside_a_longer_one_does_not_shorten_it() -> None:
+    assert merged([(1, 9), (3, 5)]) == [(1, 9)]
+
+
 def test_adjacent_outages_are_merged() -> None:
     assert merged([(3, 5), (1, 3), (7, 8)]) == [(1, 5), (7, 8)]
 

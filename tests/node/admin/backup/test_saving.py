@@ -1,0 +1,28 @@
+"""Tests how long the backup of a local BFT cluster waits for its disks. `tests/sim/local` takes backups of real clusters."""
+
+from types import SimpleNamespace
+
+from bft_chain import committee_of
+
+from node.admin.backup import download, saving
+
+
+def test_a_backup_does_not_wait_for_writes_that_came_after_its_start(monkeypatch):
+    committee = committee_of(4)
+    cluster = SimpleNamespace(data_folders=dict, supervisor=SimpleNamespace(running=True))
+    description = SimpleNamespace(signers=SimpleNamespace(committee=committee))
+    # (final round, certified round) at each reading. The writes pause only before the last one.
+    readings = iter([(3, 5), (4, 6), (5, 7), (8, 8)])
+
+    def read_disks(*_):
+        final, certified = next(readings)
+        history = SimpleNamespace(final_round=final, final_index=final)
+        tip = SimpleNamespace(round=certified, index=certified)
+        return history, None, tip, committee.members, []
+
+    monkeypatch.setattr(saving, "read_bft_disks", read_disks)
+    monkeypatch.setattr(download, "POLL_S", 0)
+
+    history, _ = saving._final_history_from_disks(cluster, description, lambda *_: None)
+
+    assert history.final_round == 5
