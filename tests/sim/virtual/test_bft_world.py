@@ -85,14 +85,16 @@ def test_a_healthy_node_that_never_votes_is_reported_even_if_the_others_are_a_qu
 def test_one_liar_among_four_stops_nothing_and_spoils_nothing(variant: str) -> None:
     # After a power cut, n4 fetches snapshots, also from the Byzantine node.
     dark = Fault(1, "outage", 300_000, 900_000, {"place": "n4"})
+    effects: dict[str, int] = {}
 
-    for seed in (1, 2):  # some strategies find no occasion to lie in the first run
+    # The power cut tears other writes in each run, and some strategies find an occasion to lie in only one of them.
+    for seed in (1, 2):
         result, world = run(lying(variant), dark, seed=seed)
         assert result.outcome == "ok", result.text
         assert world.byzantine == {"n2": variant}
-        if any(name.startswith(f"byzantine {variant}: lies") for name in result.details):
-            return
-    pytest.fail("the Byzantine node has not lied")
+        effects |= result.details
+
+    assert any(name.startswith(f"byzantine {variant}: lies") for name in effects)
 
 
 @pytest.mark.medium
