@@ -64,6 +64,9 @@ NEVER: Final = 1 << 61
 UNLIMITED_SPACE: Final = 1 << 61
 """Passed to `Core.disk_space` if there is no limit: more bytes than entries can ever use."""
 
+RECEIVING_US: Final = 20_000
+"""How often a core is told that a long message is still arriving (`HearsLongMessages`). This is well below a heartbeat."""
+
 
 class EntryKind(IntEnum):
     """What the payload of a log entry contains."""
@@ -224,6 +227,11 @@ class CoreView:
     """Peer that answers -> the shortest recent round trip to it, in microseconds. Empty if the core does not measure them."""
     stands_aside: bool = False
     """In a protocol in which every member accepts writes: this node is so slow that clients should prefer another."""
+    timeout: int = 0
+    """The present time-out for a leader, in microseconds: Raft's shortest election time-out, or the duration of a BFT round. It
+    is above the configured one while the cluster is slow. 0 if the core does not say."""
+    sync_time: int = 0
+    """How long the disks of the quickest quorum take for a write at present, in microseconds. 0 if that is not known."""
 
 
 class Out:
@@ -458,6 +466,14 @@ class FindsSlowMembers(Protocol):
         """Return the members that take part, but are much slower than the others. They do not count as failed."""
 
 
+class HearsLongMessages(Protocol):
+    """With this, a core can tell a narrow link from a silent peer. Otherwise it learns only of complete messages."""
+
+    def receiving(self, sender: NodeId, now: int, out: Out, /) -> None:
+        """Called every `RECEIVING_US` or so while data from `sender` arrives, on any connection, but is slow to complete a
+        message. Its heartbeats and replies may be waiting behind that data."""
+
+
 class SnapshotsAtCheckpoints(Protocol):
     """With this, all replicas take the same snapshots, so that a quorum can sign them. Otherwise each decides by itself when."""
 
@@ -487,6 +503,7 @@ class CoreAbilities:
         self.offers: ChecksOffers | None = offering(core, "snapshot_offered")
         self.attendance: TakesAttendance | None = offering(core, "absent_members")
         self.slowness: FindsSlowMembers | None = offering(core, "slow_members")
+        self.long_messages: HearsLongMessages | None = offering(core, "receiving")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""

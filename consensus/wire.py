@@ -18,7 +18,7 @@ import msgpack
 
 from consensus.nesting import MAX_DEPTH, FieldReader, depth_of, read_flat_list
 
-VERSION: Final = 8
+VERSION: Final = 9
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
 OLDEST: Final = 4
 """The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Later versions only add

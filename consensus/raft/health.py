@@ -196,6 +196,7 @@ class Health:
             slow=[],
             replaces="",
             padding=b"",
+            latest_sync=self._state.sync_time(now - WINDOW * interval, now),
         )
 
     def _compare(self, own: Pulse, estimates: Estimates, now: int) -> None:

@@ -188,7 +188,7 @@ class Confirmed:
     committed: bool
 
 
-@register(16, since=8)
+@register(16, since=8, added={"latest_sync": 9})
 @dataclass(slots=True)
 class Pulse:
     """Asks another voter for an `Echo`, and tells it what the sender has measured (`consensus.raft.pulses`) and concluded
@@ -210,6 +210,8 @@ class Pulse:
     """The leader of `term`, if the sender offers to take over from it. Otherwise empty."""
     padding: bytes
     """See `consensus.raft.rehearsal`."""
+    latest_sync: int = 0
+    """How long the sender's latest write has taken, or the one in progress so far (`consensus.raft.timeouts`)."""
 
 
 @register(17, since=8)
@@ -218,3 +220,13 @@ class Echo:
     """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""
 
     sent_at: int
+
+
+@register(18, since=9)
+@dataclass(slots=True)
+class Alive:
+    """A sign of life from a follower of the leader of `term`, whose replies wait for its disk or for the end of a long message.
+    It promises nothing. `received`: the last entry of the leader's that has arrived, or 0 if a long message is still arriving."""
+
+    term: int
+    received: int

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from consensus.patience import LONGEST_US
+
 SLOW_US: Final = 8_000
 """The default of `Timing.slow`."""
 
@@ -41,6 +43,9 @@ class Timing:
     slow: int = SLOW_US
     """A leader is replaced if it takes twice as long for a write as a follower would, and at least this much longer. 0: a slow
     leader is only reported."""
+    longest: int = LONGEST_US
+    """While the whole cluster is slow, `election` and `stall` grow up to this (`consensus.raft.timeouts`). They stay fixed if
+    this is 0, or if `pulse` is, because the pulses measure the cluster."""
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat < self.election:
@@ -52,5 +57,5 @@ class Timing:
             raise ValueError(f"stall and uncommitted_bytes must be above 0, retain_bytes and settle must not be negative: {self}")
         if self.commit_domains < 1:
             raise ValueError(f"commit_domains must be at least 1, not {self.commit_domains}")
-        if min(self.pulse, self.slow) < 0:
-            raise ValueError(f"pulse and slow must not be negative: {self}")
+        if min(self.pulse, self.slow, self.longest) < 0:
+            raise ValueError(f"pulse, slow and longest must not be negative: {self}")

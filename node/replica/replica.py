@@ -266,6 +266,12 @@ class Replica:
                 self._search.failed()
             self._compaction.install(self._repair.reached, self._effects)
 
+    def receiving(self, sender: NodeId, now: int) -> None:
+        """Note that a long message from another member is still arriving (`consensus.core.HearsLongMessages`)."""
+        if self.abilities.long_messages is not None:
+            self.abilities.long_messages.receiving(sender, now, self._out)
+            self._carry_out(now)
+
     def shares_tunnels_with(self, peer: NodeId) -> bool:
         """Return whether `peer` is a member of this Raft cluster. Only such a node is trusted to say who a client is."""
         return self.abilities.member_changes is not None and peer in self.view.members

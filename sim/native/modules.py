@@ -19,7 +19,7 @@ level 0 compiles in a third of the time."""
 USUAL_LEVEL: Final = "2"
 
 _PACKAGES: Final = {
-    "consensus": "core hashing marks quorum wire",
+    "consensus": "core hashing marks patience quorum wire",
     "consensus.bft": (
         "attendance block certificates chain checkpoints committee core health ledger mempool messages pacemaker pacing pauses "
         "payload reads records rejoining rotation rules signing slowness sources switch sync tree voter votes withheld"

@@ -48,6 +48,7 @@ def raft_times(timing: Timing, limits: Limits, storage: Storage) -> dict[str, in
         # Rare heartbeats ask for little traffic. Frequent ones must not make the rule for slow leaders hasty.
         "pulse": 3 * max(timing.heartbeat_ms * 1000, RaftTiming().heartbeat),
         "slow": timing.slow_ms * 1000,
+        "longest": timing.longest_ms * 1000,
     }
 
 
