@@ -102,6 +102,15 @@ class Shaper:
         """The rate limit that holds, if there is one."""
         return min(self._rates.values(), default=None)
 
+    def takes_us(self, size: int) -> int:
+        """How long `size` bytes take to pass the rate limit, without their wait for it."""
+        bytes_per_s = self.bytes_per_s
+        return 0 if bytes_per_s is None else size * 1_000_000 // bytes_per_s
+
+    def busy_us(self, now: int) -> int:
+        """How long the data so far still needs to pass the rate limit."""
+        return max(0, self._free_at - now)
+
     def delay(self, label: str, delay_us: int, draw_jitter_us: Callable[[], int], rise: Rise = AT_ONCE) -> None:
         """Delay each piece of data by `delay_us` plus a drawn time."""
         self._delays[label] = delay_us, draw_jitter_us, rise

@@ -31,7 +31,7 @@ from sim.virtual.host_parts.disk_lanes import DiskLanes
 from sim.virtual.host_parts.lies import Lies
 from sim.virtual.host_parts.recovery import RESERVE_BYTES, recover
 from sim.virtual.host_parts.sender import WatchedSender
-from sim.virtual.host_parts.turn_queue import FROM_CLIENT, FROM_PEER, JOB_DONE, TurnQueue
+from sim.virtual.host_parts.turn_queue import FROM_CLIENT, FROM_PEER, JOB_DONE, PART_FROM_PEER, TurnQueue
 from sim.virtual.network import Network
 from sim.virtual.observers import Forgotten
 from sim.virtual.timeline import Clock
@@ -191,6 +191,7 @@ class Host(BaseHost):
         (`sim.virtual.disk.unsynced_bytes`), even if the process was killed before. Returns what was lost. `by`: the fault that
         cuts the power, if any. The effects are counted for this fault."""
         loss = self.disk.cut(self._power_rng)
+        self.network.lose_backlogs(self.name)
         if by is not None:
             if self.replica is not None:
                 by.took_effect("nodes without power")
@@ -300,6 +301,13 @@ class Host(BaseHost):
         else:
             lies.hear(sender, message)
 
+    def hear_part(self, sender: str, message: Any) -> None:
+        """Tell the replica that a message from another node is still arriving. A paused process reads nothing."""
+        if self.replica is None or self.replica.abilities.long_messages is None or self.paused_until > self._timeline.now:
+            return
+        if self.hears_only is None or self.hears_only(sender, message):
+            self.queue_or_handle((PART_FROM_PEER, sender, None))
+
     def pass_to_replica(self, sender: str, message: Any) -> None:
         """Let the replica handle a message from `sender`, at once or in its next turn."""
         replica = self.replica
@@ -372,6 +380,8 @@ class Host(BaseHost):
                 elif kind == JOB_DONE:
                     lane, job_number = source, payload
                     replica.job_done(lane, job_number, local)
+                elif kind == PART_FROM_PEER:
+                    replica.receiving(source, local)
                 else:  # the source is a client's connection
                     source.pass_on(payload, replica, local)
         except Verdict:

@@ -5,7 +5,7 @@ corrupted messages always are. A fault cuts links or adds a `Condition` to them,
 reported to the fault. A link without faults can use a fast path.
 
 The conditions of plans act on single messages. Drills and scripts instead slow down a link as the relay of a real cluster does,
-with a `Shaper`.
+with a `Shaper`. Behind a rate limit a message arrives bit by bit, and its receiver is told so, as a real one is by its socket.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus import wire
+from consensus.core import RECEIVING_US
 from node.protocol import Chunk
 from sim.faults.shaping import Shaper, Stalls
 from sim.virtual.environment import ActiveFault, Environment
@@ -47,12 +48,33 @@ class Condition:
     """For `capacity`: virtual time at which all earlier messages have been sent."""
 
 
+@dataclass(slots=True)
+class Transfer:
+    """A message on a link with a rate limit or a loss. Its `size` bytes arrive evenly between the virtual times `begin` and
+    `due`. `bulk`: see `Link.send`."""
+
+    message: Any
+    bulk: int
+    size: int
+    begin: int
+    due: int
+
+    def missing_bytes(self, now: int) -> int:
+        """Returns how many bytes have yet to arrive."""
+        if now <= self.begin:
+            return self.size
+        return self.size * max(0, self.due - now) // max(1, self.due - self.begin)
+
+
 class Receiver:
     """The node at the end of a link. This is a base class and no callable, because compiled code calls methods much faster."""
 
     def hear_peer(self, sender: str, message: Any) -> None:
         """Receive a message from another node."""
         raise NotImplementedError
+
+    def hear_part(self, sender: str, message: Any) -> None:
+        """Note that a part of a message from another node has arrived."""
 
 
 class Link:
@@ -79,10 +101,12 @@ class Link:
         "_stalls",
         "_tail",
         "_timeline",
+        "_told_at",
         "conditions",
         "cuts",
         "delayed",
         "deliver",
+        "deliver_part",
         "dest",
         "gate",
         "host",
@@ -98,6 +122,10 @@ class Link:
         self.source, self.dest, self.number = source, dest, number
         self.host: Receiver | None = None
         self.deliver: Deliver = _ignore
+        self.deliver_part: Deliver = _ignore
+        """Like `Receiver.hear_part`, for a link without a `host`."""
+        self._told_at = -RECEIVING_US
+        """When the receiver was last told of a part of a message."""
         self._timeline = world.timeline
         self._log_arrival = world.ledger.append
         self._arrived = self._arrive  # bound once, not for every message
@@ -114,8 +142,8 @@ class Link:
         self._back: Shaper | None = None
         self._stalls: Stalls = {}
         self._bulk_stalls: Stalls = {}
-        self._backlog: dict[int, tuple[Any, int]] | None = None
-        """During a rate limit or a loss: the messages that are under way, each with its `bulk`, by their numbers."""
+        self._backlog: dict[int, Transfer] | None = None
+        """During a rate limit or a loss: the messages that are under way, by their numbers."""
         self._last_unqueued = (0, 0)
         """What `_last` and `_last_bulk` were when that began."""
         self.cuts: list[ActiveFault] = []
@@ -199,21 +227,66 @@ class Link:
             # A message that stays in the backlog arrives at the earlier of its two times, which keeps the order.
             now = self._timeline.now
             self._last, self._last_bulk = self._last_unqueued
-            for number, (message, bulk) in list(waiting.items()):
-                due = shaper.due_again(size_of(message), now, self._bulk_stalls if bulk else self._stalls)
-                self._carry(message, number, due - now, bulk)
+            for number, transfer in list(waiting.items()):
+                due = shaper.due_again(transfer.size, now, self._bulk_stalls if transfer.bulk else self._stalls)
+                self._carry(transfer.message, number, due - now, transfer.bulk, transfer.size)
         self._update_plain()
 
-    def _held_back_us(self, message: Any, bulk: int) -> int:
+    def lose_backlog(self) -> None:
+        """Drop the messages that a rate limit or a loss holds back, because one end of the link has lost power."""
+        if not self._backlog or self._shaper is None:
+            return
+        for number, transfer in self._backlog.items():
+            self._drop(transfer.message, number, "lost", None, "")
+        self._backlog.clear()
+        self._shaper.forget_backlog()
+        self._stalls.clear()
+        self._bulk_stalls.clear()
+        self._last, self._last_bulk = self._last_unqueued
+
+    def bytes_under_way(self, connection: Any) -> int:
+        """Returns how many bytes of a client's connection a rate limit or a loss still holds back."""
+        if not self._backlog:
+            return 0
+        now = self._timeline.now
+        return sum([transfer.missing_bytes(now) for transfer in self._backlog.values() if transfer.message[0] is connection])
+
+    def _held_back_us(self, size: int, bulk: int) -> int:
         shaper, now = self._shaper, self._timeline.now
         if shaper is None or not shaper.active:
             return 0
-        size = size_of(message) if shaper.queues else 0  # encoding takes time
         return shaper.due(size, now, self._bulk_stalls if bulk else self._stalls, self._back) - now
 
     def _leave_backlog(self, number: int) -> None:
         if self._backlog is not None and number in self._backlog:
-            self._arrive_traced((self._backlog.pop(number)[0], number))
+            self._arrive_traced((self._backlog.pop(number).message, number))
+
+    def _watch_transfer(self, number: int, size: int, ahead_until: int) -> None:
+        """Work out when the first bytes of a message in the backlog arrive. If the rate limit makes it slow, begin to tell the
+        receiver then. `ahead_until`: when the previous message of its stream arrives, perhaps after a stall."""
+        shaper, now = self._shaper, self._timeline.now
+        if self._backlog is None or shaper is None:
+            return
+        transfer = self._backlog[number]
+        transfer.size = size
+        transfer.begin = min(transfer.due, max(now, ahead_until, transfer.due - shaper.takes_us(size)))
+        if shaper.busy_us(now) > RECEIVING_US and transfer.begin < transfer.due:
+            self._timeline.at(transfer.begin, self._tell_of_part, number)
+
+    def _tell_of_part(self, number: int) -> None:
+        if self._backlog is None or number not in self._backlog:
+            return
+        transfer, now = self._backlog[number], self._timeline.now
+        if now + RECEIVING_US < transfer.due:
+            self._timeline.at(now + RECEIVING_US, self._tell_of_part, number)
+        is_clogged = any(condition.kind == "clog" for condition in self.conditions)
+        if self.cuts or is_clogged or now < self._told_at + RECEIVING_US:
+            return
+        self._told_at = now
+        if self.host is not None:
+            self.host.hear_part(self.source, transfer.message)
+        else:
+            self.deliver_part(transfer.message)
 
     def _release(self) -> None:
         delayed, self.delayed = self.delayed, []
@@ -251,11 +324,12 @@ class Link:
         if world.trace is not None:
             world.trace.tell_sent(timeline.now, self.source, self.dest, number, message)
         if self._passes(message, number, bulk):
-            self._carry(message, number, self._held_back_us(message, bulk), bulk)
+            size = 0 if self._backlog is None else size_of(message)  # encoding takes time
+            self._carry(message, number, self._held_back_us(size, bulk), bulk, size)
 
-    def _carry(self, message: Any, number: int, late: int, bulk: int) -> None:
+    def _carry(self, message: Any, number: int, late: int, bulk: int, size: int = 0) -> None:
         """Deliver a message after a random delay, or lose it. `number`: of the message, for the trace. `late`: additional delay
-        caused by faults. `bulk`: see `send`."""
+        caused by faults. `bulk`: see `send`. `size`: its bytes, if they have passed a rate limit or a loss."""
         draw = self._random()
         if draw < self.loss:
             self._drop(message, number, "lost", None, "")
@@ -264,6 +338,7 @@ class Link:
         if draw > self._tail:
             delay *= 10
         due = self._timeline.now + delay + late + bulk
+        ahead_until = self._last_bulk if bulk else self._last
         if self._ordered and not bulk:
             if due <= self._last:
                 due = self._last + 1
@@ -271,12 +346,14 @@ class Link:
         elif bulk and self._shaper is not None:
             due = self._last_bulk = max(due, self._last_bulk + 1)
         self._deliver_at(message, number, due, bulk)
+        if size:
+            self._watch_transfer(number, size, ahead_until)
 
     def _deliver_at(self, message: Any, number: int, due: int, bulk: int = 0) -> None:
         if self.world.coded:
             message = recoded(message)
         if self._backlog is not None:
-            self._backlog[number] = (message, bulk)
+            self._backlog[number] = Transfer(message, bulk, size=0, begin=due, due=due)
             self._timeline.at(due, self._leave_backlog, number)
         elif self.gate is not None:
             self._timeline.at(due, self._reach_gate, (message, number))
@@ -452,6 +529,12 @@ class Network:
     def peer_links(self) -> list[Link]:
         """Returns the links between nodes."""
         return [link for link in self.links.values() if link.source in self.nodes and link.dest in self.nodes]
+
+    def lose_backlogs(self, node: str) -> None:
+        """Drop what waits on the links from and to a node that has lost power, as the relay of a real cluster does."""
+        for link in self.links.values():
+            if link.source == node or link.dest == node:
+                link.lose_backlog()
 
     def clear(self) -> None:
         """Remove every fault from every link, see `Link.clear`."""

@@ -44,6 +44,12 @@ class SimulatedConnection:
         """Send a message from the client to the node."""
         self._out.send((self, message))
 
+    def bytes_under_way(self) -> int:
+        """Returns how many bytes from the client a narrow link is still carrying to the node. 0 if they cannot reach it."""
+        if self._out.cuts or self.life != self.host.life or not self.host.running:
+            return 0
+        return self._out.bytes_under_way(self)
+
     def to_client(self, message: Any) -> None:
         """Send a message from the node to the client. Outcomes and answers are dropped if a fault has damaged the node's state,
         because no replicated log can guarantee them."""

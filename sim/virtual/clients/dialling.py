@@ -13,6 +13,7 @@ from node.io.client.client import Client as ProjectClient
 from node.io.client.client import open_client
 from node.io.client.types import EventHook, Settings, Signing
 from node.io.config.config import Address, Member
+from node.io.net.frames import SLOW_BYTES
 from node.io.security.direct import Direct
 from node.protocol import Answer, Hello, Outcome, Ping, Pong, QueryRefused, Refused, SessionOpened, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
@@ -31,11 +32,13 @@ class Frames:
 
     max_frame: int = wire.MAX_FRAME_BYTES
     direct: Direct | None = None
-    read_at = 0.0
-    """When a part of a message last arrived. Always 0 here, because messages arrive as a whole."""
 
     def __init__(self, dialler: Dialler, connection: SimulatedConnection) -> None:
         self.ended: str | None = None
+        self.read_at = 0.0
+        """When a message or a part of one last arrived, by trio's clock."""
+        self._sent_bytes = 0
+        self._acknowledged_bytes = 0  # as of the last call of `is_slow`
         self._dialler = dialler
         self._connection = connection
         self._received: list[Any] = []
@@ -43,11 +46,18 @@ class Frames:
         self._awaits_hello = False
 
     def is_slow(self) -> bool:
-        """Always False: long messages take no longer than others here."""
-        return False
+        """See `node.io.net.frames.FrameStream.is_slow`."""
+        under_way = self._connection.bytes_under_way()
+        before, self._acknowledged_bytes = self._acknowledged_bytes, self._sent_bytes - under_way
+        return min(under_way, self._acknowledged_bytes - before) >= SLOW_BYTES
+
+    def note_arrival(self) -> None:
+        """Note that bytes from the node have arrived."""
+        self.read_at = self._dialler.world.timeline.now / 1e6
 
     def arrive(self, message: Any) -> None:
         """Receive a message from the node."""
+        self.note_arrival()
         if type(message) is Hello:
             self._awaits_hello = False
         elif type(message) is Pong and self._awaits_hello:
@@ -81,6 +91,7 @@ class Frames:
         """Send encoded messages to the node."""
         signed = self._dialler.world.signed  # requests that nodes may apply; an oracle reports others
         for body in bodies:
+            self._sent_bytes += len(body)
             message = wire.decode(body)
             kind = type(message)
             if kind is SignedSubmit:
@@ -128,7 +139,8 @@ class Dialler:
         """Number of acknowledged writes, if the user of this class counts them."""
         self._open: dict[SimulatedConnection, Frames] = {}
         for node in world.names:
-            world.network.links[node, name].deliver = self._hear
+            link = world.network.links[node, name]
+            link.deliver, link.deliver_part = self._hear, self._hear_part
 
     def members(self) -> list[Member]:
         """Returns the nodes in the form of a client's configuration."""
@@ -184,6 +196,11 @@ class Dialler:
     def explain(self) -> str:
         """Returns one line about the client, for the description of a run that makes no progress."""
         return f"{self.name}: {len(self._open)} connections"
+
+    def _hear_part(self, carried: tuple[SimulatedConnection, Any]) -> None:
+        frames = self._open.get(carried[0])
+        if frames is not None:
+            frames.note_arrival()
 
     def _hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
         connection, message = carried

@@ -11,6 +11,7 @@ from sim.virtual.host_parts.base import BaseHost, Input
 FROM_PEER: Final = 0  # sender, message
 FROM_CLIENT: Final = 1  # connection, message
 JOB_DONE: Final = 2  # lane, number of the job
+PART_FROM_PEER: Final = 3  # sender, nothing
 
 
 class TurnQueue:
