@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from consensus.patience import LONGEST_US
+
 MAX_PAYLOAD_BYTES: Final = (4 << 20) + 4096
 """The default of `Timing.batch_bytes`. `Seat.check` sets the same limit for plugins."""
 SLOW_US: Final = 8_000
@@ -79,6 +81,9 @@ class Timing:
     """Time between the probes with which members compare each other (`health`). 0: this member sends none."""
     slow: int = SLOW_US
     """A member gives up its turns if it responds twice as slowly as a quorum, and at least this much later. 0: it keeps them."""
+    longest: int = LONGEST_US
+    """While the whole cluster is slow, `round`, `backoff_most`, `resend` and `stall` grow up to this (`waits`). They stay fixed
+    if this is 0, or if `probe` is, because the probes measure the cluster."""
 
     @property
     def margin(self) -> int:

@@ -108,6 +108,7 @@ BFT: Final[Mapping[str, Check]] = {
     "author_bytes": _ROOM,
     "pause": _TIME,
     "probe": _TIME,
+    "longest": _TIME,
     "slow": _TIME,
 }
 TIMINGS: Final[Mapping[str, tuple[type[Any], Mapping[str, Check]]]] = {"raft": (RaftTiming, RAFT), "bft": (BftTiming, BFT)}

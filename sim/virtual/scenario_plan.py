@@ -94,7 +94,7 @@ def _core_times(scenario: Scenario, tables: NodeTables) -> dict[str, int]:
     if scenario.cluster.committee is None:
         return raft_times(timing, tables.limits, tables.storage)
     return {
-        **bft_times(timing.round_ms, timing.idle_ms, timing.slow_ms),
+        **bft_times(timing),
         "snapshot_bytes": tables.storage.snapshot_bytes,
         "author_bytes": tables.limits.max_inflight_bytes,
         "switch_height": 1,  # as in a new cluster, power domains take turns as leaders

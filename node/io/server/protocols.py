@@ -52,18 +52,20 @@ def raft_times(timing: Timing, limits: Limits, storage: Storage) -> dict[str, in
     }
 
 
-def bft_times(round_ms: int, idle_ms: int, slow_ms: int) -> dict[str, int]:
+def bft_times(timing: Timing) -> dict[str, int]:
     """Returns the fields of `consensus.bft.timing.Timing` that follow from the section [timing] of a configuration."""
+    round_ms = timing.round_ms
     return {
         "round": round_ms * 1000,
-        "idle": idle_ms * 1000,
+        "idle": timing.idle_ms * 1000,
         "resend": max(round_ms * 2000 // 3, 20_000),
         "linger": round_ms * 1000 // 15,
         "deferred_bytes": 4096,
         "stall": max(3 * round_ms * 1000, 500_000),
         # Rare empty blocks ask for little traffic. Frequent ones must not make the rule for slow members hasty.
-        "probe": max(idle_ms, Timing().idle_ms) * 1000,
-        "slow": slow_ms * 1000,
+        "probe": max(timing.idle_ms, Timing().idle_ms) * 1000,
+        "slow": timing.slow_ms * 1000,
+        "longest": timing.longest_ms * 1000,
     }
 
 
@@ -100,7 +102,7 @@ def _bft(config: NodeConfig, seat: Seat, rng: random.Random) -> Core:
 
     assert config.committee is not None
     timing = Timing(
-        **bft_times(config.timing.round_ms, config.timing.idle_ms, config.timing.slow_ms),
+        **bft_times(config.timing),
         probation_from_start=int(config.committee.probation),
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
