@@ -41,6 +41,7 @@ class IncomingBench:
     def __init__(self, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> None:
         self.nursery = nursery
         self.from_peers: list[tuple[str, list[Any]]] = []
+        self.receiving: list[str] = []
         self.from_clients: list[list[Any]] = []
         self.visits: list[str] = []
         """`came` for each client that has connected, and `gone` for each that has disconnected."""
@@ -62,6 +63,7 @@ class IncomingBench:
             pace=self.pace,
             peer_pace=self.pace,
             reactor=reactor,
+            receiving=self.receiving.append,
         )
         self._next = CLIENT
         nursery.start_soon(self.incoming._check_clients)

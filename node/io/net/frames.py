@@ -11,12 +11,13 @@ import contextlib
 import os
 import ssl
 import struct
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, Protocol
 
 import trio
 
 from consensus import wire
+from consensus.core import RECEIVING_US
 from node.io.net.host_names import open_stream
 from node.io.net.intake import MESSAGE_COST_BYTES, Pace
 from node.io.net.memory import Account
@@ -97,11 +98,14 @@ class FrameStream:
 
     Three attributes restrict an untrusted sender; None means no limit. `accepted`: the kinds of messages
     (`consensus.wire.register`) that it may send. `account`: the memory for incomplete frames is charged to it. `pace`: limits how
-    many bytes are decoded."""
+    many bytes are decoded.
+
+    `receiving`, if set, is called every `RECEIVING_US` while bytes keep arriving without completing a message."""
 
     __slots__ = (
-        "_acknowledged", "_buffer", "_charged", "_failure", "_more", "_needed", "accepted", "account", "bytes_received",
-        "direct", "ended", "frames_received", "identity", "lacks_trust", "max_frame", "pace", "read_at", "stream",
+        "_acknowledged", "_buffer", "_charged", "_failure", "_more", "_needed", "_unfinished_since", "accepted", "account",
+        "bytes_received", "direct", "ended", "frames_received", "identity", "lacks_trust", "max_frame", "pace", "read_at",
+        "receiving", "stream",
     )  # fmt: skip
 
     def __init__(self, stream: trio.abc.Stream, max_frame: int = wire.MAX_FRAME_BYTES, identity: Identity | None = None) -> None:
@@ -122,6 +126,8 @@ class FrameStream:
         self.accepted: Collection[int] | None = None
         self.account: Account | None = None
         self.pace: Pace | None = None
+        self.receiving: Callable[[], None] | None = None
+        self._unfinished_since: float | None = None  # the first read since the last message or call of `receiving`
         self._acknowledged = 0  # what `sent` returned at the last call of `is_slow`
         self._charged = 0  # bytes that are charged to `account`
         self._more = False  # whether the buffer may contain more complete frames
@@ -187,7 +193,19 @@ class FrameStream:
             self.pace.left -= len(data) + MESSAGE_COST_BYTES * len(messages)
         if self.account is not None:
             self._charge(self.account)
+        if messages:
+            self._unfinished_since = None
+        else:
+            self.note_unfinished()
         return messages
+
+    def note_unfinished(self) -> None:
+        """Note that the bytes that arrived at `read_at` have completed no message."""
+        if self._unfinished_since is None:
+            self._unfinished_since = self.read_at
+        elif self.receiving is not None and self.read_at - self._unfinished_since >= RECEIVING_US / 1e6:
+            self._unfinished_since = self.read_at
+            self.receiving()
 
     def _charge(self, account: Account) -> None:
         """Charge the account for the bytes in the buffer."""

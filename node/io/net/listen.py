@@ -99,10 +99,10 @@ class _DirectReader:
             self._stop()
             return
         data = self._direct.receive_now()
+        frames.read_at = self._reactor.now  # a part of a long message is a sign of life, too
         if data is None:
+            frames.note_unfinished()  # on a narrow link, a single TLS record takes longer than a heartbeat
             return
-        if data:
-            frames.read_at = self._reactor.now  # a part of a long message is a sign of life, too
         if data and (messages := frames.take(data)):
             try:
                 self._reason = self._handle(messages)

@@ -108,6 +108,7 @@ class IncomingConnections:
         peer_pace: Pace,
         reactor: Reactor,
         heard_contact: Callable[[str, str], None] = lambda peer, contact: None,
+        receiving: Callable[[str], None] = lambda peer: None,
         max_clients: int | None = None,
         agreed: Callable[[], SharedSettings] | None = None,
     ) -> None:
@@ -115,8 +116,9 @@ class IncomingConnections:
         length of the messages in bytes, which must be passed to `ClientConnection.taken` when they have been handled.
         `client_connected` and `client_disconnected` are called with the connection. None of these functions may block or raise.
         `pace` limits how much is decoded for clients, and `peer_pace` how much for peers in a BFT cluster, because these may be
-        Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached. `max_clients`
-        replaces the configured limit. `agreed` returns what this node tells its peers, if that is more than the configuration."""
+        Byzantine. `heard_contact(peer, contact)` is called when a peer has said where it can be reached, and
+        `receiving(peer)` while a message from it is slow to arrive (`FrameStream.receiving`). `max_clients` replaces the
+        configured limit. `agreed` returns what this node tells its peers, if that is more than the configuration."""
         self._agreed = agreed or (lambda: SharedSettings(config.agreed()))
         self.formats: dict[str, int] = {}
         """Connected peer -> the newest format of commands that it knows."""
@@ -136,6 +138,7 @@ class IncomingConnections:
         """Number of client connections of each certificate (`role/name`). If a node sends requests on behalf of clients, its own
         certificate counts, because a Byzantine node could invent any number of clients."""
         self._heard_contact = heard_contact
+        self._receiving = receiving
         # With Raft, this node's log may not name the present members yet. So every node with a certificate is accepted.
         self._peers = None if config.protocol == RAFT else frozenset(member.id for member in config.peers)
         self._rate_limited = RateLimitedLog(trio.current_time)
@@ -343,6 +346,7 @@ class IncomingConnections:
         kind_of = wire.kind_of
         kinds = wire.PEER_KINDS | plugins.message_kinds(self._config.protocol)
         outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
+        frames.receiving = lambda: self._receiving(peer)
 
         def handle(messages: list[Any]) -> str | None:
             batch = []

@@ -322,6 +322,7 @@ class Node:
             peer_pace=self._peer_pace,
             reactor=self.reactor,
             heard_contact=book.heard,
+            receiving=self._receiving,
             max_clients=self.client_limits.clients,
             agreed=agreed,
         )
@@ -569,6 +570,14 @@ class Node:
                 self.post(partial(self._receive, peer, message))
             elif self.replica.shares_tunnels_with(peer):
                 self._forwarded.put(peer, message)
+
+    def _receiving(self, peer: str) -> None:
+        """A message from this peer is slow to arrive, and its heartbeats may be waiting behind it."""
+        self.post(partial(self._tell_receiving, peer))
+
+    def _tell_receiving(self, peer: str) -> None:
+        if not self.replica.stopping:
+            self.replica.receiving(peer, now_us())
 
     def _receive(self, peer: str, message: Any) -> None:
         if self.replica.stopping:

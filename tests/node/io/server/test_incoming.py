@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
-from incoming_bench import CLIENT, CLUSTER, CONFIG, PEER, IncomingBench
+from incoming_bench import CLIENT, CLUSTER, CONFIG, PEER, IncomingBench, RemoteEnd
 from trio.testing import MockClock
 
 from consensus import wire
 from consensus.raft.messages import PreVote
+from node.io.net.frames import pack
 from node.io.security.certificates import Identity
 from node.io.server import incoming as module
 from node.io.server.incoming import PEER_SILENCE_S
@@ -36,7 +37,7 @@ from node.protocol import (
     ("who", "message", "reason"),
     [
         (CLIENT, Ping(1), "the first message must be Hello, not Ping"),
-        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 4 to 8"),
+        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 4 to 9"),
         (CLIENT, Hello(wire.VERSION, "aaaaaa", "client"), "cluster aaaaaa; this node belongs to 3f2a9c01"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "boss"), "unknown role 'boss'; known: peer, bulk, client"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "peer"), "client 'c1' is not a peer of n1"),
@@ -238,3 +239,27 @@ async def test_a_client_cannot_pose_as_a_member_that_forwards(autojump_clock: Mo
 
     assert "FromClient" in await remote.refused()
     assert bench.from_peers == []
+
+
+async def trickle(remote: RemoteEnd, message: Any, seconds: float) -> None:
+    """Send a message in 100 parts."""
+    data = pack([wire.encode(message)], wire.MAX_FRAME_BYTES)
+    for part in range(100):
+        await remote.frames.stream.send_all(data[len(data) * part // 100 : len(data) * (part + 1) // 100])
+        await trio.sleep(seconds / 100)
+
+
+@pytest.mark.parametrize("role", ["peer", "bulk"])
+async def test_only_a_message_that_is_slow_to_arrive_is_reported_as_a_sign_of_life(
+    autojump_clock: MockClock, bench: IncomingBench, role: str
+) -> None:
+    remote = bench.connect(PEER)
+    await remote.greet(role)
+    piece = Chunk(1, 1, 2, bytes(10_000))
+
+    await trickle(remote, piece, seconds=0.01)
+    assert bench.receiving == []
+
+    await trickle(remote, piece, seconds=0.7)
+    assert set(bench.receiving) == {"n2"}
+    assert 30 <= len(bench.receiving) <= 35, "about once in 20 ms"
