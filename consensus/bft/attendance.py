@@ -26,7 +26,7 @@ from consensus.bft.votes import WINDOW_ROUNDS
 from consensus.core import NEVER, NodeId
 
 MIN_GRACE_US: Final = 1_000_000
-"""A member's vote or timeout may be this late, or two times `Timing.round` if that is longer."""
+"""A member's vote or timeout may be this late, or twice the present duration of a round if that is longer."""
 LATER_ROUNDS: Final = 2
 """A member has this many further rounds to make up for one that it has missed."""
 
@@ -35,7 +35,7 @@ class _EndedRounds:
     """Recently ended rounds, of which `due` finds the latest that a member must have reached."""
 
     def __init__(self, grace_us: int) -> None:
-        self._grace_us = grace_us
+        self.grace_us = grace_us
         self._recent: deque[tuple[int, int]] = deque()
         """(round, when it ended), oldest first."""
         self._due = 0
@@ -51,7 +51,7 @@ class _EndedRounds:
     def due(self, now: int) -> int:
         """Return the latest round whose grace is over; 0 if there is none."""
         recent = self._recent
-        while len(recent) > LATER_ROUNDS and now - recent[0][1] > self._grace_us:
+        while len(recent) > LATER_ROUNDS and now - recent[0][1] > self.grace_us:
             self.demand(recent.popleft()[0])
         return self._due
 
@@ -73,6 +73,14 @@ class Attendance:
         """Member -> its vote of the highest round."""
         self._timeouts: dict[NodeId, tuple[Timeout, int]] = {}
         """Member -> its timeout of the highest round, and when that last arrived."""
+
+    def follow(self, round_us: int) -> None:
+        """Adapt the grace to the present duration of a round (`waits`)."""
+        grace_us = max(MIN_GRACE_US, 2 * round_us)
+        if grace_us > self._grace_us:
+            # The current round has become longer, too, by at most as much as the grace.
+            self._stuck_at += 2 * (grace_us - self._grace_us)
+        self._grace_us = self._certified.grace_us = self._ended.grace_us = grace_us
 
     def enter(self, round: int, certified: bool, deadline: int, now: int) -> None:
         """Begin a round, which this node will give up at `deadline`. `certified`: a quorum has voted in the round before."""

@@ -14,6 +14,7 @@ ledger     what this node stores. Commits blocks, hands out their entries, and r
 voter      signs and sends this node's own proposals, votes and timeouts
 votes      collects those of all members, and makes certificates of them
 pacemaker  the current round and its timers
+waits      lets all time-outs follow a cluster that is slow as a whole
 pacing     lets a leader collect batches for a moment, while writes overlap
 mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members.
@@ -132,7 +133,7 @@ class BftCore:
         self.state = ledger.state
         self.tree = ledger.tree
         self._verifier = CertificateVerifier(committee, keys, ledger.tree.root.block.digest)
-        self.pacemaker = Pacemaker(timing)
+        self.pacemaker = Pacemaker(ledger.waits)
         self.evidence = Evidence()
         self.proposals = Proposals(self.evidence)
         self.votes = Votes(committee, keys, self.evidence)
@@ -274,10 +275,19 @@ class BftCore:
         if now >= self.ledger.transfer.deadline:
             self.ledger.transfer.timeout(now, self.ledger.peers, out)
         if now >= self._health.deadline:
-            self._health.tick(now, out)
-            self._slowness.forget(self._health.slow)
+            self._probe(now, out)
         self._reads.timeout(now, out)
         self._after(now, out)
+
+    def _probe(self, now: int, out: Out) -> None:
+        """Send the next probes, and act on what the earlier ones have shown."""
+        waits = self.ledger.waits
+        before = waits.round
+        self._health.tick(now, out)
+        self._slowness.forget(self._health.slow)
+        self.attendance.follow(waits.round)
+        if waits.round > before:
+            self.pacemaker.extend()
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now
@@ -767,12 +777,14 @@ class BftCore:
             last_index=max(tree.last_index, self.ledger.delivered_index),
             members=self.committee.members,
             match_index={},
-            storage_stalled=self.ledger.journal.stalled(self._now, self.timing.stall),
+            storage_stalled=self.ledger.journal.stalled(self._now, self.ledger.waits.stall),
             lacks_space=full,
             full=(self.node,) if full else (),
             certified_snapshot=checkpoint_index,
             round_trips=self._health.round_trips(),
             stands_aside=self._health.stands_aside,
+            timeout=self.ledger.waits.round,
+            sync_time=self._health.sync_time,
             facts={
                 "round": self.round,
                 "leader": self.leader(tip.block, self.round) if tip is not None else None,

@@ -1,7 +1,8 @@
 """Lets an honest member find out that it is slow, so that it can give up its turns as a leader (an addition to Jolteon).
 
-Every member sends every other one a `Probe` several times a second. The reply takes the same way as a vote: through both links
-and the peer's main loop, and behind its disk. So the *response time* grows with whatever would delay a round.
+Every member sends every other one a `Probe` several times a second. The reply goes through both links and the peer's main loop,
+and says how long the peer's disk takes for a write. The sum is the *response time*, which grows with whatever would delay a vote.
+The time-outs follow that of the quickest quorum (`waits`).
 
 H1  A member *suspects* a peer whose response time stays above twice the time in which a quorum responds, and at least
     `Timing.slow` above it. If everybody is slow, so is the quorum, and nobody is suspected. Probes name the suspects.
@@ -34,6 +35,8 @@ PATIENCE: Final = 8
 """A peer becomes a suspect when it has been slower at this many more probes than not."""
 MAX_SUSPICION: Final = 24
 """A suspect is cleared when it has made up for the probes at which it was slower, but for at most this many."""
+CONFIRMATIONS: Final = 2
+"""Time-outs follow the shortest of this many latest responses, so that the end of a pause or a partition stretches nothing."""
 PADDED_TURNS: Final = 3
 """Replies are as long as a block if each member has this many turns between two probes."""
 PEERS_AT_FULL_RATE: Final = 8
@@ -49,7 +52,11 @@ class Peer:
         self.response_times: deque[int] = deque(maxlen=WINDOW)
         self.round_trips: deque[int] = deque(maxlen=WINDOW)
         """The response times without the time of a disk write."""
+        self.write_times: deque[int] = deque(maxlen=CONFIRMATIONS)
         self.replied_at = 0
+        """When the latest reply that counted arrived."""
+        self.heard_at = 0
+        """When any reply last arrived."""
         self.suspicion = 0
         self.is_suspect = False
         self.suspects = b""
@@ -80,9 +87,10 @@ class Peer:
         """Forget a peer that has been silent since then. It has failed, and is not slow."""
         if self.probed_at < oldest:
             self.suspects = b""
-        if self.replied_at < oldest:
+        if self.heard_at < oldest:
             self.response_times.clear()
             self.round_trips.clear()
+            self.write_times.clear()
             self.suspicion, self.is_suspect = 0, False
 
 
@@ -93,6 +101,7 @@ class Health:
         self._node = ledger.node
         self._committee = ledger.committee
         self._timing = ledger.timing
+        self._waits = ledger.waits
         self._journal = ledger.journal
         self._peers = {name: Peer() for name in ledger.peers}
         self._interval = ledger.timing.probe * max(len(self._peers), PEERS_AT_FULL_RATE) // PEERS_AT_FULL_RATE
@@ -102,6 +111,8 @@ class Health:
         """The committed height at the latest probe."""
         self.slow: list[NodeId] = []
         """The slow members (H2). This node may be among them."""
+        self.sync_time = 0
+        """How long the disks of the quickest quorum take for a write; 0 if no quorum answers."""
         self.deadline = NEVER
         """When to call `tick`."""
 
@@ -120,18 +131,25 @@ class Health:
             raise Rejected("a probe with more suspects than its sender has peers")
         peer = self._peers[sender]
         peer.suspects, peer.probed_at = message.suspects, now
-        if self._journal.stalled(now, self._timing.stall):
-            return  # the replies would pile up behind the disk
-        # In an idle cluster, one slow write must not be reported again and again.
-        write_time = self._journal.latest_write_time(since=now - 2 * self._interval)
-        out.wait.append((sender, ProbeReply(message.sent_at, write_time, peer.padding)))
+        if self._journal.stalled(now, self._waits.stall):
+            return  # this node cannot vote, so it must not count among the quickest quorum
+        out.now.append((sender, ProbeReply(message.sent_at, self._write_time(now), peer.padding)))
         peer.padding = b""  # or a flood of short probes would cause one of long replies
+
+    def _write_time(self, now: int) -> int:
+        # In an idle cluster, one slow write must not be reported again and again.
+        return self._journal.latest_write_time(since=now - self._waits.stretched(2 * self._interval))
 
     def on_reply(self, sender: NodeId, message: ProbeReply, now: int, out: Out) -> None:
         """Note a response time. Of probes that were under way together, only one counts, so that one stall is one outlier."""
         peer = self._peers[sender]
-        if peer.replied_at < message.sent_at <= now:
+        if message.sent_at > now:
+            return
+        peer.heard_at = now
+        self._waits.echoed[sender] = message.sent_at
+        if peer.replied_at < message.sent_at:
             peer.replied_at = now
+            peer.write_times.append(message.write_time)
             peer.round_trips.append(now - message.sent_at)
             peer.response_times.append(now - message.sent_at + message.write_time)
 
@@ -140,7 +158,7 @@ class Health:
         return {name: min(peer.round_trips) for name, peer in self._peers.items() if peer.round_trips}
 
     def tick(self, now: int, out: Out) -> None:
-        """Judge the members, and send each peer a probe."""
+        """Judge the members, adapt the time-outs, and send each peer a probe."""
         self._probes += 1
         self.deadline = now + max(self._interval * _INTERVAL_PERCENTS[self._probes % len(_INTERVAL_PERCENTS)] // 100, 1)
         padding = self._padding()
@@ -148,6 +166,7 @@ class Health:
             peer.padding = padding
             peer.forget_before(now - WINDOW * self._interval)
         self._compare()
+        self._measure_quorum(now)
         suspects = bytes([self._committee.members.index(name) for name, peer in self._peers.items() if peer.is_suspect])
 
         stood_aside = self.stands_aside
@@ -175,6 +194,19 @@ class Health:
         quorum_time = times[quorum - 1] if len(times) >= quorum else NEVER
         for peer in measured:
             peer.compare(quorum_time, self._timing.margin)
+
+    def _measure_quorum(self, now: int) -> None:
+        """Tell `waits` what the quickest quorum needs. This node counts with its own disk, because a quorum may need it."""
+        measured = [peer for peer in self._peers.values() if len(peer.response_times) >= CONFIRMATIONS]
+        own = self._write_time(now)
+        responses = [min(list(peer.response_times)[-CONFIRMATIONS:]) for peer in measured]
+        self._waits.measured(self._of_quickest_quorum([own, *responses]), now)
+        self.sync_time = self._of_quickest_quorum([own] + [min(peer.write_times) for peer in measured])
+
+    def _of_quickest_quorum(self, times: list[int]) -> int:
+        """Return the longest of the times of the quickest quorum; 0 if they are too few, because silence stretches nothing."""
+        needed = self._committee.quorum
+        return sorted(times)[needed - 1] if len(times) >= needed else 0
 
     def _find_slow(self, own_suspects: bytes) -> list[NodeId]:
         """Apply H2."""

@@ -28,6 +28,7 @@ from consensus.bft.records import JournalContents, JournalWriter, PersistentStat
 from consensus.bft.signing import Keyring
 from consensus.bft.timing import SafetyViolation, Timing
 from consensus.bft.tree import Tree, TreeBlock
+from consensus.bft.waits import Waits
 from consensus.core import NodeId, Out, Record, SnapshotMeta, encode_entry
 from consensus.marks import sometimes
 
@@ -40,6 +41,7 @@ class Ledger:
         self.committee = committee
         self.peers = tuple(member for member in committee.members if member != node)
         self.timing = timing
+        self.waits = Waits(timing)
         self.state = PersistentState(committee)
         self.tree = Tree(genesis(committee))
         self.payloads = Payloads(committee, node, timing.author_bytes)

@@ -37,6 +37,9 @@ class Mempool:
         self._node = ledger.node
         self._peers = ledger.peers
         self._timing = ledger.timing
+        self._waits = ledger.waits
+        self._committee = ledger.committee
+        self._tree = ledger.tree
         self._payloads = ledger.payloads
         self._journal = ledger.journal
         self._sync = sync
@@ -77,7 +80,7 @@ class Mempool:
             self._journal.record_soon(out, now, *fresh)
         if payloads:
             self._pacemaker.hurry(now)
-            self.deadline = min(self.deadline, now + self._timing.resend)
+            self.deadline = min(self.deadline, now + self._waits.resend)
         return None
 
     def _send(self, batch: Batch, out: Out) -> None:
@@ -85,12 +88,20 @@ class Mempool:
 
     def set_deadline(self, now: int) -> None:
         """Set the time of the next `resend`, if batches of this node wait to be ordered."""
-        self.deadline = now + self._timing.resend if self._payloads.charged(self._node) else NEVER
+        self.deadline = now + self._waits.resend if self._payloads.charged(self._node) else NEVER
 
     def resend(self, now: int, out: Out) -> None:
-        """Resend this node's batches that have waited too long to be ordered."""
+        """Resend this node's batches that have waited too long to be ordered, if a copy can be of any use."""
         self.set_deadline(now)
-        for author, kind, payload in self._payloads.overdue_own(now, 2 * self._timing.resend):
+        certified = {digest for placed in self._tree.open.values() if placed.certified for digest in placed.block.payload}
+
+        def may_be_lost(digest: bytes, sent_at: int) -> bool:
+            if digest in certified:
+                return False  # a quorum has stored it
+            reached = [peer for peer in self._peers if not self._waits.is_under_way(peer, sent_at, now)]
+            return len(reached) + 1 >= self._committee.quorum
+
+        for author, kind, payload in self._payloads.overdue_own(now, 2 * self._waits.resend, may_be_lost):
             sometimes("an own batch is resent: it has waited too long to be ordered")
             self._send(Batch(author, kind, payload), out)
 

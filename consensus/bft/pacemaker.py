@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from consensus.bft.timing import Timing
+from consensus.bft.waits import Waits
 from consensus.core import NEVER
 from consensus.marks import sometimes
 
@@ -21,14 +21,18 @@ class Pacemaker:
     """See the module docstring. A round ends with a certificate: a quorum has voted for its block (quorum certificate) or has
     given up the round (timeout certificate). The current round is the one after the highest certificate. Times in microseconds.
 
-    Each round given up since the last commit doubles the duration of the next one, up to a bound. With a fixed duration, nothing
-    could be committed any more if messages took longer than that.
+    A round lasts as long as the cluster needs at present (`waits`). In case that is too short, each round given up since the last
+    commit doubles the duration of the next one, up to a bound.
     """
 
-    __slots__ = ("_timing", "busy_since", "deadline", "entered", "given_up", "hasty", "resend_at", "round", "view_changes")
+    __slots__ = (
+        "_timing", "_waits", "busy_since", "deadline", "entered", "given_up", "hasty", "resend_at", "resends", "round",
+        "view_changes",
+    )  # fmt: skip
 
-    def __init__(self, timing: Timing) -> None:
-        self._timing = timing
+    def __init__(self, waits: Waits) -> None:
+        self._timing = waits.timing
+        self._waits = waits
         self.round = 1
         self.entered = 0
         self.busy_since = NEVER
@@ -43,12 +47,17 @@ class Pacemaker:
         """When this node gives up the round; NEVER if it has done so already."""
         self.resend_at = NEVER
         """When this node resends its messages of this round."""
+        self.resends = 0
+        """How often it has done so."""
 
     @property
     def duration(self) -> int:
         """How long the leader of this round may take, in microseconds."""
-        longer = self._timing.round << min(self.given_up + self.hasty, _MAX_DOUBLINGS)
-        return min(longer, max(self._timing.backoff_most, self._timing.round))
+        usual, doublings = self._waits.round, self.given_up + self.hasty
+        if not doublings:
+            return usual
+        longer = usual << min(doublings, _MAX_DOUBLINGS)
+        return min(longer, max(self._waits.stretched(self._timing.backoff_most), usual))
 
     def enter(self, round: int, busy: bool, now: int) -> None:
         """Begin `round`. `busy`: there is something to propose or to commit. If not, the leader may wait for `Timing.idle`
@@ -57,7 +66,13 @@ class Pacemaker:
         self.entered = now
         self.busy_since = now if busy else NEVER
         self.deadline = now + self.duration + (0 if busy else self._timing.idle)
-        self.resend_at = now + self._timing.resend
+        self.resend_at = now + self._waits.resend
+        self.resends = 0
+
+    def extend(self) -> None:
+        """Give the current round the duration that `waits` has just grown to, unless this node has given it up."""
+        began = min(self.busy_since, self.entered + self._timing.idle)
+        self.deadline = max(self.deadline, began + self.duration)
 
     def hurry(self, now: int) -> None:
         """Bring the deadline forward, because there are client commands for the leader to propose now."""
@@ -72,7 +87,8 @@ class Pacemaker:
 
     def resent(self, now: int) -> None:
         """Set the time of the next resend."""
-        self.resend_at = now + self._timing.resend
+        self.resend_at = now + self._waits.resend
+        self.resends += 1
 
     def failed(self) -> None:
         """Count a round that a quorum has given up."""

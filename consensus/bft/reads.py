@@ -50,9 +50,9 @@ class Reads:
         self._committee = ledger.committee
         self._state = ledger.state
         self._tree = ledger.tree
-        self._resend = ledger.timing.resend
+        self._waits = ledger.waits
         self._time_limit = 4 * ledger.timing.resend + ledger.timing.round
-        """How long a barrier may take before it is refused."""
+        """How long a barrier may take before it is refused, in a quick cluster."""
         self.nonce = nonce
         """Number of the current or last exchange. The first number is random, so that answers to requests from before a restart
         do not match."""
@@ -63,6 +63,8 @@ class Reads:
         self._answers: dict[NodeId, None] = {}
         self._targets: list[_Target] = []
         self._resend_at = NEVER
+        self._resends = 0
+        """How often the request of the current exchange was repeated. Each time doubles the wait."""
 
     @property
     def idle(self) -> bool:
@@ -71,7 +73,7 @@ class Reads:
 
     def read(self, token: Token, now: int, out: Out) -> None:
         """Begin a read barrier. `token` identifies it in the answer."""
-        self._waiting.append(_Barriers([token], now + self._time_limit))
+        self._waiting.append(_Barriers([token], now + self._waits.stretched(self._time_limit)))
         self._update_deadline()
         if self._begin(now):
             self._ask(out)
@@ -87,7 +89,7 @@ class Reads:
         if self._state.forgot:
             self._answers.clear()
         self.nonce += 1
-        self._resend_at = now + self._resend
+        self._resend_at, self._resends = now + self._waits.resend, 0
         self._update_deadline()
         return True
 
@@ -162,7 +164,8 @@ class Reads:
             out.refused_reads.append((token, Refusal(RefusalCode.NO_QUORUM, reason)))
         again = now >= self._resend_at
         if again:
-            self._resend_at = now + self._resend
+            self._resends += 1
+            self._resend_at = now + (self._waits.resend << self._resends)
         if self._begin(now) or again:
             self._ask(out)
         self._update_deadline()

@@ -235,12 +235,12 @@ class JournalWriter:
         return True
 
     def latest_write_time(self, since: int) -> int:
-        """Return how long the latest finished write took, or 0 if it ended before `since`."""
-        return self._write_ended - self._write_began if self._write_ended >= since else 0
+        """Return how long the latest finished write took, or 0 if the disk has been idle from before `since` until now."""
+        return self._write_ended - self._write_began if self._pending or self._write_ended >= since else 0
 
     def stalled(self, now: int, limit: int) -> bool:
-        """Whether a write has taken longer than `limit` microseconds and is still not finished."""
-        return bool(self._pending) and now - self._pending[0][1] > limit
+        """Whether records have been waiting for longer than `limit` microseconds, in which the disk has finished no write."""
+        return bool(self._pending) and now - max(self._pending[0][1], self._write_ended) > limit
 
     @property
     def full(self) -> bool:

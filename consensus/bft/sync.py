@@ -34,6 +34,8 @@ MAX_BLOCKS: Final = 256
 """Maximum number of blocks requested in one message."""
 REPLY_BYTES: Final = 1 << 20
 """Maximum bytes of blocks in one reply. The first block is always sent, however large."""
+MAX_DOUBLINGS: Final = 2
+"""Each time that all peers have been asked for something in vain, the wait for a reply doubles, but only so often."""
 _REPLY_OVERHEAD_BYTES: Final = 200
 """Bytes that are added to the size of each reply when the bytes sent to a peer are counted."""
 _MAX_PENDING: Final = 256
@@ -76,6 +78,8 @@ class _MissingItem:
     asked_at: int = 0
     asked: dict[NodeId, bytes] = field(default_factory=dict)
     """Peer -> the block for which it was asked. That is a descendant of the missing one if other peers have sent blocks since."""
+    sent_at: dict[NodeId, int] = field(default_factory=dict)
+    """Peer -> when it was last sent a request that is still unanswered."""
 
 
 class Synchronizer:
@@ -86,6 +90,7 @@ class Synchronizer:
         self._node = ledger.node
         self._committee = ledger.committee
         self._timing = ledger.timing
+        self._waits = ledger.waits
         self._state = ledger.state
         self._tree = ledger.tree
         self._payloads = ledger.payloads
@@ -309,6 +314,7 @@ class Synchronizer:
             if want.asked.get(sender) == digest:
                 self._end_wait(want, now)
                 want.asked.clear()
+                want.sent_at.clear()
                 want.tries, want.ask_at = 0, now
                 self.deadline = min(self.deadline, now)
 
@@ -319,7 +325,7 @@ class Synchronizer:
         if self._journal.full:
             sometimes("a block is not placed: the disk has no space for its batches")
             return
-        delay = self._timing.resend // 8 if pending.proposed and not pending.certified else 0
+        delay = self._waits.resend // 8 if pending.proposed and not pending.certified else 0
         self.request_batches(missing, pending, delay, now)
         todo, ahead = self.children(pending.block.digest), 0
         while todo and ahead < MAX_AHEAD:
@@ -361,7 +367,7 @@ class Synchronizer:
         for batch in pending.block.payload:
             want = self._batches.get(batch)
             if want is not None and not want.holders and others:
-                ask_at = max(now, want.asked_at + self._timing.resend // 8) if want.tries else want.ask_at
+                ask_at = max(now, want.asked_at + self._waits.resend // 8) if want.tries else want.ask_at
                 self._batches[batch] = self._certified_item(others, ask_at)
 
     def wants_batch(self, digest: bytes) -> bool:
@@ -463,8 +469,10 @@ class Synchronizer:
             want.awaited = ""
 
     def _next_peer(self, want: _MissingItem, now: int) -> NodeId | None:
-        """Return the peer to ask now, and set the time of the next request. Return None if there are no peers."""
-        want.ask_at = now + self._timing.resend
+        """Return the peer to ask now, and set the time of the next request. Return None if there are no peers, or if the reply
+        of the one whose turn it is may still be under way."""
+        laps = want.tries // max(len(want.sources), 1)
+        want.ask_at = now + (self._waits.resend << min(laps, MAX_DOUBLINGS))
         if not want.sources:
             return None
         if want.tries:
@@ -477,7 +485,9 @@ class Synchronizer:
             want.sources.insert(want.tries, chosen)
         peer = want.sources[want.tries % len(want.sources)]
         want.tries += 1
-        want.asked_at = now
+        if peer in want.sent_at and self._waits.is_under_way(peer, want.sent_at[peer], now):
+            return None
+        want.asked_at = want.sent_at[peer] = now
         if want.holders:
             want.awaited = peer
         return peer

@@ -39,7 +39,7 @@ class Timing:
     deferred_bytes: int = 0
     """Batches of up to this many bytes together get no disk write of their own, but share that of the next block or vote."""
     stall: int = 1_000_000
-    """The disk counts as stalled if a write takes longer."""
+    """The disk counts as stalled if it has work, and finishes no write for this long."""
     mark_heights: int = 32
     """(*) Number of blocks from one mark to the next, if there were entries in between. A mark is a log entry at which all
     replicas compare their states."""

@@ -142,9 +142,11 @@ class Voter:
             self._uncounted.append((0, signed.timeout))
 
     def resend(self, out: Out) -> None:
-        """Resend this node's messages of the current round, and its vote of the previous one, unchanged."""
-        signed, round = self._state.last_signed, self._pacemaker.round
-        if signed.proposal is not None and signed.proposal[0] == round:
+        """Resend this node's messages of the current round, and its vote of the previous one, unchanged. Votes and timeouts are
+        short, and are this node's signs of life (`attendance`). A block may be long, so each copy waits twice as long."""
+        signed, round, resends = self._state.last_signed, self._pacemaker.round, self._pacemaker.resends
+        is_block_due = resends & (resends + 1) == 0  # at the start of the node, and at resends 1, 3, 7 and so on
+        if is_block_due and signed.proposal is not None and signed.proposal[0] == round:
             placed = self._tree.get(signed.proposal[1])
             if placed is not None:
                 again = Proposal(placed.block.encoded, signed.proposal[2], signed.proposal[3])

@@ -174,9 +174,9 @@ def test_no_answer_is_wanted_after_the_exchange_has_ended() -> None:
     assert not reads.wants("n4", reads.nonce)
 
 
-def test_a_request_is_repeated_at_each_resend_time_until_the_barrier_is_refused() -> None:
+def test_a_request_is_repeated_after_longer_and_longer_waits_until_the_barrier_is_refused() -> None:
     reads = asking()
-    for now, result in [*((turn * RESEND, ([], True)) for turn in (1, 2, 3, 4)), (TIME_LIMIT, ([1], False))]:
+    for now, result in [*((turn * RESEND, ([], True)) for turn in (1, 3)), (TIME_LIMIT, ([1], False))]:
         assert reads.deadline == now
         assert expire(reads, now) == result
     assert reads.deadline == NEVER

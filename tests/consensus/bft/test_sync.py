@@ -28,7 +28,7 @@ PARENT, BLOCK, BATCH = b"p" * 32, b"k" * 32, b"b" * 32
 
 
 def new_sync(members: tuple[str, ...] = NAMES) -> Synchronizer:
-    return bare_core(Committee.usual("sync", 1, members), Timing(resend=RESEND), "n1").sync
+    return bare_core(Committee.usual("sync", 1, members), Timing(resend=RESEND, probe=0), "n1").sync
 
 
 def new_responder() -> Responder:
@@ -148,6 +148,29 @@ def test_a_block_is_requested_from_its_sources_first_then_from_the_others_and_ne
     sync.request_block(BLOCK, 5, ("n1", "n3"), 0)
     for turn, peer in enumerate(["n3", "n2", "n4", "n3"]):
         assert sync.requests(2, turn * RESEND) == [(peer, BlockRequest(BLOCK, MAX_BLOCKS, 2))]
+
+
+def test_the_wait_for_a_reply_doubles_when_all_peers_have_been_asked_in_vain() -> None:
+    sync = new_sync()
+    sync.request_block(BLOCK, 5, (), 0)
+
+    waits = []
+    for _ in range(10):
+        now = sync.deadline
+        assert sync.requests(0, now)
+        waits.append((sync.deadline - now) // RESEND)
+
+    assert waits == [1, 1, 1, 2, 2, 2, 4, 4, 4, 4]
+
+
+def test_a_peer_is_asked_again_only_when_it_has_answered_a_later_probe() -> None:
+    core = bare_core(Committee.usual("sync", 1, NAMES), Timing(resend=RESEND), "n1")
+    core.sync.request_block(BLOCK, 5, (), 0)
+    core.ledger.waits.echoed["n3"] = 2 * RESEND
+
+    asked = [peer for _ in range(9) for peer, _ in core.sync.requests(0, core.sync.deadline)]
+
+    assert asked == ["n2", "n3", "n4", "n3"]
 
 
 def test_needing_a_block_or_batch_again_does_not_repeat_its_request_early() -> None:

@@ -273,7 +273,7 @@ class Leader:
         self.ledger = Ledger("n2", solo.committee, solo.keys, NO_MARKS)
         self.ledger.peers = ("n1",)
         self.state, self.tree = self.ledger.state, self.ledger.tree
-        self.pacemaker = Pacemaker(NO_MARKS)
+        self.pacemaker = Pacemaker(self.ledger.waits)
         self.block = solo.block(solo.genesis, 1, author="n2")
         self.placed = self.tree.add(self.block, self.tree.root, (), 0)
         self.out = Out()
