@@ -124,6 +124,7 @@ class Health:
     def start(self, now: int) -> None:
         if self._interval and self._peers:
             self.deadline = now + self._interval
+            self._waits.echoed = dict.fromkeys(self._peers, now)
 
     def on_probe(self, sender: NodeId, message: Probe, now: int, out: Out) -> None:
         """Note whom the sender suspects, and reply. Raises Rejected."""

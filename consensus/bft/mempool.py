@@ -47,6 +47,8 @@ class Mempool:
         self._check = check
         self.deadline = NEVER
         """When to call `resend`."""
+        self._held_up_at = -NEVER
+        """When the links to a quorum were last found to be down or full."""
         self._ignored: dict[NodeId, int] = {}
         """Member -> time until which its unrequested batches are ignored."""
 
@@ -93,15 +95,15 @@ class Mempool:
     def resend(self, now: int, out: Out) -> None:
         """Resend this node's batches that have waited too long to be ordered, if a copy can be of any use."""
         self.set_deadline(now)
+        wait = 2 * self._waits.resend
+        keeping_up = [peer for peer in self._peers if not self._waits.is_under_way(peer, now - wait, now)]
+        if not self._committee.is_quorum([self._node, *keeping_up]):
+            self._held_up_at = now
+        if now < self._held_up_at + wait:
+            return  # the first copy may be in the queue of a link, or may only just have left it
+        # A quorum has stored the batches of certified blocks.
         certified = {digest for placed in self._tree.open.values() if placed.certified for digest in placed.block.payload}
-
-        def may_be_lost(digest: bytes, sent_at: int) -> bool:
-            if digest in certified:
-                return False  # a quorum has stored it
-            reached = [peer for peer in self._peers if not self._waits.is_under_way(peer, sent_at, now)]
-            return len(reached) + 1 >= self._committee.quorum
-
-        for author, kind, payload in self._payloads.overdue_own(now, 2 * self._waits.resend, may_be_lost):
+        for author, kind, payload in self._payloads.overdue_own(now, wait, certified):
             sometimes("an own batch is resent: it has waited too long to be ordered")
             self._send(Batch(author, kind, payload), out)
 

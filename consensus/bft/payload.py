@@ -19,7 +19,7 @@ repeated command harmless.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -263,18 +263,15 @@ class Payloads:
                 self._unqueue(digest, stored, None)
                 self._fetched[digest] = None
 
-    def overdue_own(self, now: int, after: int, may_be_lost: Callable[[bytes, int], bool]) -> list[tuple[NodeId, int, bytes]]:
+    def overdue_own(self, now: int, after: int, arrived: Collection[bytes] = ()) -> list[tuple[NodeId, int, bytes]]:
         """Return (author, kind, payload) of this node's batches that have waited too long to be ordered, and count them as
         resent. Each call returns about RESEND_BYTES, the oldest batches first. `after`: how long a batch may wait before the
-        first resend, in microseconds. Each resend doubles this time. A batch is left out unless `may_be_lost` is true of its
-        digest and the time at which it was last sent."""
+        first resend, in microseconds. Each resend doubles this time. `arrived`: digests of batches that need no copy."""
         found: list[tuple[NodeId, int, bytes]] = []
         room = RESEND_BYTES
         for digest in self._queues[self._node]:
             stored = self._stored[digest]
-            if now < stored.sent + (after << stored.resends):
-                continue
-            if not may_be_lost(digest, stored.sent):
+            if digest in arrived or now < stored.sent + (after << stored.resends):
                 continue
             size = len(stored.payload)
             if found and size > room:

@@ -44,7 +44,7 @@ class Waits:
         self.stall = timing.stall
         """After how long a write counts as stalled at present."""
         self.echoed: dict[NodeId, int] = {}
-        """Peer -> when the latest probe that it has answered was sent."""
+        """Peer -> when the latest probe that it has answered was sent, or when this node began to send probes."""
         self._patience = Patience(timing.round, timing.longest)
 
     def measured(self, response_time: int, now: int) -> None:
@@ -62,7 +62,6 @@ class Waits:
     def is_under_way(self, peer: NodeId, sent_at: int, now: int) -> bool:
         """Whether a message that was sent to a peer, or the answer to it, may still be waiting in the queue of a link. A copy
         would only make that queue longer. Links keep the order of messages, so the reply to a later probe ends the doubt. So does
-        `Timing.longest`, because members of old releases answer no probes."""
-        if not self.timing.probe or now - sent_at >= self.timing.longest:
-            return False
-        return self.echoed.get(peer, 0) <= sent_at
+        a silence of `Timing.longest`, because members of old releases answer no probes."""
+        echoed = self.echoed.get(peer)
+        return echoed is not None and now - self.timing.longest < echoed <= sent_at

@@ -372,24 +372,20 @@ def test_the_head_of_a_queue_is_included_within_n_rounds_led_by_honest_nodes(
     assert [name for name, queue in queues.items() if queue] in ([], ["d"])
 
 
-def lost(digest: bytes, sent_at: int) -> bool:
-    return True
-
-
 def test_own_batches_are_sent_again_after_longer_and_longer_waits() -> None:
     held = payloads("a")
     held.add("a", 1, b"own", 1000)
     held.add("b", 1, b"other", 1000)
-    assert held.overdue_own(1099, 100, lost) == []
-    assert held.overdue_own(1100, 100, lost) == [("a", 1, b"own")]
-    assert held.overdue_own(1299, 100, lost) == []
-    assert held.overdue_own(1300, 100, lost) == [("a", 1, b"own")]
-    times = [now for now in range(1300, 60_000) if held.overdue_own(now, 100, lost)]
+    assert held.overdue_own(1099, 100) == []
+    assert held.overdue_own(1100, 100) == [("a", 1, b"own")]
+    assert held.overdue_own(1299, 100) == []
+    assert held.overdue_own(1300, 100) == [("a", 1, b"own")]
+    times = [now for now in range(1300, 60_000) if held.overdue_own(now, 100)]
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert gaps[:3] == [800, 1600, 3200]
     assert set(gaps[3:]) == {3200}, "it never stops, and the wait has a bound"
     held.ordered([batch_digest(1, b"own")], 1)
-    assert held.overdue_own(1 << 40, 100, lost) == []
+    assert held.overdue_own(1 << 40, 100) == []
 
 
 def test_only_a_limited_number_of_bytes_is_resent_at_a_time() -> None:
@@ -397,7 +393,7 @@ def test_only_a_limited_number_of_bytes_is_resent_at_a_time() -> None:
     for number in range(5):
         put(held, "a", str(number), RESEND_BYTES // 2)
     put(held, "a", "long", 2 * RESEND_BYTES)
-    sent = [[payload[:1] for _, _, payload in held.overdue_own(100, 100, lost)] for _ in range(5)]
+    sent = [[payload[:1] for _, _, payload in held.overdue_own(100, 100)] for _ in range(5)]
     assert sent == [[b"0", b"1"], [b"2", b"3"], [b"4"], [b"l"], []]
 
 
@@ -412,7 +408,7 @@ def test_batches_from_the_journal_return_to_their_queue_or_count_as_fetched_if_i
     stranger = held.restore("x", 1, b"from an older committee", 50)
     assert held.missing([stranger]) == []
     own = held.restore("a", 1, b"own", 50)
-    assert held.overdue_own(150, 100, lost) == [("a", 1, b"own")]
+    assert held.overdue_own(150, 100) == [("a", 1, b"own")]
     assert own in [digest for digest, _ in held.pick(LIMIT, 99, ())]
 
 

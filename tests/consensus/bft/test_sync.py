@@ -28,7 +28,7 @@ PARENT, BLOCK, BATCH = b"p" * 32, b"k" * 32, b"b" * 32
 
 
 def new_sync(members: tuple[str, ...] = NAMES) -> Synchronizer:
-    return bare_core(Committee.usual("sync", 1, members), Timing(resend=RESEND, probe=0), "n1").sync
+    return bare_core(Committee.usual("sync", 1, members), Timing(resend=RESEND), "n1").sync
 
 
 def new_responder() -> Responder:
@@ -166,7 +166,7 @@ def test_the_wait_for_a_reply_doubles_when_all_peers_have_been_asked_in_vain() -
 def test_a_peer_is_asked_again_only_when_it_has_answered_a_later_probe() -> None:
     core = bare_core(Committee.usual("sync", 1, NAMES), Timing(resend=RESEND), "n1")
     core.sync.request_block(BLOCK, 5, (), 0)
-    core.ledger.waits.echoed["n3"] = 2 * RESEND
+    core.ledger.waits.echoed = {"n2": 0, "n3": 2 * RESEND, "n4": 0}
 
     asked = [peer for _ in range(9) for peer, _ in core.sync.requests(0, core.sync.deadline)]
 
