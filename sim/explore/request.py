@@ -10,8 +10,10 @@ from typing import Final
 from node.io.config import plugins
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.machines import usual_machine
+from sim.explore.slow_seeds import draw_slow_world, suits_slow_worlds
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
+from sim.faults.slowdown import SLOWDOWN
 from sim.virtual import hidden_forks, subjects
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
@@ -66,6 +68,8 @@ class Request:
 
     def plan(self, seed: int) -> Plan:
         """Returns the plan for a seed. Raises FaultError for an unknown kind of fault."""
+        if self.has_only_slow_worlds:
+            return draw_slow_world(seed, self.options)
         if self._shares_seeds and has_project_client(seed):
             return draw_for_project_client(seed, self.options)
         return self.uniform_plan(seed)
@@ -75,6 +79,11 @@ class Request:
         if self.project_client:
             return draw_for_project_client(seed, self.options)
         return draw(seed, self.options)
+
+    @property
+    def has_only_slow_worlds(self) -> bool:
+        """Whether every seed is a slow world (`sim.explore.slow_seeds`)."""
+        return self.options.kinds == (SLOWDOWN,) and suits_slow_worlds(self.options)
 
     @property
     def _shares_seeds(self) -> bool:

@@ -25,6 +25,7 @@ from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual import sick_rounds, subjects
+from sim.virtual.oracles import slow_progress
 from sim.virtual.plan import Plan
 from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
@@ -175,6 +176,8 @@ class Summary:
             reasons.append("no answer of the ranking machine was ever judged")
         if self.notes[sick_rounds.SKIPPED] >= MANY_SICK_ROUNDS and not self.notes[sick_rounds.JUDGED]:
             reasons.append("no round with sick nodes was ever judged")
+        if self.notes[slow_progress.SLOW_WORLDS] and not self.notes[slow_progress.STRETCHES_JUDGED]:
+            reasons.append("the progress of a slow world was never judged")
         if self.drawn and not any(self.effects.values()):
             reasons.append("no fault ever had an effect")
         if not self.drawn and menu(self.request.drawn_from):

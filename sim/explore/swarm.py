@@ -18,6 +18,7 @@ from sim.faults.aimed import drawing
 from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
+from sim.faults.slowdown import SLOWDOWN
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
 from sim.virtual.faults.catalogue import KINDS
@@ -452,12 +453,12 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 
 def _allowed(topology: Topology, options: Options) -> list[str]:
     """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members or
-    the leader, older disks, limping nodes and aimed attacks are among them only if the user asks for these kinds."""
+    the leader, older disks, limping nodes, slowdowns and aimed attacks are among them only if the user asks for them."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in (MEMBERS, MOVE_LEADER, OLDER_DISK, OUT_OF_REACH)]
     if not options.kinds:
-        known = [name for name in known if name not in (LIMP, AIMED, *subjects.protocol(options.protocol).left_out)]
+        known = [name for name in known if name not in (LIMP, AIMED, SLOWDOWN, *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:

@@ -45,6 +45,7 @@ from sim.faults.rules import (
     required,
     whole,
 )  # fmt: skip
+from sim.faults.slowdown import SLOWDOWN
 
 Target = Literal["links", "power", "process", "disk", "clock", "clients", "members", "data"]
 
@@ -451,6 +452,18 @@ ENTRIES: Final = (
             "attacks": required(Rule(attacks.problem), "a list of [attacks](aimed-attacks.md), each with its steps"),
         },
         note="If it is the only fault of a plan, the time with faults ends with its last attack",
+    ),
+    Entry(
+        SLOWDOWN, "links", "the disks, the CPUs or the links of all nodes are steadily slow",
+        params={
+            "sync": optional(WAIT, "what each sync takes in addition"),
+            "turn": optional(WAIT, "what each turn of a node takes"),
+            "delay": optional(WAIT, "by how much each message is late"),
+            "bytes_per_s": optional(whole(0, 10**10), "what each link carries, or 0 for no limit"),
+            "uplink": optional(FLAG, "all links from a node share `bytes_per_s`"),
+            "clients": optional(FLAG, "the links of clients are slow, too"),
+        },
+        note="Campaigns use it in their [slow worlds](../explanation/simulation.md#slow-worlds)",
     ),
 )
 # fmt: on

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from sim.faults.shaping import Shaper, Stalls
 from sim.virtual.environment import ActiveFault, Environment
 from sim.virtual.plan import LinkProperties
 from sim.virtual.streams import between
+from sim.virtual.uplink import Uplink
 
 LINK_BITS: Final = 13
 """A link's number has at most this many bits: 31 nodes and 64 clients have fewer than 5,000 links."""
@@ -114,6 +116,7 @@ class Link:
         "number",
         "plain",
         "source",
+        "uplink",
         "world",
     )
 
@@ -140,6 +143,8 @@ class Link:
         """The same for the parts of snapshots that a shaper has held back."""
         self._shaper: Shaper | None = None
         self._back: Shaper | None = None
+        self.uplink: Uplink | None = None
+        """A narrow line that messages pass before the shaper, which must be set, too."""
         self._stalls: Stalls = {}
         self._bulk_stalls: Stalls = {}
         self._backlog: dict[int, Transfer] | None = None
@@ -232,8 +237,18 @@ class Link:
                 self._carry(transfer.message, number, due - now, transfer.bulk, transfer.size)
         self._update_plain()
 
+    def unshape(self) -> None:
+        """Remove the uplink, and a shaper that has no faults any more. Messages that wait in the uplink go on at once."""
+        if self.uplink is not None:
+            self.uplink.flush()
+        self.uplink = self._shaper = self._back = None
+        self._update_plain()
+
     def lose_backlog(self) -> None:
-        """Drop the messages that a rate limit or a loss holds back, because one end of the link has lost power."""
+        """Drop the messages that a rate limit, a loss or an uplink holds back, because one end of the link has lost power."""
+        if self.uplink is not None:
+            for is_bulk in (False, True):
+                self.uplink.drop((self.number, is_bulk))
         if not self._backlog or self._shaper is None:
             return
         for number, transfer in self._backlog.items():
@@ -279,14 +294,27 @@ class Link:
         transfer, now = self._backlog[number], self._timeline.now
         if now + RECEIVING_US < transfer.due:
             self._timeline.at(now + RECEIVING_US, self._tell_of_part, number)
+        self._tell(transfer.message)
+
+    def _tell(self, message: Any) -> None:
+        """Tell the receiver that a part of a message has arrived, unless it was told a moment ago."""
+        now = self._timeline.now
         is_clogged = any(condition.kind == "clog" for condition in self.conditions)
         if self.cuts or is_clogged or now < self._told_at + RECEIVING_US:
             return
         self._told_at = now
         if self.host is not None:
-            self.host.hear_part(self.source, transfer.message)
+            self.host.hear_part(self.source, message)
         else:
-            self.deliver_part(transfer.message)
+            self.deliver_part(message)
+
+    def _passed_uplink(self, message: Any, number: int, bulk: int, sent_at: int, is_complete: bool) -> None:
+        """Carry on after a packet of a message has left the uplink."""
+        now = self._timeline.now
+        if now - sent_at > RECEIVING_US and self._shaper is not None:
+            self._timeline.after(self._low + self._shaper.delay_us(now), self._tell, message)
+        if is_complete:
+            self._carry(message, number, self._held_back_us(0, bulk), bulk)
 
     def _release(self) -> None:
         delayed, self.delayed = self.delayed, []
@@ -323,9 +351,16 @@ class Link:
         world.sent = number = world.sent + 1
         if world.trace is not None:
             world.trace.tell_sent(timeline.now, self.source, self.dest, number, message)
-        if self._passes(message, number, bulk):
+        if not self._passes(message, number, bulk):
+            return
+        if self.uplink is None:
             size = 0 if self._backlog is None else size_of(message)  # encoding takes time
             self._carry(message, number, self._held_back_us(size, bulk), bulk, size)
+        elif world.power.powered(self.dest):
+            passed = partial(self._passed_uplink, message, number, bulk, timeline.now)
+            self.uplink.send((self.number, bulk > 0), size_of(message), passed)
+        else:  # without acknowledgements, TCP takes nothing from the other connections
+            self._drop(message, number, "lost", None, "")
 
     def _carry(self, message: Any, number: int, late: int, bulk: int, size: int = 0) -> None:
         """Deliver a message after a random delay, or lose it. `number`: of the message, for the trace. `late`: additional delay

@@ -170,6 +170,9 @@ class Load:
     """Share of a client's actions after which it closes one of its connections."""
     sleep: Share = 0.0
     """Share of pauses that are so long that the client's session expires."""
+    steady_bytes: Annotated[int, Whole(0, 4 << 20)] = 0
+    """If above 0, a client writes one value of this size after each pause, even if earlier writes are not answered (an open
+    loop). Its queries are all linearizable. This needs the project's client and the key-value store."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)

@@ -14,7 +14,9 @@ import trio
 
 from node.io.client.client import Client
 from node.io.client.types import QueryResult
+from node.kv import get, put
 from node.protocol import Consistency
+from node.requests.queries import MAX_TIMEOUT_US
 from sim.check.history import Operation
 from sim.exception_groups import first
 from sim.faults.fault import FaultError
@@ -25,13 +27,15 @@ from sim.virtual.healing import Healing, Stuck
 from sim.virtual.plan import UNSUITED
 from sim.virtual.result import RunResult
 from sim.virtual.streams import between
-from sim.virtual.subjects import Workload
+from sim.virtual.subjects import KEYS, Workload
 from sim.workload import client_operations
 
 DEADLINE_S: Final = 4.0
 QUERY_TIMEOUT_MS: Final = 300
 MAX_AGE_MS: Final = 200
 """Time limits of a write and of a query, and the maximum age of the state that answers a query with the consistency `bounded`."""
+LAST_PAUSES_US: Final = 100_000
+"""The longest pause of a steady load after the faults have ended."""
 
 
 def endpoints(world: BaseWorld, names: list[str]) -> list[Any]:
@@ -98,7 +102,7 @@ class _Clients:
         plan = self._world.plan
         async with trio.open_nursery() as nursery:
             for number, dialler in enumerate(diallers, 1):
-                nursery.start_soon(self._run_client, dialler, number)
+                nursery.start_soon(self._run_steady_client if plan.load.steady_bytes else self._run_client, dialler, number)
             await trio.sleep_until(plan.duration / 1e6)
             Healing(self._world).heal()
             if not self._world.has_lost_too_many():
@@ -145,13 +149,31 @@ class _Clients:
                         nursery.start_soon(self._query, client, workload.query(), consistency)
                 await trio.sleep(between(rng, load.pause) / 1e6)
 
-    async def _write(self, dialler: Dialler, client: Client, command: bytes) -> None:
-        operation = await client_operations.write(client, self, command, DEADLINE_S)
+    async def _run_steady_client(self, dialler: Dialler, number: int) -> None:
+        """Run one client whose load does not depend on the answers (`Load.steady_bytes`). It gives no write up during the run."""
+        plan = self._world.plan
+        rng = self._world.streams.of(f"client/{dialler.name}")
+        seq = 0
+        async with dialler.open_client(dialler.name, plan.seed) as client, trio.open_nursery() as nursery:
+            while dialler.active:
+                seq += 1
+                value = (b"%d.%d" % (number, seq)).ljust(plan.load.steady_bytes)
+                deadline_s = max(plan.duration - self.now(), 0) / 1e6 + plan.patience / 1e6
+                nursery.start_soon(self._write, dialler, client, put(b"k%d" % (seq % KEYS), value), deadline_s)
+                if rng.random() < plan.load.queries:
+                    # Nobody writes this key, so its answers add nothing to the load of the links.
+                    nursery.start_soon(self._query, client, get(b"none"), Consistency.LINEARIZABLE, MAX_TIMEOUT_US // 1000)
+                # The last part of the run waits for a new write, so a long pause must end with the faults.
+                pause_us = min(between(rng, plan.load.pause), max(plan.duration - self.now(), LAST_PAUSES_US))
+                await trio.sleep(pause_us / 1e6)
+
+    async def _write(self, dialler: Dialler, client: Client, command: bytes, deadline_s: float = DEADLINE_S) -> None:
+        operation = await client_operations.write(client, self, command, deadline_s)
         dialler.done += operation.outcome == "ok"
 
-    async def _query(self, client: Client, query: bytes, consistency: Consistency) -> None:
+    async def _query(self, client: Client, query: bytes, consistency: Consistency, patience_ms: int = QUERY_TIMEOUT_MS) -> None:
         await client_operations.query(
-            client, self, query, consistency, max_age_ms=MAX_AGE_MS, fill=self._fill, patience_ms=QUERY_TIMEOUT_MS
+            client, self, query, consistency, max_age_ms=MAX_AGE_MS, fill=self._fill, patience_ms=patience_ms
         )
 
     def _fill(self, operation: Operation, answer: QueryResult, now_us: int) -> None:

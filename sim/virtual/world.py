@@ -67,6 +67,8 @@ class World(BaseWorld):
         self.check_faults(plan.schedule)
         if plan.sick_rounds and not (plan.timing.get("pulse") and set(plan.sick_rounds) <= set(SICK_ROUNDS)):
             raise subjects.SubjectError(f"sick_rounds need a timing.pulse above 0, and their kinds are {', '.join(SICK_ROUNDS)}")
+        if plan.load.steady_bytes and not (plan.project_client and plan.machine == "kv"):
+            raise subjects.SubjectError("load.steady_bytes needs project_client and the machine kv")
         # Create one core only to check the options. Invalid ones would otherwise look like nodes that cannot start.
         self.protocol.core(self.names[0], self.names, Random(0), plan)
         self.observers = Observers([oracle(self) for oracle in oracles])

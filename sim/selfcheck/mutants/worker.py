@@ -267,7 +267,8 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     tables `plan`, `settings`, `timing`, `weather` and `load` override fields of the plan. `faults` replaces the schedule by
     faults that happen again and again. Each entry has a `kind`, the approximate time from one beginning to the next (`every`),
     the approximate duration (`lasts`), both in microseconds, and `params`. If a parameter is a list, one of its values is drawn.
-    With `project_client`, the plan is drawn as for the option `--project-client`.
+    With `project_client`, the plan is drawn as for the option `--project-client`. If the only kind is `slowdown`, it is a slow
+    world (`sim.explore.slow_seeds`).
     """
     from sim.explore.request import Request
     from sim.explore.swarm import Options, draw
@@ -282,7 +283,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     )
     restricts = bool(focus.keys() - {"title", "machine", "project_client"})
     request = Request(options, project_client=focus.get("project_client", False))
-    if restricts and not request.project_client:
+    if restricts and not request.project_client and not request.has_only_slow_worlds:
         plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0)
     else:
         plan = request.plan(seed)

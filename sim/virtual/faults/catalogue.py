@@ -9,15 +9,29 @@ from typing import Final
 from sim.faults.catalogue import IN_PLANS, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology
 from sim.faults.rules import first_error
-from sim.virtual.faults import byzantine, clocks, disks, leadership, links, load, members, older_disk, out_of_reach, power
+from sim.virtual.faults import (
+    byzantine,
+    clocks,
+    disks,
+    leadership,
+    links,
+    load,
+    members,
+    older_disk,
+    out_of_reach,
+    power,
+    slowdown,
+)
 from sim.virtual.faults.aimed import adversary
 from sim.virtual.faults.kind import Kind
 
 _BUILT_IN: Final = {
     kind.name: kind
-    for module in (adversary, byzantine, clocks, disks, leadership, links, load, members, older_disk, out_of_reach, power)
+    for module in (
+        adversary, byzantine, clocks, disks, leadership, links, load, members, older_disk, out_of_reach, power, slowdown,
+    )
     for kind in module.KINDS
-}
+}  # fmt: skip
 KINDS: Final[dict[str, Kind]] = {name: _BUILT_IN[name] for name in IN_PLANS}
 SHIPPED: Final = frozenset(KINDS)
 """Names of the built-in kinds."""

@@ -25,6 +25,7 @@ from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.oracles.bft import BFT_ORACLES
 from sim.virtual.oracles.byzantine import NearForks
+from sim.virtual.oracles.slow_progress import SlowProgress
 from sim.virtual.plan import Plan
 from sim.virtual.stock import byzantine
 
@@ -121,7 +122,7 @@ BFT = replace(
     make=make,
     planned=planned,
     watched=planned,
-    oracles=(*BFT_ORACLES, NearForks),
+    oracles=(*BFT_ORACLES, NearForks, SlowProgress),
     least=2,
     timing=draws,
     themes=BFT_THEMES,

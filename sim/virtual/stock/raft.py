@@ -13,6 +13,7 @@ from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_evidence import AnnouncedCommits
 from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, RemovedServers, RollbackAlarms
 from sim.virtual.oracles.raft_rules import RULES
+from sim.virtual.oracles.slow_progress import SlowProgress
 from sim.virtual.oracles.standard import DivergenceIsFound
 from sim.virtual.plan import Plan
 from sim.virtual.subjects import ProtocolSubject, timing_of
@@ -45,6 +46,7 @@ RAFT: Final = ProtocolSubject(
         LatestMembers,
         RemovedServers,
         RollbackAlarms,
+        SlowProgress,
     ),
     planned=_raft,
     changes_members=True,

@@ -14,6 +14,7 @@ from sim.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, budget, draw
 from sim.faults import shapes
 from sim.faults.fault import FaultError, label
+from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import Plan, dumps, loads
 
@@ -94,7 +95,7 @@ def test_nodes_that_a_protocol_needs_are_not_damaged(over_budget: bool) -> None:
 
 def test_every_kind_shape_direction_and_variant_is_drawn() -> None:
     labels = Counter(label(fault) for plan in many() for fault in plan.schedule)
-    usual = {name: kind for name, kind in KINDS.items() if not kind.lies}
+    usual = {name: kind for name, kind in KINDS.items() if not kind.lies and name != SLOWDOWN}  # it has plans of its own
     wanted = [name for name, kind in usual.items() if not kind.variants]
     wanted += [f"{name} {variant}" for name, kind in usual.items() for variant in kind.variants]
     wanted += [f"partition {name}:{way}" for name in shapes.common() if name != "grudge" for way in ("out", "in")]
@@ -140,7 +141,7 @@ def test_each_plan_has_a_few_kinds_of_faults_and_nearly_every_pair_of_kinds_occu
     assert all(1 <= len(kinds) <= 11 for kinds in used)
     assert len({frozenset(kinds) for kinds in used}) > 1500
     together = Counter(pair for kinds in used for pair in ((a, b) for a in kinds for b in kinds if a < b))
-    possible = sum(not kind.lies for kind in KINDS.values())  # Raft has no Byzantine nodes
+    possible = sum(not kind.lies for kind in KINDS.values() if kind.name != SLOWDOWN)  # Raft has no Byzantine nodes
     assert len(together) > 0.95 * possible * (possible - 1) / 2
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from random import Random
 from typing import Any
 
@@ -129,3 +130,16 @@ def test_a_client_reads_the_parts_of_a_long_answer(world: World) -> None:
     world.timeline.run(310_000)
 
     assert frames.read_at == pytest.approx(0.3)
+
+
+def test_long_messages_to_two_nodes_share_an_uplink_and_are_heard_all_the_time(world: World) -> None:
+    listener = listening(world)
+    world.inject(Fault(1, "slowdown", 0, 0, {"bytes_per_s": 100_000, "uplink": True}))
+
+    for node in ("n3", "n2"):
+        world.network.links["n1", node].send(LONG)
+    world.timeline.run(2_000_000)
+
+    assert listener.times[0] < DELAY_US + 3 * RECEIVING_US
+    assert listener.times[-1] == pytest.approx(DELAY_US + 1_000_000, abs=2 * RECEIVING_US)
+    assert max(later - earlier for earlier, later in pairwise(listener.times)) < 2 * RECEIVING_US
