@@ -85,6 +85,7 @@ RAFT: Final[Mapping[str, Check]] = {
     "commit_domains": _COUNT,
     "pulse": _TIME,
     "slow": _TIME,
+    "longest": _TIME,
 }
 BFT: Final[Mapping[str, Check]] = {
     "round": _SPAN,
