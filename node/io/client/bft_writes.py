@@ -7,6 +7,10 @@ honest, and the command is settled. Reports from fewer nodes can only make the c
 While a session exists, any node that has seen a bundle can submit it to the log again. So a command that was sent may still be
 applied much later. If the client gives up on it, the error is OutcomeUnknown, not NotDone. The command never gets a second
 sequence number.
+
+The client's time-out follows the time that bundles take. A Byzantine node could stretch that time by holding back the bundles
+that it gets. So a bundle is timed only from when `lie + 1` nodes have it, of which one is honest. While outcomes are slow, the
+client now and then sends a new bundle to that many nodes at once, in order to time it.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ from typing import Any, Final
 
 from consensus.bft.pauses import FULL_BYTES
 from node.io.client.bft_pacing import BundlePacing
-from node.io.client.commands import TICK_S, Commands, PendingCommand
+from node.io.client.commands import COPY_BYTES, TICK_S, Commands, PendingCommand, doubled
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -30,7 +34,6 @@ from node.io.client.types import (
     SessionLost,
     Settings,
     Signing,
-    backoff,
     code_name,
 )
 from node.protocol import NOT_ALL_UPGRADED, Code, Introduce, Leader, Outcome, Refused, SessionOpened, SignedOpen, SignedSubmit
@@ -42,7 +45,7 @@ _FULL_COMMANDS: Final = 128
 """This many new commands do not wait for the end of a pause (`bft_pacing`), however short they are."""
 
 _NONCE_TIMEOUTS: Final = 10
-"""A request for a session gets a new nonce when it has been unconfirmed for this many times `Settings.answer_ms`."""
+"""A request for a session gets a new nonce when it has been unconfirmed for this many time-outs."""
 _NONCE_STEP: Final = 1 << 40
 """Added to the number (nonce) of a request if it is too low. These numbers are times in microseconds, so this is about 13
 days."""
@@ -51,12 +54,13 @@ _SWITCH_AT_ONCE: Final = (Code.STOPPING, Code.QUARANTINED)
 """After one such refusal by the preferred node, to which new commands go, the client prefers another node."""
 _CHECK_INTERVAL_S: Final = 0.02
 """How often to look for bundles without an answer, and for a preferred node that is silent."""
-_WRITE_ROUND_TRIPS: Final = 4
-"""A write takes about this many round trips, which do not count towards `Settings.answer_ms`."""
 _MAX_REFUSALS: Final = 3
-_SWITCH_INTERVAL_S: Final = 1.0
-"""After `_MAX_REFUSALS` other refusals by the preferred node, the client prefers another node. It does so at most once in this
-many seconds, because each switch sends all unsettled commands again."""
+"""After this many other refusals by the preferred node, the client prefers another node. It does so at most once per time-out,
+because each switch sends all unsettled commands again."""
+_TIMING_INTERVAL_S: Final = 2.0
+"""The shortest time between two bundles that go to several nodes only in order to be timed."""
+_MAX_DOUBLINGS: Final = 3
+"""How often the time-out doubles while switching to other nodes does not help."""
 
 
 class Bundle:
@@ -67,8 +71,8 @@ class Bundle:
     (`PendingCommand.reports`), and are counted there from then on."""
 
     __slots__ = (
-        "_itemised", "_outcome", "_reporters", "attempts", "commands", "full", "holders", "message", "retry_at", "sent_at",
-        "sent_to", "unsettled",
+        "_itemised", "_outcome", "_reporters", "attempts", "carriers", "commands", "full", "holders", "message", "retry_at",
+        "sent_at", "sent_to", "shared_at", "unsettled", "was_cut_off",
     )  # fmt: skip
 
     def __init__(self, message: SignedSubmit, commands: list[PendingCommand]) -> None:
@@ -87,6 +91,12 @@ class Bundle:
         cleared first."""
         self.holders: list[str] = []
         """For each copy that was sent and not refused, the node that got it."""
+        self.carriers: set[str] = set()
+        """The nodes that got it over a connection that is still open, and have not refused it."""
+        self.shared_at = 0.0
+        """When it last came to have so many carriers that one of them is honest."""
+        self.was_cut_off = False
+        """Whether a connection was lost since it was signed, and with it perhaps a report on it."""
         self.retry_at: float | None = None
         """When to send it again, for example after a refusal. If None, it is sent again when no answer has come in time."""
         self._outcome: Outcome | None = None
@@ -214,18 +224,18 @@ class SessionOpening:
     """The request for the next session. The caller sends it to more and more nodes, until enough of them report the same session
     number."""
 
-    def __init__(self, signing: Signing, cluster: str, settings: Settings, rng: random.Random) -> None:
+    def __init__(self, signing: Signing, cluster: str) -> None:
         self.nonce = signing.clock() // 1000
         """Identifies the request. It must be higher than in every earlier request that this key has signed."""
         self.ask_after = 0.0
         """The request must not be sent before this time."""
+        self.shared_at: float | None = None
+        """When the request had been sent to so many nodes that one of them is honest. None before that, and after a refusal."""
         self.attempts = 0
         """How many times a request was sent since the last session was opened."""
         self._key = signing.key
         self._need = signing.lie + 1
         self._cluster = cluster
-        self._settings = settings
-        self._rng = rng
         self._reports: dict[str, int | None] = {}
         """The nodes that were asked, with the session number that each reported (None: no report yet)."""
         self._too_low: dict[str, None] = {}
@@ -242,18 +252,20 @@ class SessionOpening:
         """How many nodes have reported a session number."""
         return sum(session is not None for session in self._reports.values())
 
-    def request(self, nodes: Collection[str], now: float) -> SignedOpen:
-        """Returns the signed request. The caller must send it to `nodes` now."""
-        timeout = self._settings.answer_ms / 1000
+    def request(self, nodes: Collection[str], timeout: float, now: float) -> SignedOpen:
+        """Returns the signed request. The caller must send it to `nodes` now. `timeout`: how long the first copy may take."""
         if self.in_progress and now >= self._renew_at:
             # The session may have been opened and evicted while its confirmations were lost. The log accepts the same bytes
             # only once, so nobody would answer another copy.
             self._restart(self.nonce + 1, now)
         if not self.in_progress:
+            self.shared_at = None
             self._renew_at = now + _NONCE_TIMEOUTS * timeout
         for node in nodes:
             self._reports.setdefault(node, None)
-        self.ask_after = now + timeout * (1 << min(self.attempts, 2))
+        if self.shared_at is None and len(nodes) >= self._need:
+            self.shared_at = now
+        self.ask_after = now + doubled(timeout, min(self.attempts, 2))
         self.attempts += 1
         key = self._key
         signature = key.sign(open_statement(self._cluster, key.public, self.nonce))
@@ -270,8 +282,9 @@ class SessionOpening:
         self.attempts = 0
         return True
 
-    def on_refused(self, node: str, message: Refused, now: float) -> bool:
-        """A node refuses to open a session. Returns False if the refusal belongs to an earlier request.
+    def on_refused(self, node: str, message: Refused, wait: float, now: float) -> bool:
+        """A node refuses to open a session, and the request should be repeated after `wait`. Returns False if the refusal belongs
+        to an earlier request.
 
         If enough nodes report that the nonce is too low, this request is given up (`in_progress` is False then), and the next one
         has a higher nonce."""
@@ -283,8 +296,7 @@ class SessionOpening:
                 # The key was used before by a process whose clock was ahead of this one's.
                 self._restart(self.nonce + _NONCE_STEP, now)
             return True
-        settings = self._settings
-        wait = backoff(self._rng, settings.resend_min_ms, settings.resend_max_ms, self.attempts)
+        self.shared_at = None
         self.ask_after = min(self.ask_after, now + wait)
         return True
 
@@ -311,7 +323,7 @@ class BftWrites(Commands):
         super().__init__(settings, rng, sender, links, wake, events)
         self._key = signing.key
         self._need = signing.lie + 1
-        self.opening = SessionOpening(signing, cluster, settings, rng)
+        self.opening = SessionOpening(signing, cluster)
         self.bundles = Bundles(signing, cluster)
         self._pacing = BundlePacing()
         self._no_space: dict[str, None] = {}
@@ -323,6 +335,12 @@ class BftWrites(Commands):
         self._refusals = 0
         """Refusals by the preferred node since it became the preferred one."""
         self._next_switch_at = 0.0
+        self._preferred_since = 0.0
+        self._vain_switches = 0
+        """How often the client has left a node for lack of outcomes, since a bundle was last settled in time."""
+        self._is_slow = False
+        """Whether the latest bundle took so long that the time-out may have to grow."""
+        self._next_timing_at = 0.0
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -356,7 +374,11 @@ class BftWrites(Commands):
             batch.append(pending)
         self.budget.earn(room)
         for part in split(batch, self._settings.bundle):
-            self._send(self._sign(part), preferred, now)
+            bundle = self._sign(part)
+            self._send(bundle, preferred, now)
+            if self._is_slow and now >= self._next_timing_at:
+                self._next_timing_at = now + _TIMING_INTERVAL_S
+                self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: self._need - 1], "to time the cluster", now)
 
     def _is_full(self) -> bool:
         """Whether so many new commands wait that waiting for more would save little, or nothing."""
@@ -399,6 +421,9 @@ class BftWrites(Commands):
             bundle.attempts += 1
             bundle.holders.append(channel.node)
             bundle.retry_at = None
+            if len(bundle.carriers) < self._need:
+                bundle.shared_at = now
+            bundle.carriers.add(channel.node)
         else:
             self._send_later(bundle, now)
         return sent
@@ -446,6 +471,7 @@ class BftWrites(Commands):
         channel = self._rng.choice(healthy or responsive or others)
         self.leader = channel.node
         self._refusals = 0
+        self._preferred_since = now
         self._events(Event(now, "leader", channel.node, why or "chosen at random"))
         if old is not None:
             self.budget.take(1, now)
@@ -479,13 +505,20 @@ class BftWrites(Commands):
             self._preferred(self._sender.now())
         if len(self._links.channels()) < 2 * self._need and self.budget.take(1, self._sender.now()):
             # Nodes report an outcome once, to those who are connected then. So this client may lack reports of honest nodes.
+            # Of a backlog that was signed since the outage, only the oldest bundles can have been applied already.
+            size = 0
             for bundle in self.bundles:
-                self._send_again(bundle, [channel], "connected again", self._sender.now())
+                if (bundle.was_cut_off or size < COPY_BYTES) and bundle.sent_to.get(channel.node) is not channel:
+                    self._send_again(bundle, [channel], "connected again", self._sender.now())
+                size += sum([len(command) for command in bundle.message.commands])
         self._wake()
 
     def on_down(self, channel: Channel, reason: str) -> None:
         """A connection was lost. If it was the one to the preferred node, prefer another node."""
+        self.opening.shared_at = None
         for bundle in self.bundles:
+            bundle.was_cut_off = True
+            bundle.carriers.discard(channel.node)
             if bundle.sent_to.get(channel.node) is channel:
                 for seq in bundle.message.seqs:
                     pending = self._in_flight.get(seq)
@@ -501,6 +534,8 @@ class BftWrites(Commands):
         self.session = message.session
         self._next_seq = 1
         self._session_unknown.clear()
+        if self.opening.shared_at is not None:
+            self._answer_timeout.note(self._sender.now() - self.opening.shared_at, self._sender.now())
         detail = f"session {message.session} at {message.index}"
         self._events(Event(self._sender.now(), "session", channel.node, detail))
         self._wake()
@@ -519,11 +554,22 @@ class BftWrites(Commands):
         if bundle is not None and agreeing >= need:
             now = self._sender.now()
             self._pacing.settled(now - bundle.sent_at, bool(self._unsent), now)
+            self._time(bundle, now)
             self._settle_whole(message)
         elif not agreeing and not self._in_flight.keys().isdisjoint(seqs):  # the slower nodes report on settled commands
             self._count_each(node, message)
         if self._unsent:
             self._wake()
+
+    def _time(self, bundle: Bundle, now: float) -> None:
+        """Note how long a bundle has taken, now that it has an outcome."""
+        is_shared = len(bundle.carriers) >= self._need
+        took = now - bundle.shared_at
+        self._is_slow = took > self._answer_timeout.quick_s
+        if self._is_slow and is_shared:
+            self._answer_timeout.note(took, now)
+        if self._vain_switches and took <= self._timeout_s(now):
+            self._vain_switches = 0
 
     def _settle_whole(self, outcome: Outcome) -> None:
         """Settle the commands of a bundle, because enough nodes have reported this outcome."""
@@ -540,6 +586,9 @@ class BftWrites(Commands):
                 continue  # already settled
             self.bundles.itemise(seq)
             if confirmed(pending, node, _report(outcome, position), self._need):
+                bundle = self.bundles.find(seq)
+                if bundle is not None and bundle.unsettled == 1:
+                    self._time(bundle, self._sender.now())
                 self._settle(pending, outcome, position)
 
     def _settle(self, pending: PendingCommand, outcome: Outcome, position: int) -> None:
@@ -576,6 +625,7 @@ class BftWrites(Commands):
         if not bundles:
             return
         for bundle in bundles:
+            bundle.carriers.discard(node)
             if node in bundle.holders and message.seqs == bundle.message.seqs:
                 bundle.holders.remove(node)
         if code == Code.UNKNOWN_SESSION:
@@ -590,7 +640,7 @@ class BftWrites(Commands):
             self._refusals += 1
             if code in _SWITCH_AT_ONCE or (self._refusals >= _MAX_REFUSALS and now >= self._next_switch_at):
                 # The node may only be overloaded. But it may also be Byzantine, and refuse forever.
-                self._next_switch_at = now + _SWITCH_INTERVAL_S
+                self._next_switch_at = now + self._timeout_s(now)
                 self._switch(now, problem)
         for bundle in bundles:
             bundle.full = bundle.full or code == Code.FULL
@@ -642,12 +692,14 @@ class BftWrites(Commands):
             return
         others = [channel for channel in self._next_channels({}, now) if channel is not preferred]
         asked = [preferred, *others][:nodes]
-        message = self.opening.request([channel.node for channel in asked], now)
+        message = self.opening.request([channel.node for channel in asked], self._timeout_s(now), now)
         for channel in asked:
             channel.put(message)
 
     def _opening_refused(self, channel: Channel, message: Refused, now: float) -> None:
-        if self.session is not None or not self.opening.on_refused(channel.node, message, now):
+        if self.session is not None:
+            return
+        if not self.opening.on_refused(channel.node, message, self._resend_wait(self.opening.attempts), now):
             return
         if not self.opening.in_progress:
             self._wake()
@@ -700,21 +752,29 @@ class BftWrites(Commands):
         preferred = self._preferred(now)
         if preferred is None:
             return
-        if attentive and self.busy and preferred.link.suspect(now):
+        if attentive and self.busy and preferred.link.suspect(now) and self._is_alone_silent(preferred, now):
             preferred = self._switch(now, f"{preferred.node} is silent") or preferred
         self._retry_bundles(preferred, now)
 
+    def _is_alone_silent(self, preferred: Channel, now: float) -> bool:
+        """Whether another node answers, and the preferred one has been silent for longer than all nodes sometimes are."""
+        usual_s = max(0.0, self._links.silence_s(self._need) - self._settings.silence_ms / 1000)
+        return preferred.link.suspect(now - usual_s) and any(not other.link.suspect(now) for other in self._links.channels())
+
+    def _timeout_s(self, now: float) -> float:
+        return self._answer_timeout.seconds(self._links.round_trip_s(self._need), now)
+
     def _retry_bundles(self, preferred: Channel, now: float) -> None:
         """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
-        # An outcome needs the replies of several nodes. The nearest ones count, so Byzantine nodes cannot prolong the wait.
-        nearest = sorted([channel.link.round_trip for channel in self._links.channels()])[: self._need]
-        timeout = self._settings.answer_ms / 1000 + _WRITE_ROUND_TRIPS * max(nearest)
+        first_timeout = self._timeout_s(now)
+        # Once more nodes were tried than may be Byzantine, the whole cluster is probably slow, and copies only add to its load.
+        doublings = min(self._vain_switches // max(1, self._need - 1), _MAX_DOUBLINGS)
         for bundle in self.bundles:
             unanswered = bundle.retry_at is None
             if bundle.retry_at is not None:
                 if bundle.retry_at > now:
                     continue
-            elif now - bundle.sent_at <= timeout * (1 << min(max(0, bundle.attempts - 1), 5)):
+            elif now - bundle.sent_at <= doubled(first_timeout, max(doublings, bundle.attempts - 1)):
                 continue
             why = "no answer" if unanswered else "after a refusal"
             if not self.budget.take(1, now):
@@ -723,8 +783,11 @@ class BftWrites(Commands):
             if bundle.full:
                 bundle = self._sign_again(bundle)
             self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: self._need], why, now)
-            if unanswered and self.leader == preferred.node:
+            had_its_time = now - self._preferred_since >= doubled(first_timeout, doublings)
+            if unanswered and had_its_time:
                 # The network may be at fault, or the node does not pass requests on to the other members.
+                self._vain_switches += 1
+                self._is_slow = True
                 self._switch(now, f"commands sent to {preferred.node} have no outcome")
 
     # ---------------------------------------------------------------------------------------------- settling

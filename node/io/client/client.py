@@ -54,6 +54,7 @@ from node.io.client.types import (
 )
 from node.io.config.config import Member, TlsFiles
 from node.io.net.frames import FrameStream, connect
+from node.io.net.link_timeouts import LONGEST_DIAL_S
 from node.io.net.reactor import run_timer
 from node.io.security.credentials import Credentials
 from node.methods.calls import Call
@@ -260,11 +261,11 @@ class Client:
         several nodes must give the same answer.
 
         `max_age_ms`: the oldest acceptable state, for `Consistency.BOUNDED` only. `hedge_ms` (at least 1): after this time
-        without an answer, also ask another node, if possible one in another power domain. With None, a Raft client asks no second
-        node for this reason, and a BFT client asks one after 250 ms. `prefer`: name of a node or domain to ask first. `fallback`:
-        a weaker consistency to accept if there is no answer within `fallback_after_ms`; without it, answers are never weaker than
-        requested. `min_index`: the answer must come from a state that contains this log entry; with the `index` of a write's
-        result, you read your own write at any node.
+        without an answer, also ask another node, if possible one in another power domain. If all nodes are slow, the client waits
+        longer, up to half of `patience_ms`. With None, a Raft client asks no second node for this reason, and a BFT client asks
+        one after 250 ms. `prefer`: name of a node or domain to ask first. `fallback`: a weaker consistency to accept if there is
+        no answer within `fallback_after_ms`; without it, answers are never weaker than requested. `min_index`: the answer must
+        come from a state that contains this log entry; with the `index` of a write's result, you read your own write at any node.
 
         Raises BadQuery if the query is malformed, and QueryFailed, with a reason for each node, if there is no answer within
         `patience_ms`."""
@@ -472,7 +473,7 @@ class Client:
         while True:
             await trio.sleep(REPORT_S)
             now = trio.current_time()
-            unreachable = {link.member.id for link in self.links if link.suspect(now) and not link.slow}
+            unreachable = {link.member.id for link in self.links if link.suspect(now)}
             twice = sorted(unreachable & before)
             before = unreachable
             if twice:
@@ -568,11 +569,11 @@ async def open_client(
         raise failure
 
 
-def _dial_with(tls: Credentials | ssl.SSLContext, cluster: str, timeout_s: float) -> Dial:
+def _dial_with(tls: Credentials | ssl.SSLContext, cluster: str, dial_s: float) -> Dial:
     async def dial(member: Member) -> FrameStream:
         return await connect(
             member.address.host, member.address.port, tls,
-            cluster=cluster, expect_node=member.id, timeout_s=timeout_s,
+            cluster=cluster, expect_node=member.id, timeout_s=max(dial_s, LONGEST_DIAL_S), lookup_s=dial_s / 2,
         )  # fmt: skip
 
     return dial

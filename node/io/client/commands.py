@@ -13,6 +13,7 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
+from consensus.patience import LONGEST_US, Patience
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -33,6 +34,11 @@ LONGEST_COMMAND: Final = wire.MAX_FRAME_BYTES // 2
 NEVER: Final = float("inf")
 TICK_S: Final = 0.01
 """While commands are unsettled (have no outcome yet), their deadlines and retries are checked this often."""
+COPY_BYTES: Final = 64 << 10
+"""A client copies only about this many bytes at a time on the mere suspicion that they are needed. A link of 2 Mbit/s takes a
+quarter of a second for them."""
+_WRITE_ROUND_TRIPS: Final = 4
+"""A write takes about this many round trips, which do not count towards `Settings.answer_ms`."""
 
 
 class PendingCommand:
@@ -110,6 +116,43 @@ class PendingCommand:
         self.settle()
 
 
+class AnswerTimeout:
+    """How long a client waits for an outcome before it sends a request again. That is at least twice as long as requests have
+    lately taken (`consensus.patience`). Times are in seconds."""
+
+    def __init__(self, answer_ms: int) -> None:
+        self.quick_s = answer_ms / 2000
+        """A request that takes no longer than this need not be noted."""
+        self._patience = Patience(answer_ms * 1000, LONGEST_US)
+        self._grows_at = 0.0
+
+    def note(self, took_s: float, now: float) -> None:
+        """Note how long a request took."""
+        patience = self._patience
+        before_us = patience.timeout
+        needed_us = int(2e6 * took_s)
+        # After a single stall, many late outcomes arrive together. They count as one, and so at most double the time-out.
+        patience.needed(needed_us if now >= self._grows_at else min(needed_us, before_us), int(now * 1e6))
+        if patience.timeout > before_us:
+            self._grows_at = now + before_us / 2e6
+
+    def seconds(self, round_trip_s: float, now: float) -> float:
+        """Returns the time-out for the first copy of a request."""
+        patience = self._patience
+        patience.relax(int(now * 1e6))
+        distance_s = min(_WRITE_ROUND_TRIPS * round_trip_s, LONGEST_US / 1e6)
+        return max(patience.timeout / 1e6, patience.configured / 1e6 + distance_s)
+
+    def stretch(self, now: float) -> float:
+        """Returns how many times longer than configured the time-out is. The client's other waits grow by the same factor."""
+        return self.seconds(0.0, now) / (2 * self.quick_s) if self.quick_s else 1.0
+
+
+def doubled(timeout_s: float, times: int) -> float:
+    """Returns a time-out after it was doubled so many times, up to the limit of all time-outs."""
+    return max(timeout_s, min(timeout_s * (1 << min(max(0, times), 5)), LONGEST_US / 1e6))
+
+
 class Commands:
     """The unsettled commands of a client. Each is in one of two places: in `_unsent` until it is sent in the current session,
     then in `_in_flight` until it has an outcome.
@@ -146,6 +189,7 @@ class Commands:
         """When to look for commands without an answer again."""
         self._closed: str | None = None
         """Why the client was closed; None if it was not."""
+        self._answer_timeout = AnswerTimeout(settings.answer_ms)
         self.budget = Budget(settings.retry_ratio, settings.retry_floor_per_s, cap=max(64.0, settings.window * 0.25))
         self.budget.start(sender.now())
 
@@ -220,7 +264,8 @@ class Commands:
 
     def _resend_wait(self, attempts: int) -> float:
         """Returns after how many seconds something that was refused is sent again."""
-        return backoff(self._rng, self._settings.resend_min_ms, self._settings.resend_max_ms, attempts)
+        wait_s = backoff(self._rng, self._settings.resend_min_ms, self._settings.resend_max_ms, attempts)
+        return wait_s * self._answer_timeout.stretch(self._sender.now())
 
     def _expire(self, now: float) -> None:
         """Fail the commands whose deadline has passed."""

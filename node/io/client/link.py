@@ -6,6 +6,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import trio
@@ -14,7 +15,8 @@ from consensus import wire
 from node.io.client.types import Event, EventHook, ProtocolViolation, Settings, backoff
 from node.io.config.addresses import listed
 from node.io.config.config import Member
-from node.io.net.frames import FrameError, Frames, FrameStream, HandshakeError, OtherNode
+from node.io.net.frames import FrameError, Frames, FrameStream, OtherNode
+from node.io.net.link_timeouts import LinkTimeouts
 from node.io.net.listen import listen
 from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import HOST, run_timer
@@ -144,7 +146,8 @@ class Link:
         """When something last arrived from this node, in seconds by trio's clock. An incomplete message is noticed only at
         the next heartbeat."""
         self.slow = False
-        """Whether a long message is on its way to this node, so that heartbeats and their answers wait behind it."""
+        """Whether data is on its way to this node, or waits there to be read, so that heartbeats wait behind it."""
+        self.timeouts = LinkTimeouts(silence_s=settings.silence_ms / 1000, dial_s=settings.dial_ms / 1000)
         self.latency = 0.0
         """Recent time for an answer to a query or heartbeat, in seconds, smoothed."""
         self.round_trip = 0.0
@@ -153,6 +156,10 @@ class Link:
         self.highest_term = -1
         """The highest term that this node has announced, over any connection."""
         self._lacks_trust = False
+        self._failures = 0
+        """Number of attempts since the last connection that worked."""
+        self._was_pinged = False
+        """Whether the node has sent a ping since the last heartbeat. It does so while it cannot read this client's pings."""
         self._dial = dial
         self._cluster = cluster
         self._settings = settings
@@ -169,10 +176,10 @@ class Link:
 
     def suspect(self, now: float) -> bool:
         """Whether the node is not connected or has not answered the last heartbeat. The client then prefers other nodes. It keeps
-        the connection until `Settings.silence_ms` has passed."""
+        the connection until `timeouts.silence_s` has passed."""
         ping = self._settings.ping_ms / 1000
         jitter = min(self.round_trip, ping)  # answers from far away come less evenly
-        return self.channel is None or now - self.heard > 1.6 * ping + jitter
+        return self.channel is None or (now - self.heard > 1.6 * ping + jitter and not self.slow)
 
     @property
     def version(self) -> int:
@@ -191,23 +198,21 @@ class Link:
     async def run(self) -> None:
         """Connect, and use the connection until it ends. Then wait and connect again. The wait is random, and its upper limit
         doubles with each failure. Runs until cancelled."""
-        attempt = 0
         while True:
-            began = trio.current_time()
-            try:
-                with trio.fail_after(self._settings.dial_ms / 1000):
-                    frames = await self._dial(self.member)
-            except trio.TooSlowError:
-                self._note("dial_failed", f"no connection within {self._settings.dial_ms} ms")
-            except (HandshakeError, OSError) as error:
-                self._note("dial_failed", str(error), lacks_trust=isinstance(error, CertificateRefused))
-                if isinstance(error, OtherNode):
-                    self._other(Member(error.name, self.member.domain, self.member.address))
-            else:
-                if await self._serve(frames, trio.current_time() - began):
-                    attempt = 0
-            await trio.sleep(backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, attempt))
-            attempt += 1
+            frames, dial_s = await self.timeouts.connect(partial(self._dial, self.member), self._dial_failed)
+            if await self._serve(frames, dial_s):
+                self._failures = 0
+            await trio.sleep(self._next_pause_s())
+
+    def _dial_failed(self, error: Exception) -> float:
+        self._note("dial_failed", str(error), lacks_trust=isinstance(error, CertificateRefused))
+        if isinstance(error, OtherNode):
+            self._other(Member(error.name, self.member.domain, self.member.address))
+        return self._next_pause_s()
+
+    def _next_pause_s(self) -> float:
+        self._failures += 1
+        return backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, self._failures - 1)
 
     def _note(self, kind: str, detail: str, *, lacks_trust: bool = False) -> None:
         self.last_error = detail
@@ -274,7 +279,9 @@ class Link:
             took = max(1e-6, trio.current_time() - message.stamp / 1e6)
             self.round_trip = _smoothed(self.round_trip, took)
             self.note_latency(took)
+            self.timeouts.note_round_trip(took, self.heard)
         elif kind is Ping:
+            self._was_pinged = True
             channel.put(Pong(message.stamp))
         elif kind is Goodbye:
             channel.end_reason = f"closed by the node: {message.reason}"
@@ -295,23 +302,25 @@ class Link:
             raise ProtocolViolation(f"unexpected {kind.__name__}")
 
     def _heartbeat(self, channel: Channel, frames: Frames, scope: trio.CancelScope, dial_s: float) -> Iterator[float]:
-        """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `Settings.silence_ms`, although the link
+        """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `timeouts.silence_s`, although the link
         is not `slow`, cancel `scope`, which ends the connection."""
-        ping, silence = self._settings.ping_ms / 1000, self._settings.silence_ms / 1000
+        ping, grace = self._settings.ping_ms / 1000, self._settings.silence_ms / 4000
         alive = self.heard + dial_s  # the first answer needs a whole round trip, as the handshake did
         while True:
             now = trio.current_time()
             channel.put(Ping(int(now * 1e6)))
-            wake = min(now + ping, max(alive + silence, now + 0.001))
+            wake = min(now + ping, max(alive + self.timeouts.silence_s, now + 0.001))
             yield wake
-            if trio.current_time() - wake > silence / 4:
+            if trio.current_time() - wake > grace:
                 # This process did not run for a while, so messages from the node may be waiting unread. And the node may
                 # have had nothing to answer.
                 channel.put(Ping(int(trio.current_time() * 1e6)))
-                yield trio.current_time() + silence / 4
+                yield trio.current_time() + grace
             self.heard = max(self.heard, frames.read_at)
-            self.slow = frames.is_slow()
-            alive = trio.current_time() if self.slow else max(alive, self.heard)
+            is_sending = frames.is_slow()
+            self.slow, self._was_pinged = is_sending or self._was_pinged, False
+            alive = trio.current_time() if is_sending else max(alive, self.heard)
+            silence = self.timeouts.silence_s
             if trio.current_time() - alive >= silence:
                 channel.end_reason = f"silent for {silence * 1000:.0f} ms"
                 scope.cancel()
@@ -328,6 +337,11 @@ def outdated_members(links: Sequence[Link]) -> str:
         f"; none of the members that this client knows ({names}) answers. If they have been replaced, the client needs the"
         " cluster's current client.toml"
     )
+
+
+def time_for(times: list[float], nodes: int) -> float:
+    """Returns the shortest time that suffices for this many nodes. If there are fewer, they may all be Byzantine: returns 0."""
+    return sorted(times)[nodes - 1] if len(times) >= nodes else 0.0
 
 
 class Links:
@@ -353,6 +367,15 @@ class Links:
     def channels(self) -> list[Channel]:
         """Returns all open connections."""
         return [link.channel for link in self.all if link.channel is not None]
+
+    def round_trip_s(self, nodes: int) -> float:
+        """Returns the round-trip time within which this many connected nodes answer. The nearest ones count, so that neither a
+        sick node nor Byzantine ones can prolong it."""
+        return time_for([link.round_trip for link in self.all if link.channel is not None], nodes)
+
+    def silence_s(self, nodes: int) -> float:
+        """The same for the silence that their links tolerate. It exceeds the configured one if all links or nodes are slow."""
+        return time_for([link.timeouts.silence_s for link in self.all if link.channel is not None], nodes)
 
     def run(self, nursery: trio.Nursery) -> None:
         """Connect to all members, including those that are added later."""

@@ -26,8 +26,9 @@ from typing import Any, Final
 
 import trio
 
+from consensus.patience import MEMORY_US
 from node.io.client.laggards import Laggards
-from node.io.client.link import Channel, Link, outdated_members
+from node.io.client.link import Channel, Link, outdated_members, time_for
 from node.io.client.query_state import Ask, BftQuery, Fail, QueryOptions, QueryState, QueryStep, RaftQuery
 from node.io.client.types import BadQuery, Budget, EventHook, QueryFailed, QueryResult, Settings
 from node.protocol import Answer, Code, Consistency, QueryRefused
@@ -107,6 +108,8 @@ class Queries:
         self._unanswered: dict[str, tuple[int, float]] = {}
         """Node -> (number of requests in a row that it left unanswered, time until which it counts as silent)."""
         self._laggards = Laggards()
+        self._latest: dict[Consistency, dict[str, tuple[float, float]]] = {level: {} for level in Consistency}
+        """Consistency -> node -> (how long its latest answer took, when that came)."""
         self._leads = {level: Lead() for level in Consistency}
         """For a BFT cluster; see the parameter `leads` of `BftQuery`."""
         self.hedged = 0
@@ -177,10 +180,12 @@ class Queries:
     async def _run(self, options: QueryOptions, prefer: str | None, asked: set[str]) -> QueryResult:
         """Ask nodes until there is an answer, whether fresh or stale. Adds their names to `asked`."""
         state: QueryState
+        now = trio.current_time()
+        usual_s = self._usual_s(options.consistency, now)
         if self._need is None:
-            state = RaftQuery(options, trio.current_time(), self.budget, self._rng, self._events)
+            state = RaftQuery(options, now, self.budget, self._rng, self._events, usual_s)
         else:
-            state = BftQuery(self._need, options, trio.current_time(), self.budget, self._rng, self._events, self._leads)
+            state = BftQuery(self._need, options, now, self.budget, self._rng, self._events, self._leads, usual_s)
         query = RunningQuery(state, prefer, asked)
         self._running[query] = None
         try:
@@ -207,6 +212,18 @@ class Queries:
             if isinstance(state, BftQuery):
                 self._count_unanswered(state, trio.current_time())
 
+    def _usual_s(self, consistency: Consistency, now: float) -> float:
+        """Returns how long the quickest nodes take for an answer at present. The slow ones do not count, because hedging exists
+        to avoid them. Only a node's latest answer counts, so that hedging is back at once when the cluster is quick again."""
+        latest = self._latest[consistency]
+        times = []
+        for link in self._links:
+            if link.channel is not None:
+                took_s, at = latest.get(link.member.id, (0.0, now))
+                is_recent = now - at < MEMORY_US / 1e6
+                times.append(max(took_s if is_recent else 0.0, link.round_trip))
+        return time_for(times, self._need or 1)
+
     def _report(self, query: RunningQuery, request: int, message: Any, now: float) -> QueryResult | None:
         """Pass a reply or a lost connection to the query's state machine. Returns the result of the query once there is one, else
         None. Raises BadQuery if the query is malformed."""
@@ -219,6 +236,7 @@ class Queries:
             self._unanswered.pop(sent.channel.node, None)
         if type(message) is Answer:
             sent.channel.link.note_latency(now - sent.at)
+            self._latest[sent.consistency][sent.channel.node] = (now - sent.at, now)
             if message.tier == "stale":
                 self._laggards.lagged(sent.channel.node, sent.consistency, now)
             else:

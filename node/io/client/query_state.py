@@ -18,7 +18,7 @@ from node.requests.pinned_queries import HOLD_US, Lead, TargetEntry
 _RAFT_PAUSE_MIN_S: Final = 0.01
 _RAFT_PAUSE_MAX_S: Final = 0.1
 """When all nodes have refused, the client waits for a random time before it asks them again. The longest possible wait is first
-`_RAFT_PAUSE_MIN_S`. It doubles each time, up to `_RAFT_PAUSE_MAX_S`."""
+`_RAFT_PAUSE_MIN_S`. It doubles each time, up to `_RAFT_PAUSE_MAX_S`, or more if all nodes are slow."""
 _NEVER: Final = float("inf")
 
 _BFT_PAUSE_MIN_S: Final = 0.002
@@ -82,10 +82,16 @@ class QueryState:
     After an `Ask`, report the result with `on_sent`, `on_full` or `on_all_tried`; each returns the next step. Report replies with
     `on_answer`, `on_refusal` and `on_lost`. All times are in seconds, by one clock."""
 
-    def __init__(self, options: QueryOptions, now: float, budget: Budget, rng: random.Random, events: EventHook) -> None:
+    def __init__(
+        self, options: QueryOptions, now: float, budget: Budget, rng: random.Random, events: EventHook, usual_s: float
+    ) -> None:
         """`budget` limits hedged requests, which are sent because an answer is late. `rng` draws the waits before nodes are asked
-        again. `events` is called for hedged requests and for the fallback to a weaker consistency."""
+        again. `events` is called for hedged requests and for the fallback to a weaker consistency. `usual_s`: how long the
+        quickest nodes take for an answer at present."""
         self._options = options
+        # Beyond half of the caller's patience, a second node would have less time than the first one had.
+        self._shortest_wait_s = min(2 * usual_s, options.timeout_ms / 2000)
+        """No answer is late before this time. If all nodes are slow, asking more of them would only add to their load."""
         self._budget = budget
         self._rng = rng
         self._events = events
@@ -148,9 +154,12 @@ class RaftQuery(QueryState):
     requests. A further request does not count against the budget if all nodes asked so far have refused, are disconnected, or
     have not answered this client's last heartbeat."""
 
-    def __init__(self, options: QueryOptions, now: float, budget: Budget, rng: random.Random, events: EventHook) -> None:
-        super().__init__(options, now, budget, rng, events)
-        self._hedge_s = _NEVER if options.hedge_ms is None else max(1, options.hedge_ms) / 1000
+    def __init__(
+        self, options: QueryOptions, now: float, budget: Budget, rng: random.Random, events: EventHook, usual_s: float = 0.0
+    ) -> None:
+        super().__init__(options, now, budget, rng, events, usual_s)
+        asked_s = _NEVER if options.hedge_ms is None else max(1, options.hedge_ms) / 1000
+        self._hedge_s = max(asked_s, self._shortest_wait_s)
         self._hedge_at = _NEVER
         """When the answers that the query waits for count as late."""
         self._hedge_reason: str | None = None
@@ -222,7 +231,7 @@ class RaftQuery(QueryState):
         if not self._requests:
             self._tried.clear()
             self._next_round = now + self._pause * self._rng.uniform(0.5, 1.0)
-            self._pause = min(2 * self._pause, _RAFT_PAUSE_MAX_S)
+            self._pause = min(2 * self._pause, max(_RAFT_PAUSE_MAX_S, self._shortest_wait_s))
         return self._wait()
 
     def _ask(self, now: float) -> Ask:
@@ -265,15 +274,17 @@ class BftQuery(QueryState):
         rng: random.Random,
         events: EventHook,
         leads: Mapping[Consistency, Lead],
+        usual_s: float = 0.0,
     ) -> None:
         """`need`: how many nodes must give the same answer. If the first answers come from different log entries, all nodes are
         asked to answer from one later entry. `leads` says how many entries later, for each consistency. All queries of a client
         share these numbers."""
-        super().__init__(options, now, budget, rng, events)
+        super().__init__(options, now, budget, rng, events, usual_s)
         self._need = need
         self._leads = leads
         # A node that does not answer may be Byzantine. So the client stops waiting for slow nodes even if hedging is off.
-        self._slow_s = _SLOW_S if options.hedge_ms is None else max(1, options.hedge_ms) / 1000
+        asked_s = _SLOW_S if options.hedge_ms is None else max(1, options.hedge_ms) / 1000
+        self._slow_s = max(asked_s, self._shortest_wait_s)
         self._next_check = now + self._slow_s
         """When to look for late answers again."""
 
@@ -364,7 +375,7 @@ class BftQuery(QueryState):
         if not self._lacks_requests():
             return self._wait()
         enough = self._answers_in_round >= self._need
-        self._pause = _BFT_PAUSE_MIN_S if enough else min(2 * self._pause, _BFT_PAUSE_MAX_S)
+        self._pause = _BFT_PAUSE_MIN_S if enough else min(2 * self._pause, max(_BFT_PAUSE_MAX_S, self._shortest_wait_s))
         self._next_round = now + self._pause * self._rng.uniform(0.5, 1.0)
         self._begin_round()
         return self.on_time(now, silent)

@@ -6,6 +6,9 @@ Two rules ensure that a command is applied at most once:
   once.
 - A command gets a new number, in a new session, only if every copy with the old number was refused, and every refusal says that
   the copy was not applied.
+
+A connection loses nothing, so a command without an answer is usually just slow. It is not sent again while the leader is still
+answering the commands before it, or while data is on its way to the leader.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from node.io.client.commands import NEVER, TICK_S, Commands, PendingCommand
+from node.io.client.commands import COPY_BYTES, NEVER, TICK_S, Commands, PendingCommand, doubled
 from node.io.client.link import Channel, Links, Sender, outdated_members
 from node.io.client.routes import Routes
 from node.io.client.types import (
@@ -77,8 +80,10 @@ class RaftWrites(Commands):
         """Number of the request for a session; None if there is none."""
         self._session_request_channel: Channel | None = None
         """The connection over which that request was sent, while it is unanswered."""
+        self._session_asked_at = 0.0
         self._session_retry_at = 0.0
         self._session_attempts = 0
+        """How many times that request was sent."""
         self._session_problem = ""
         """Why the latest request for a session was refused, as the continuation of an error message."""
         self._session_lost_at: float | None = None
@@ -87,6 +92,12 @@ class RaftWrites(Commands):
         self._probe_after = 0.0
         self._probes = 0
         """How many times in a row the client has looked for a leader; see `_probe`."""
+        self._answered_seq = 0
+        """The last command in the latest outcome."""
+        self._progress_at = 0.0
+        """When an outcome last arrived, or unanswered commands were last sent again."""
+        self._backlog_seq = 0
+        """The commands before this number were already waiting when the present route was chosen."""
         self._routes = Routes(settings, sender, links, lost=self.on_down, moved=self._route_changed)
 
     # ------------------------------------------------------------------------------------------------ sending
@@ -94,6 +105,8 @@ class RaftWrites(Commands):
     def flush(self) -> None:
         """Send new commands to the leader. Without a session, ask the leader for one instead. Does nothing while the leader is
         not connected."""
+        if self._routes.tunnels and not self._in_flight:
+            self._routes.close_neglected(self._sender.now())
         channel = self._leader_channel()
         if channel is None or self._session_lost_at is not None:
             return
@@ -172,6 +185,7 @@ class RaftWrites(Commands):
         if channel is None:
             return
         if self.session is not None and self._session_lost_at is None:
+            self._backlog_seq = self._next_seq + len(self._unsent)
             batch = [pending for pending in self._in_flight.values() if pending.awaiting is not channel]
             if batch:
                 self.budget.take(1, self._sender.now())
@@ -246,6 +260,9 @@ class RaftWrites(Commands):
         self._session_request = self._session_request_channel = None
         self._session_attempts = 0
         self._next_seq = 1
+        self._answered_seq = 0
+        self._backlog_seq = 1 + len(self._unsent)
+        self._answer_timeout.note(self._sender.now() - self._session_asked_at, self._sender.now())
         self._events(Event(self._sender.now(), "session", channel.node, f"session {message.session} at {message.index}"))
         self._wake()
 
@@ -258,6 +275,8 @@ class RaftWrites(Commands):
             raise ProtocolViolation(f"an Outcome with {len(seqs)} numbers, {len(places)} places and {len(results)} results")
         self._no_space = False
         self._flush_threshold = len(self._in_flight) // 2 if len(self._in_flight) >= _PIPELINE_FROM_COMMANDS else NEVER
+        if seqs:
+            self._note_progress(channel, seqs)
         take, index, chain = self._in_flight.pop, message.index, message.chain
         for seq, place, result in zip(seqs, places, results, strict=True):
             pending = take(seq, None)
@@ -275,6 +294,14 @@ class RaftWrites(Commands):
         if self._unsent:
             self._wake()
 
+    def _note_progress(self, channel: Channel, seqs: list[int]) -> None:
+        """Note that these commands are answered, and how long the first of them has taken."""
+        now = self._progress_at = self._sender.now()
+        self._answered_seq = seqs[-1]
+        first = self._in_flight.get(seqs[0])
+        if first is not None and first.awaiting is channel and now - first.sent_at > self._answer_timeout.quick_s:
+            self._answer_timeout.note(now - first.sent_at, now)
+
     def on_refused(self, channel: Channel, message: Refused) -> None:
         """A node refused commands, or a request for a session."""
         now = self._sender.now()
@@ -283,7 +310,6 @@ class RaftWrites(Commands):
             if message.request != self._session_request:
                 return
             self._session_request_channel = None
-            self._session_attempts += 1
             self._session_problem = f"; no session was opened: {channel.node}: {code_name(message.code)}: {message.reason}"
             self._session_retry_at = now + self._resend_wait(self._session_attempts)
             self._follow_hint(channel, message)
@@ -350,7 +376,10 @@ class RaftWrites(Commands):
             self._session_request = self._next_request()
         if channel.put(OpenSession(self._session_request)):
             self._session_request_channel = channel
-            self._session_retry_at = self._sender.now() + self._settings.answer_ms / 1000
+            now = self._session_asked_at = self._sender.now()
+            # Refusals count as attempts, too, but they say nothing about how long a session takes. So it doubles only twice.
+            self._session_retry_at = now + doubled(self._timeout_s(now), min(self._session_attempts, 2))
+            self._session_attempts += 1
 
     def _end_session(self, reason: str, wait: bool = False) -> None:
         """The session does not exist any more. Commands that were certainly not applied are sent in the next session. Commands
@@ -380,14 +409,18 @@ class RaftWrites(Commands):
     def _next_tick(self, now: float) -> float:
         return now + self.tick_s
 
+    def _timeout_s(self, now: float) -> float:
+        return self._answer_timeout.seconds(self._links.round_trip_s(1), now)
+
     def tick(self) -> None:
         """Handle deadlines, retries, missing answers and a missing leader. Called about every `tick_s`."""
         now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)
-        self._routes.check(self.leader, now)
+        has_backlog = next(iter(self._in_flight), self._backlog_seq) < self._backlog_seq
+        self._routes.check(self.leader, now, has_backlog=has_backlog)
         if self._session_lost_at is not None:
-            if now - self._session_lost_at > self._settings.answer_ms / 1000:
+            if now - self._session_lost_at > self._timeout_s(now):
                 self._end_session("no answer")
             return
         channel = self._leader_channel()
@@ -445,16 +478,22 @@ class RaftWrites(Commands):
             self._send_again(channel, waiting[:granted], "after a refusal")
 
     def _retry_unanswered(self, channel: Channel, now: float) -> None:
-        if channel.link.suspect(now):
+        if channel.link.suspect(now) or channel.link.slow:
             return  # another copy would only wait behind the first one, until the node answers or the connection is closed
-        timeout = self._settings.answer_ms / 1000
-        stale = [
-            pending
-            for pending in islice(self._in_flight.values(), 256)
-            if pending.awaiting is channel and now - pending.sent_at > timeout * (1 << min(pending.attempts - 1, 5))
-        ]
+        timeout = self._timeout_s(now)
+        is_stalled = now - self._progress_at > timeout
+        stale: list[PendingCommand] = []
+        size = 0
+        for pending in islice(self._in_flight.values(), 256):
+            was_passed_over = pending.seq < self._answered_seq
+            if size >= COPY_BYTES or not (is_stalled or was_passed_over):
+                break
+            if pending.awaiting is channel and now - pending.sent_at > doubled(timeout, pending.attempts - 1):
+                stale.append(pending)
+                size += len(pending.command)
         granted = self.budget.take(len(stale), now) if stale else 0
         if granted:
+            self._progress_at = now
             self._send_again(channel, stale[:granted], "no answer")
 
     def _probe(self, now: float) -> None:

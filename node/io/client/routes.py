@@ -1,7 +1,10 @@
 """Chooses how a client's writes reach the leader of a Raft cluster: directly, or in a tunnel through a follower.
 
 One rule decides: leave a route that is lost, or much slower than another one. Routes are compared by pings, never by writes, so
-trying one delays nothing. Distance and an overloaded leader slow down all routes alike, and so change nothing."""
+trying one delays nothing. Distance and an overloaded leader slow down all routes alike, and so change nothing.
+
+A change of the route sends all unanswered commands again, and a backlog delays the pings of whichever route carries it. So a
+route that works is judged only when it has delivered the commands that were waiting when it was chosen."""
 
 from __future__ import annotations
 
@@ -17,7 +20,10 @@ from node.protocol import TUNNELS_SINCE
 MARGIN_S: Final = 0.05
 """A route is much slower than another one if its round trip takes twice as long, plus this."""
 PATIENCE_S: Final = 0.25
-"""The direct route must look much slower for this long before tunnels are opened, and for as long again before one is used."""
+"""The direct route must look much slower for this long before tunnels are opened, and for as long again before one is used.
+If all nodes answer unevenly, the time by which that has stretched `Settings.silence_ms` is added."""
+NEGLECTED_S: Final = 5.0
+"""Tunnels are closed when they have not been checked for this long, well before the leader forgets them."""
 FIRST_STAY_S: Final = 1.0
 LONGEST_STAY_S: Final = 64.0
 """A tunnel that works is left only when another route has been better for some time. That time grows fourfold from the first to
@@ -53,14 +59,17 @@ class Routes:
         """Since when another route has been better than the one in use."""
         self._stay_s = 0.0
         self._tunnel_used_at = -math.inf
+        self._checked_at = 0.0
 
     def channel_to(self, leader: str) -> Channel | None:
         """Return the connection for writes to `leader`, or None if there is none."""
         used = self._used
         return used if used is not None and used.node == leader else self._links.channel_of(leader)
 
-    def check(self, leader: str | None, now: float) -> None:
-        """Measure the routes, and change to a better one. Called regularly while commands are unsettled."""
+    def check(self, leader: str | None, now: float, *, has_backlog: bool) -> None:
+        """Measure the routes, and change to a better one. Called regularly while commands are unsettled. `has_backlog`: whether
+        some of them were already waiting when the present route was chosen."""
+        self._checked_at = now
         if leader != self._leader:
             self._leader = leader
             self._stay_s = 0.0
@@ -70,11 +79,18 @@ class Routes:
             return
         if self._needs_tunnels(leader, now):
             self._keep_tunnels(leader, now)
-            self._choose(now)
+            self._choose(now, has_backlog)
         elif self.tunnels:
             self._close_all("it is reachable directly")
 
-    def _choose(self, now: float) -> None:
+    def close_neglected(self, now: float) -> None:
+        """Close the tunnels after a time without writes, in which they were not pinged. They may have ended unnoticed. A command
+        that is sent into such a tunnel has an unknown outcome, and so fails if its session has expired as well."""
+        if now - self._checked_at > NEGLECTED_S:
+            self._doubted_since = math.inf
+            self._close_all("there was nothing to write")
+
+    def _choose(self, now: float, has_backlog: bool) -> None:
         """Change the route if another one has been better for long enough."""
         used = self._used
         direct_s = self._direct_delay_s(self._leader or "", now)
@@ -85,19 +101,23 @@ class Routes:
             if tunnel.delay_s(now) < best_s:
                 best, best_s = tunnel, tunnel.delay_s(now)
         is_better = best_s < math.inf if best is None else _much_slower(current_s, best_s)
-        if best is used or not is_better:
+        is_lost = current_s == math.inf
+        if best is used or not is_better or (has_backlog and not is_lost):
             self._beaten_since = math.inf
             return
         self._beaten_since = min(self._beaten_since, now)
-        if now - self._beaten_since >= self._wait_s(is_lost=current_s == math.inf):
+        if now - self._beaten_since >= self._wait_s(is_lost):
             self._use(best, now)
 
     def _wait_s(self, is_lost: bool) -> float:
         """Return for how long another route must be better than the one in use."""
         if self._used is None:
-            return 0.0 if is_lost else PATIENCE_S
+            return 0.0 if is_lost else self._patience_s()
         # After a pause of the leader all tunnels are silent, and an unused one answers first.
-        return PATIENCE_S if is_lost else self._stay_s
+        return self._patience_s() if is_lost else self._stay_s
+
+    def _patience_s(self) -> float:
+        return PATIENCE_S + max(0.0, self._links.silence_s(1) - self._settings.silence_ms / 1000)
 
     def close(self, carrier: Channel, reason: str) -> None:
         """End the tunnel through this connection, if there is one."""

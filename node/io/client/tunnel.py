@@ -11,9 +11,13 @@ from node.io.client.link import Channel, Sender
 from node.io.client.types import ProtocolViolation, Settings
 from node.protocol import FromLeader, Goodbye, Ping, Pong, ToLeader
 
+SMALLEST_WINDOW_BYTES: Final = 32 << 10
 WINDOW_BYTES: Final = 1 << 20
-"""Messages wait in the client while this many bytes are not known to have reached the leader. TCP cannot slow the client down
-here, because the follower reads on however busy the leader is."""
+"""Messages wait in the client while a *window* of bytes is not known to have reached the leader. TCP cannot slow the client down
+here, because the follower reads on however busy the leader is. The window stays between these two sizes."""
+QUEUEING_S: Final = 0.1
+"""The window grows while a ping takes at most twice as long as the quickest one, plus this. Otherwise it shrinks, so that the
+messages between the two nodes do not wait long behind those of the tunnel."""
 MESSAGE_BYTES: Final = 256
 """Each message counts as this much longer, so that the window also limits their number."""
 SLOWEST_BYTES_PER_S: Final = 250_000
@@ -38,6 +42,8 @@ class Tunnel(Channel):
         """Encoded messages that wait for room in the window."""
         self._held_bytes = 0
         self._flying_bytes = 0
+        self._window_bytes = SMALLEST_WINDOW_BYTES
+        self._quickest_s = math.inf
         self._bytes_since_ping = 0
         self._pings: deque[tuple[float, int]] = deque()
         """For each unanswered ping: when it was sent, and the bytes between it and the ping before."""
@@ -86,7 +92,7 @@ class Tunnel(Channel):
         if not self._pings:
             return self._round_trip_s
         sent_at, bytes_ahead = self._pings[0]
-        allowed_s = self._settings.silence_ms / 1000 + 2 * self._round_trip_s + bytes_ahead / SLOWEST_BYTES_PER_S
+        allowed_s = self.link.timeouts.silence_s + 2 * self._round_trip_s + bytes_ahead / SLOWEST_BYTES_PER_S
         if now - max(sent_at, self._heard_at) > allowed_s and not self.link.slow:
             return math.inf
         return max(self._round_trip_s, now - sent_at)
@@ -96,17 +102,24 @@ class Tunnel(Channel):
         took_s = self._heard_at - sent_at
         before_s = took_s if self._round_trip_s == math.inf else self._round_trip_s
         self._round_trip_s = before_s + 0.2 * (took_s - before_s)
+        self._quickest_s = min(self._quickest_s, took_s)
+        if took_s <= 2 * self._quickest_s + QUEUEING_S:
+            # A window that was not used up has not shown that the link takes more.
+            if self._held:
+                self._window_bytes = min(self._window_bytes + arrived_bytes, WINDOW_BYTES)
+        else:
+            self._window_bytes = max(self._window_bytes - arrived_bytes // 2, SMALLEST_WINDOW_BYTES)
         self._flying_bytes -= arrived_bytes
         self._send_held()
 
     def _send_held(self) -> None:
-        while self._held and self._flying_bytes < WINDOW_BYTES:
+        while self._held and self._flying_bytes < self._window_bytes:
             body = self._held.popleft()
             self._held_bytes -= len(body)
             self._flying_bytes += len(body) + MESSAGE_BYTES
             self._bytes_since_ping += len(body) + MESSAGE_BYTES
             self._send(body)
-            if self._bytes_since_ping >= WINDOW_BYTES // 4:
+            if self._bytes_since_ping >= self._window_bytes // 4:
                 self._ping()  # its answer makes room in the window
 
     def _ping(self) -> None:

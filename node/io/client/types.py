@@ -132,14 +132,17 @@ EventHook = Callable[[Event], None]
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """Timeouts and limits of a client. Names ending in `_ms` are milliseconds."""
+    """Timeouts and limits of a client. Names ending in `_ms` are milliseconds.
+
+    `silence_ms`, `dial_ms`, `answer_ms` and the two waits before resending are those for a quick cluster. They grow with the
+    times that the client measures, and are back within 40 s when the cluster is quick again."""
 
     ping_ms: int = 100
     """Interval between heartbeats to each node."""
     silence_ms: int = 300
     """A connection on which nothing arrives for this long is closed. A node that loses power does not close its connections."""
     dial_ms: int = 1000
-    """Longest time for opening a connection, TCP and TLS together."""
+    """If opening a connection takes longer, TCP and TLS together, the client begins another attempt."""
     reconnect_min_ms: int = 20
     reconnect_max_ms: int = 1000
     """The wait before connecting again is drawn from [0, ceiling). The ceiling starts at the minimum and doubles up to the
@@ -152,7 +155,7 @@ class Settings:
     resend_max_ms: int = 500
     """The wait before a refused command is sent again. It is drawn like the wait before a reconnection, with these two bounds."""
     answer_ms: int = 1000
-    """A command without an answer is sent again after this time, then after twice this time, and so on."""
+    """A command without an answer is sent again after this time plus four round trips, then after twice as long, and so on."""
     retry_ratio: float = 0.2
     retry_floor_per_s: float = 10.0
     """Retries are limited to this share of all commands, plus this many per second."""

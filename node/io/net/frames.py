@@ -311,10 +311,12 @@ async def connect(
     cluster: str,
     expect_node: str,
     timeout_s: float = HANDSHAKE_TIMEOUT_S,
+    lookup_s: float | None = None,
     max_frame: int = wire.MAX_FRAME_BYTES,
 ) -> FrameStream:
     """Connect to the node `expect_node` of `cluster` by TCP and TLS, within `timeout_s`. If the first lookup of a host name
-    takes more than half of this time, the call fails, and a later one uses the result (`node.io.net.host_names`).
+    takes more than `lookup_s` (default: half of that time), the call fails, and a later one uses the result
+    (`node.io.net.host_names`).
 
     With TLS 1.3, the other side may refuse this process's certificate after this function has returned. The first `receive` then
     returns an empty list, and `FrameStream.ended` is the reason. Raises HandshakeError if the node is unreachable, if its
@@ -323,7 +325,7 @@ async def connect(
     where = f"{expect_node} at {host}:{port}"
     try:
         with trio.fail_after(timeout_s):
-            tcp = await open_stream(host, port, timeout_s / 2)
+            tcp = await open_stream(host, port, timeout_s / 2 if lookup_s is None else lookup_s)
             context = tls.client if isinstance(tls, Credentials) else tls
             secured = await handshake(tcp, context, server_side=False, timeout_s=timeout_s)
     except trio.TooSlowError:

@@ -7,6 +7,7 @@ replies. This does not affect other connections. The number of connections, thei
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 import structlog
@@ -35,6 +36,7 @@ from node.io.security.credentials import Credentials, valid_from
 from node.io.security.names import is_name
 from node.io.security.tls import close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
+from node.io.server.peers import STILL_READING, STILL_READING_SINCE
 from node.protocol import (
     SPEAKS_FOR,
     ChangeMembers,
@@ -89,6 +91,16 @@ _CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 97, 99
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""
 
 log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class PeerConnection:
+    """A connection that a peer has opened. `outbox` takes the answers to its pings, and cancelling `scope` closes it."""
+
+    frames: FrameStream
+    outbox: Outbox
+    version: int
+    scope: trio.CancelScope
 
 
 class IncomingConnections:
@@ -148,7 +160,7 @@ class IncomingConnections:
         name and then matches no address."""
         self._greeting: dict[trio.CancelScope, bool] = {}
         """Connections that have not sent their Hello yet, oldest first -> whether they come from a peer's address."""
-        self._peer_connections: dict[tuple[str, str], trio.CancelScope] = {}  # (peer, role) -> its newest connection
+        self._peer_connections: dict[tuple[str, str], PeerConnection] = {}  # (peer, role) -> its newest connection
         self.clients: dict[ClientConnection, None] = {}
         """Open connections of clients, oldest first."""
         self._shutdown_reason = ""
@@ -226,7 +238,7 @@ class IncomingConnections:
             if hello.role in ("peer", "bulk"):
                 peer = frames.identity.name
                 self._hosts[peer] = host
-                reason = await self._serve_peer(frames, peer, hello.role, messages)
+                reason = await self._serve_peer(frames, peer, hello, messages)
             else:
                 owner = _request_owner(frames.identity, hello.role)
                 reason = await self._serve_client(frames, owner, messages)
@@ -320,33 +332,45 @@ class IncomingConnections:
 
     # ------------------------------------------------------------------------------------------------- peers
 
-    async def _serve_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any]) -> str:
-        """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. `role`: what
-        the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If the peer has
-        an older connection with the same role, that one is closed, because it has probably failed."""
+    async def _serve_peer(self, frames: FrameStream, peer: str, hello: Hello, messages: list[Any]) -> str:
+        """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. The role in
+        `hello` is what the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If
+        the peer has an older connection with the same role, that one is closed, because it has probably failed."""
+        role = hello.role
         older = self._peer_connections.get((peer, role))
         if older is not None:
-            older.cancel()
+            older.scope.cancel()
         if role == "peer":
             self.formats.pop(peer, None)
         else:
             frames.pace = self._peer_pace  # clients decide how much arrives in tunnels, and heartbeats must not wait behind it
+        frames.receiving = lambda: self._still_reading(peer, frames.read_at)
+        outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
         with trio.CancelScope() as scope:
-            self._peer_connections[peer, role] = scope
+            connection = self._peer_connections[peer, role] = PeerConnection(frames, outbox, hello.version, scope)
             try:
-                return await self._read_peer(frames, peer, role, messages)
+                return await self._read_peer(connection, peer, role, messages)
             finally:
-                if self._peer_connections[peer, role] is scope:
+                if self._peer_connections[peer, role] is connection:
                     del self._peer_connections[peer, role]
                     if role == "peer":
                         self.formats.pop(peer, None)
         return ""
 
-    async def _read_peer(self, frames: FrameStream, peer: str, role: str, messages: list[Any]) -> str:
+    def _still_reading(self, peer: str, now: float) -> None:
+        """A message from this peer is slow to arrive. The pings of both its connections may be waiting behind it, so neither side
+        must take them for silent."""
+        for role in ("peer", "bulk"):
+            connection = self._peer_connections.get((peer, role))
+            if connection is not None and connection.version >= STILL_READING_SINCE:
+                connection.frames.read_at = now
+                connection.outbox.put(wire.encode(Pong(STILL_READING)))
+        self._receiving(peer)
+
+    async def _read_peer(self, connection: PeerConnection, peer: str, role: str, messages: list[Any]) -> str:
         kind_of = wire.kind_of
         kinds = wire.PEER_KINDS | plugins.message_kinds(self._config.protocol)
-        outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
-        frames.receiving = lambda: self._receiving(peer)
+        frames, outbox = connection.frames, connection.outbox
 
         def handle(messages: list[Any]) -> str | None:
             batch = []
@@ -411,6 +435,7 @@ class IncomingConnections:
         # Set these here as well, because `_exchange_hellos` does not set them if another node has connected as a client.
         frames.max_frame, frames.accepted = CLIENT_FRAME_BYTES, _CLIENT_KINDS
         frames.account, frames.pace = account, self._pace
+        frames.receiving = lambda: connection.deliver(Ping(0))  # the client's own pings wait behind its long message
         self.clients[connection] = None
         self._connections.take(certificate)
         self._client_connected(connection)

@@ -5,6 +5,9 @@ There are two connections per peer: one for the consensus protocol, and one for 
 not wait behind them. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
 and opens a new one, because a peer that loses power does not close its connections.
 
+A slow peer is not taken for a dead one. The time-outs follow the round trips (`node.io.net.link_timeouts`), and pings may wait
+while a long message is on its way in either direction.
+
 If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two pings before it closes a
 connection.
 """
@@ -14,14 +17,17 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import trio
 
 from consensus import wire
+from consensus.patience import LONGEST_US
 from node.io.config.config import Member
 from node.io.logs import RateLimitedLog
-from node.io.net.frames import FrameError, FrameStream, HandshakeError
+from node.io.net.frames import FrameError, FrameStream
+from node.io.net.link_timeouts import LinkTimeouts
 from node.io.net.listen import listen
 from node.io.net.memory import Account
 from node.io.net.outbox import LONG_FLUSH_BYTES, WRITE_SIZE, Outbox
@@ -32,6 +38,8 @@ PING_S: Final = 0.1
 """Time between two pings."""
 SILENCE_S: Final = 0.4
 """A connection on which nothing was received for this long is replaced, unless it `is_slow` (`node.io.net.frames`)."""
+DIAL_S: Final = 1.0
+"""The time for opening a connection. This time and `SILENCE_S` are those of a quick link, and grow on a slow one."""
 FIRST_BACKOFF_S: Final = 0.02
 LONGEST_BACKOFF_S: Final = 0.5
 """Longest pause between two attempts to connect. The pauses are random, and their limit doubles from `FIRST_BACKOFF_S` up to
@@ -40,6 +48,10 @@ STABLE_S: Final = 1.0
 """If a connection lasted for longer than this, the pauses start from the shortest again."""
 QUEUE_BYTES: Final = 64 << 20
 """Limit of the queue of outgoing messages of one connection."""
+STILL_READING: Final = 0
+"""A `Pong` with this stamp answers no ping. It says that a long message is still arriving, behind which the pings wait."""
+STILL_READING_SINCE: Final = 9
+"""Nodes with an older version of the wire format would take it for a very long round trip."""
 
 DialPeer = Callable[[Member], Any]
 """Opens a connection to a member. Returns an awaitable `FrameStream`. Raises HandshakeError or OSError."""
@@ -94,6 +106,12 @@ class PeerLink:
         """The message that is sent as soon as there is a connection. Empty if there is none."""
         self._heard = 0.0
         """Time when something was last received from the peer."""
+        self._excused_at = 0.0
+        """Time of the last call of `excuse_silence`."""
+        self._timeouts = LinkTimeouts(silence_s=SILENCE_S, dial_s=DIAL_S)
+        self._failures = 0
+        """Number of attempts since the last stable connection."""
+        self._rate_limited = RateLimitedLog(self._clock)
 
     def put(self, body: bytes) -> bool:
         """Queue an encoded message. Returns False if it was dropped."""
@@ -103,6 +121,10 @@ class PeerLink:
         if self.role == "bulk":
             self._kept = body
         return bool(self._kept)
+
+    def excuse_silence(self) -> None:
+        """Note that the peer's answers to pings may be waiting behind a long message on another connection."""
+        self._excused_at = self._clock()
 
     def report(self) -> None:
         """Set the metric that says whether this node is connected to the peer."""
@@ -118,33 +140,38 @@ class PeerLink:
 
     async def run(self) -> None:
         """Connect, and reconnect whenever the connection ends, until cancelled."""
-        failures = 0
-        rate_limited = RateLimitedLog(trio.current_time)
         while True:
-            stable, offered = False, self.version
-            dialled_at = trio.current_time()
-            try:
-                frames = await self._dial(self.member)
-            except (HandshakeError, OSError) as error:
-                event, reason = "peer_unreachable", str(error)
-            else:
-                began = trio.current_time()
-                was_up, reason = await self._serve(frames, began - dialled_at)
-                event = "peer_lost" if was_up else "peer_unreachable"
-                stable = was_up and trio.current_time() - began > STABLE_S
-            if self.version == offered != wire.VERSION:
-                # The peer may have been upgraded, and would take this node for an old one.
-                self.version, self._kept = wire.VERSION, b""
-            # While a peer is down, this node tries to connect several times a second. It does not log each failed attempt.
-            if stable:
-                self._note(event, peer=self.member.id, connection=self.role, reason=reason)
+            frames, dial_s = await self._timeouts.connect(partial(self._dial, self.member), self._dial_failed)
+            began, offered = trio.current_time(), self.version
+            was_up, reason = await self._serve(frames, dial_s)
+            if self.version == offered:
+                self._offer_newest_version()
+            if was_up and trio.current_time() - began > STABLE_S:
+                self._note("peer_lost", peer=self.member.id, connection=self.role, reason=reason)
                 self._kept = b""
+                # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
+                self._failures = 0
             else:
-                rate_limited(self._note, event, "", peer=self.member.id, connection=self.role, reason=reason)
-            # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
-            failures = 0 if stable else failures + 1
-            longest = min(FIRST_BACKOFF_S * 2.0 ** min(failures, 8), LONGEST_BACKOFF_S)
-            await trio.sleep(self._rng.uniform(0, longest))
+                self._note_failure("peer_lost" if was_up else "peer_unreachable", reason)
+            await trio.sleep(self._pause_s())
+
+    def _dial_failed(self, error: Exception) -> float:
+        self._offer_newest_version()
+        self._note_failure("peer_unreachable", str(error))
+        return self._pause_s()
+
+    def _offer_newest_version(self) -> None:
+        """The peer may have been upgraded, and would take this node for an old one."""
+        if self.version != wire.VERSION:
+            self.version, self._kept = wire.VERSION, b""
+
+    def _note_failure(self, event: str, reason: str) -> None:
+        # While a peer is down, this node tries to connect several times a second. It does not log each failed attempt.
+        self._rate_limited(self._note, event, "", peer=self.member.id, connection=self.role, reason=reason)
+        self._failures += 1
+
+    def _pause_s(self) -> float:
+        return self._rng.uniform(0, min(FIRST_BACKOFF_S * 2.0 ** min(self._failures, 8), LONGEST_BACKOFF_S))
 
     async def _serve(self, frames: FrameStream, dial_s: float) -> tuple[bool, str]:
         """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended).
@@ -181,21 +208,30 @@ class PeerLink:
         self.report()
 
     def _ping(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> Iterator[float]:
-        """Send pings. Yields when to continue (`run_timer`). Ends when the peer has been silent for `SILENCE_S`, and writes this
+        """Send pings. Yields when to continue (`run_timer`). Ends when the peer has been silent for too long, and writes this
         reason to `why[0]`."""
         while True:
             now = trio.current_time()
             outbox.put(wire.encode(Ping(int(now * 1e6))))
             # All links ping at the same moments, so that the node wakes up only once for them.
             yield (round(now / PING_S) + 1) * PING_S
+            silence_s = self._timeouts.silence_s
             if trio.current_time() - now > PING_S + SILENCE_S / 4:
                 # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
-                self._heard = max(self._heard, trio.current_time() + 2 * PING_S - SILENCE_S)
+                self._heard = max(self._heard, trio.current_time() + 2 * PING_S - silence_s)
             if frames.is_slow():
                 self._heard = max(self._heard, trio.current_time())
-            if trio.current_time() - self._heard > SILENCE_S:
-                why[0] = f"silent for {SILENCE_S:g} s"
+            # The excuse has a limit, because this connection may be dead while the other one carries long messages forever.
+            excused_at = min(self._excused_at, self._heard + LONGEST_US / 1e6)
+            if trio.current_time() - max(self._heard, excused_at) > silence_s:
+                why[0] = f"silent for {round(silence_s, 2):g} s"
                 return
+
+    def _on_pong(self, pong: Pong) -> None:
+        if pong.stamp != STILL_READING:
+            took_s = self._heard - pong.stamp / 1e6
+            self._timeouts.note_round_trip(took_s, self._heard)
+            self._round_trip(self.member.id, took_s)
 
     async def _listen(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> None:
         def handle(messages: list[Any]) -> str | None:
@@ -203,7 +239,7 @@ class PeerLink:
             for message in messages:
                 kind = type(message)
                 if kind is Pong:
-                    self._round_trip(self.member.id, self._heard - message.stamp / 1e6)
+                    self._on_pong(message)
                 elif kind is Hello:
                     if message.cluster != self._cluster or not wire.speaks(message.version):
                         return f"speaks version {message.version} of cluster {message.cluster}"
@@ -254,6 +290,12 @@ class Peers:
         for peer, role in [key for key, link in self._links.items() if key[0] not in peers and link.used_at <= since]:
             del self._links[peer, role]
             self._scopes.pop((peer, role)).cancel()
+
+    def excuse_silence(self, peer: str) -> None:
+        """Note that a long message from this peer is still arriving. Its answers to pings may be waiting behind it."""
+        for role in ("peer", "bulk"):
+            if (peer, role) in self._links:
+                self._links[peer, role].excuse_silence()
 
     def report(self) -> None:
         """Set the metrics that say which peers this node is connected to."""

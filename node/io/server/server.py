@@ -48,6 +48,7 @@ from node.io.logs import RateLimitedLog
 from node.io.net import frames as framing
 from node.io.net.client_connection import ClientConnection
 from node.io.net.intake import Intake, Pace
+from node.io.net.link_timeouts import LONGEST_DIAL_S
 from node.io.net.memory import Memory
 from node.io.net.reactor import Reactor, run_timer
 from node.io.security.certificates import Identity as Owner
@@ -57,7 +58,7 @@ from node.io.server.forwarded import ForwardedRequests
 from node.io.server.http_thread import HttpThread
 from node.io.server.incoming import IncomingConnections
 from node.io.server.lanes import Lane, log_wait
-from node.io.server.peers import PeerLink, Peers
+from node.io.server.peers import DIAL_S, PeerLink, Peers
 from node.io.server.ports import HTTP_BACKLOG, bind, client_limits
 from node.io.server.protocols import proof_of
 from node.io.server.recovery import NodeFailed, explain, recover
@@ -553,8 +554,9 @@ class Node:
 
     async def _dial(self, member: Member) -> framing.FrameStream:
         return await framing.connect(
-            member.address.host, member.address.port, self._tls, cluster=self.config.cluster, expect_node=member.id, timeout_s=1.0
-        )
+            member.address.host, member.address.port, self._tls,
+            cluster=self.config.cluster, expect_node=member.id, timeout_s=LONGEST_DIAL_S, lookup_s=DIAL_S / 2,
+        )  # fmt: skip
 
     def _round_trip(self, peer: str, seconds: float) -> None:
         if self.metrics is not None:
@@ -573,6 +575,8 @@ class Node:
 
     def _receiving(self, peer: str) -> None:
         """A message from this peer is slow to arrive, and its heartbeats may be waiting behind it."""
+        assert self._peers is not None
+        self._peers.excuse_silence(peer)
         self.post(partial(self._tell_receiving, peer))
 
     def _tell_receiving(self, peer: str) -> None:

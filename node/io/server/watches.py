@@ -35,7 +35,9 @@ NOT_A_MEMBER: Final = "not_a_member"
 FIRST_S: Final = 0.3
 """Time from the start to the first question. Usually, a leader is known by then."""
 ASK_EVERY_S: Final = 2.0
-"""Time between two questions to the same member. Also the time limit of a question."""
+"""Time between two questions to the same member."""
+QUESTION_S: Final = 4.0
+"""The time limit of a question. It takes three round trips, with the new connection, and each may take a second."""
 MAX_ANSWER_BYTES: Final = 256 << 10
 MAX_READS: Final = 8
 """Limits on what is read in answer to one question, because a Byzantine member could go on sending other messages."""
@@ -235,7 +237,7 @@ class RevocationWatch:
 
 async def _status_of(member: Member, dial: Callable[[Member], Awaitable[FrameStream]], cluster: str) -> Status | Goodbye | None:
     """Ask a member for its status, as a client would. Returns its answer, or None if there is none."""
-    with trio.move_on_after(ASK_EVERY_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
+    with trio.move_on_after(QUESTION_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
         async with contextlib.aclosing(await dial(member)) as frames:
             # The oldest version, because the member may run an earlier release.
             await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client"))])

@@ -13,6 +13,7 @@ from node.io.client.client import Client, Event, PendingCommand
 from node.io.client.tunnel import WINDOW_BYTES
 from node.kv import put
 from node.protocol import FromClient, ToClient
+from node.replica.tunnels import IDLE_US
 from sim.faults.fault import Fault
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.environment import ActiveFault
@@ -152,3 +153,19 @@ def test_more_than_a_window_of_commands_passes_without_a_second_copy(scene: Scen
     scene.play(script)
 
     assert {write.attempts for write in scene.writes} == {1}
+
+
+@pytest.mark.parametrize("is_mended", [True, False])
+def test_the_first_write_after_a_quiet_time_is_not_sent_into_a_forgotten_tunnel(scene: Scene, is_mended: bool) -> None:
+    scene.cut("c1", scene.leader)
+
+    async def script() -> None:
+        await scene.write_for(0.2)
+        if is_mended:
+            scene.world.network.clear()
+        await trio.sleep(IDLE_US / 1e6 + 2)
+        await scene.write_for(0.05)
+
+    scene.play(script)
+
+    assert scene.writes[-1].attempts == 1

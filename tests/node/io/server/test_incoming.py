@@ -16,6 +16,7 @@ from node.io.net.frames import pack
 from node.io.security.certificates import Identity
 from node.io.server import incoming as module
 from node.io.server.incoming import PEER_SILENCE_S
+from node.io.server.peers import STILL_READING
 from node.protocol import (
     SPEAKS_FOR,
     ChangeMembers,
@@ -30,6 +31,7 @@ from node.protocol import (
     SharedSettings,
     StateWanted,
     StatusRequest,
+    Submit,
 )
 
 
@@ -263,3 +265,29 @@ async def test_only_a_message_that_is_slow_to_arrive_is_reported_as_a_sign_of_li
     await trickle(remote, piece, seconds=0.7)
     assert set(bench.receiving) == {"n2"}
     assert 30 <= len(bench.receiving) <= 35, "about once in 20 ms"
+
+
+@pytest.mark.parametrize(("version", "is_told"), [(8, False), (9, True)])
+async def test_a_peer_is_told_on_its_other_connection_too_that_a_long_message_is_still_being_read(
+    autojump_clock: MockClock, bench: IncomingBench, version: int, is_told: bool
+) -> None:
+    protocol, bulk = bench.connect(PEER), bench.connect(PEER)
+    await protocol.say(Hello(version, CLUSTER, "peer"))
+    await bulk.say(Hello(version, CLUSTER, "bulk"))
+    await trio.testing.wait_all_tasks_blocked()
+
+    await trickle(bulk, Chunk(1, 1, 2, bytes(10_000)), seconds=0.7)
+
+    await protocol.say(Goodbye(""))
+    assert (Pong(STILL_READING) in await protocol.hears()) is is_told
+
+
+async def test_a_client_is_pinged_while_its_long_request_is_still_being_read(
+    autojump_clock: MockClock, bench: IncomingBench
+) -> None:
+    remote = bench.connect(CLIENT)
+    await remote.greet()
+
+    await trickle(remote, Submit(1, 0, [1], [bytes(10_000)]), seconds=0.7)
+
+    assert Ping(0) in await remote.frames.receive()

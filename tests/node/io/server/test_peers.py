@@ -330,3 +330,46 @@ async def test_an_older_peer_gets_its_version_until_it_has_been_upgraded(autojum
         await trio.sleep(10)
         assert offered[2:] == [wire.VERSION, wire.VERSION]
         nursery.cancel_scope.cancel()
+
+
+async def test_a_link_connects_and_stays_open_with_round_trips_of_a_second(autojump_clock: MockClock) -> None:
+    async def answer_late(frames: FrameStream) -> None:
+        async def reply(message: Any, delay_s: float) -> None:
+            await trio.sleep(delay_s)
+            await frames.send([wire.encode(message)])
+
+        nursery.start_soon(reply, Hello(wire.VERSION, CLUSTER, "node"), 0.99)
+        while messages := await frames.receive():
+            # From the fifth second on, the answers are later by more than `SILENCE_S`.
+            delay_s = 1.0 if trio.current_time() < 5 else 1.81
+            for ping in [message for message in messages if type(message) is Ping]:
+                nursery.start_soon(reply, Pong(ping.stamp), delay_s)
+
+    async def dial_slowly(member: Member) -> FrameStream:
+        await trio.sleep(2)
+        return await quick_dial(member)
+
+    async with trio.open_nursery() as nursery:
+        far = Far(nursery, answer_late)
+        quick_dial, far.dial = far.dial, dial_slowly  # type: ignore[method-assign]
+        nursery.start_soon(far.link().run)
+
+        await trio.sleep(10)
+
+        assert far.states == [True]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_long_message_from_the_peer_excuses_its_silence_for_a_limited_time(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        far = Far(nursery, None)
+        far.script = far.fall_silent
+        peers = Peers(lambda peer, role: far.link(role), nursery)
+        peers.connect(["n2"])
+
+        for _ in range(210):
+            peers.excuse_silence("n2")
+            await trio.sleep(0.1)
+
+        assert far.dials == [0, pytest.approx(20 + SILENCE_S, abs=0.2)]
+        nursery.cancel_scope.cancel()
