@@ -16,8 +16,8 @@ Ordering rules. Comments, tests and documents refer to them by number.
    - Raft waits with `RequestVote`, `RequestVoteReply` and `AppendEntriesReply`.
    - Raft sends at once: `AppendEntries` and `InstallSnapshot`, because a leader's term is durable already, and it does not count
      its own copy of an entry too early (rule 3); `PreVote` and `PreVoteReply`, which bind nobody; `LentEntries`, which the
-     borrower checks; `Confirmed`, which repeats what its receiver has promised; `ReadRequest` and `ReadReply`; and `TimeoutNow`,
-     `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
+     borrower checks; `Confirmed`, which repeats what its receiver has promised; `ReadRequest` and `ReadReply`; `Alive`, which
+     acknowledges nothing; and `TimeoutNow`, `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
    - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`. `ProbeReply` waits too, but only to measure the disk.
    - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
      `Consent`, which is signed, but states only the sender's configuration; `ReadRequest` and `ReadReply`; and `BatchRequest`,
@@ -471,7 +471,8 @@ class HearsLongMessages(Protocol):
 
     def receiving(self, sender: NodeId, now: int, out: Out, /) -> None:
         """Called every `RECEIVING_US` or so while data from `sender` arrives, on any connection, but is slow to complete a
-        message. Its heartbeats and replies may be waiting behind that data."""
+        message. Its heartbeats and replies may be waiting behind that data. Also called when `sender` asks for a piece of a
+        snapshot."""
 
 
 class SnapshotsAtCheckpoints(Protocol):

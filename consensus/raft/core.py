@@ -11,7 +11,8 @@ The ordering rules in `consensus.core` say which messages must wait for the disk
 
 persistent   term, vote, log and snapshot, and how much of them is on disk
 election     role, known leader, election timeout, votes
-leader       replication, commits and read barriers, while this server leads
+timeouts     how long to wait, in a cluster of the present speed
+leader       replication, commits and read barriers, while this server leads; `window` keeps it from flooding a link
 handover     planned changes of leadership
 health       which voters are slow, from the figures of `pulses`
 reach        which other server could lead
@@ -39,6 +40,7 @@ from typing import Any, Final
 
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, Token
 from consensus.marks import sometimes
+from consensus.patience import LONGEST_US
 from consensus.raft import follower
 from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, Election
 from consensus.raft.handover import Backoff, Handover
@@ -47,6 +49,7 @@ from consensus.raft.leader import LeaderState
 from consensus.raft.lending import borrow
 from consensus.raft.membership import Membership, read_texts
 from consensus.raft.messages import (
+    Alive,
     AppendEntries,
     AppendEntriesReply,
     CanLead,
@@ -71,6 +74,7 @@ from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
 from consensus.raft.rehearsal import MESSAGE_BYTES
 from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
+from consensus.raft.timeouts import FRESH_TICKS, Timeouts
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
@@ -78,7 +82,7 @@ HOLD_BACK_TIMEOUTS: Final = 20
 """A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
 first, and make way in turn."""
 BARRIER_TIMEOUTS: Final = 4
-"""A follower waits for a read barrier for this many election timeouts, each of which covers a round trip. A barrier needs up to
+"""A follower waits for a read barrier for this many times `Timeouts.ballot`, which covers a round trip. A barrier needs up to
 three: one to the leader, one for the round that is already under way, and one for its own round."""
 
 
@@ -104,11 +108,12 @@ class RaftCore:
         self.timing = timing or Timing()
         self.deadline = NEVER
         self.state = PersistentState(node, read_texts(members))
-        self.election = Election(node, self.state, self.timing, rng)
+        self.timeouts = Timeouts(self.timing)
+        self.election = Election(node, self.state, self.timeouts, rng)
         self.leading: LeaderState | None = None
-        self.reach = Reach(self.state, self.election, self.timing, self._domains)
+        self.reach = Reach(self.state, self.election, self.timeouts, self._domains)
         self.acknowledgements = Acknowledgements(self.state)
-        self.backoff = Backoff(self.timing)
+        self.backoff = Backoff(self.timeouts)
         self.health = Health(self.state, self.election, self.timing, self._domains, rng)
         self._pinned_term = 0  # the term for which an operator has chosen this server
         self._in_transfer: Collection[int] = ()
@@ -116,6 +121,7 @@ class RaftCore:
         self._priority = self.state.priority
         self._requested_barriers = RequestedBarriers()
         self._was_member = False
+        self._next_sign_at = 0  # when the leader is told again that its long message is arriving
         self._now = 0  # time of the last input, for `observe`
         self._handlers = {
             AppendEntries: self._on_append_entries,
@@ -135,6 +141,7 @@ class RaftCore:
             Confirmed: self._on_confirmed,
             Pulse: self._on_pulse,
             Echo: self._on_echo,
+            Alive: self._on_alive,
         }
 
     @property
@@ -194,25 +201,52 @@ class RaftCore:
         handler(sender, message, now, out)  # type: ignore[operator]
         self._set_deadline(now)
 
+    def receiving(self, sender: NodeId, now: int, out: Out) -> None:
+        """Take a part of a long message as a heartbeat or as the reply to one, because these are stuck behind it."""
+        election = self.election
+        if self.leading is not None:
+            self.leading.receiving(sender, now)
+            return
+        # The data may be a snapshot from a server that has stepped down meanwhile, so it cannot replace heartbeats for ever.
+        if sender != election.leader or now - election.leader_spoke_at > LONGEST_US:
+            return
+        sometimes("a part of a long message counts as a heartbeat")
+        election.heard_part_of_message(now)
+        if now >= self._next_sign_at:
+            self._next_sign_at = now + self.timing.heartbeat
+            self._show_life(sender, Alive(self.state.term, received=0, is_receiving=True), now, out)
+        self._set_deadline(now)
+
     def timeout(self, now: int, out: Out) -> None:
         if self.leading is not None:
             if now >= self.leading.deadline and not self.leading.tick(now, out):
                 if self.leading.makes_way:
-                    self.election.holds_back_until = now + HOLD_BACK_TIMEOUTS * self.timing.election
+                    self.election.holds_back_until = now + HOLD_BACK_TIMEOUTS * self.timeouts.ballot
                 self._become_follower(self.state.term, None, now, out)
         elif self.state.conflict_index:
             self.election.deadline = NEVER
         elif now >= self.election.deadline:
             self.acknowledgements.remind_all(out)
             self._campaign(self.election.campaign, now, out)
-        if now >= self.health.deadline and self.health.tick(now, out):
-            sometimes("a follower takes over from a slow leader without being asked")
-            self._campaign(self.election.succeed, now, out)
+        if now >= self.health.deadline:
+            self._update_timeouts(now)
+            if self.health.tick(now, out):
+                sometimes("a follower takes over from a slow leader without being asked")
+                self._campaign(self.election.succeed, now, out)
         for token in self._requested_barriers.late(now):
             sometimes("a read barrier is given up: the leader does not answer")
             reason = "the leader did not answer a read barrier"
             out.refused_reads.append((token, Refusal(RefusalCode.NO_QUORUM, reason, self.election.leader)))
         self._set_deadline(now)
+
+    def _update_timeouts(self, now: int) -> None:
+        state, election, timeouts = self.state, self.election, self.timeouts
+        before = timeouts.ballot
+        own_sync_time = state.sync_time(now - FRESH_TICKS * self.timing.pulse, now)
+        timeouts.tick(self.node, state.log.membership, election.leader, own_sync_time, now)
+        if election.leader is None and election.deadline != NEVER:
+            # After a start, it is the first election that shows how slow the cluster is. It must not fail for that.
+            election.deadline += max(timeouts.ballot - before, 0)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         if self.leading is None:
@@ -269,7 +303,7 @@ class RaftCore:
             out.refused_reads.append((token, self._not_leader()))
         else:
             # The leader may delay a lazy barrier, for which no client waits, until its next heartbeat.
-            timeout_us = BARRIER_TIMEOUTS * self.timing.election + (self.timing.heartbeat if lazy else 0)
+            timeout_us = BARRIER_TIMEOUTS * self.timeouts.ballot + (self.timing.heartbeat if lazy else 0)
             self._requested_barriers.ask(token, now + timeout_us)
             out.now.append((leader, ReadRequest(self.state.term, token, lazy)))
         self._set_deadline(now)
@@ -383,7 +417,7 @@ class RaftCore:
             members_settled=not state.log.membership.changing and state.commit_index >= state.log.membership_index,
             match_index={peer: p.match_index for peer, p in leading.progress.items()} if leading else {},
             heard=heard,
-            storage_stalled=state.stalled(self._now, self.timing.stall),
+            storage_stalled=state.stalled(self._now, self.timeouts.stall),
             lacks_space=leading is not None and leading.lacks_space(self._now),
             full=full,
             lost_up_to=state.lost[1],
@@ -392,6 +426,8 @@ class RaftCore:
             domains=leading.domains.of if leading else {},
             commit_domains=leading.domains.needed if leading else 1,
             round_trips=self.health.round_trips(),
+            timeout=self.timeouts.election,
+            sync_time=self.timeouts.sync_time,
         )
 
     # ------------------------------------------------------------------------------------------------ roles
@@ -406,9 +442,9 @@ class RaftCore:
     def _become_leader(self, now: int, out: Out) -> None:
         self.state.bound_term = self.state.term
         self.election.become_leader(out)
-        handover = Handover(self.state, self.timing, self.backoff, self.health)
+        handover = Handover(self.state, self.timeouts, self.backoff, self.health)
         handover.pinned = self._pinned_term == self.state.term
-        self.leading = LeaderState(self.node, self.state, self.timing, now, self._domains, handover)
+        self.leading = LeaderState(self.node, self.state, self.timeouts, now, self._domains, handover)
         self.leading.begin(now, out)
 
     def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
@@ -473,12 +509,14 @@ class RaftCore:
 
     def _on_pulse(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
         self.health.on_pulse(sender, message, out)
+        self.timeouts.on_pulse(sender, message.latest_sync)
         if self.leading is not None and message.replaces == self.node and message.term == self.state.term:
             self.leading.handover.choose(sender, now, by_operator=False)
             self.leading.handover.able(sender, now, out)  # a quorum has just answered its rehearsal
 
     def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
         self.health.on_echo(sender, message, now)
+        self.timeouts.on_echo(sender, now - message.sent_at)
 
     def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         self.reach.on_ping(sender, message, now, out)
@@ -521,8 +559,25 @@ class RaftCore:
                 out.wait.append((sender, reply))
                 if reply.success:
                     self.state.bound_term = message.term
+                self._excuse_slow_disk(sender, reply, now, out)
             elif self.state.conflict_index:
                 self._become_follower(message.term, None, now, out)  # its read barriers say nothing about this log
+
+    def _excuse_slow_disk(self, leader: NodeId, reply: AppendEntriesReply, now: int, out: Out) -> None:
+        """Send a sign of life at once if a reply to the leader is likely to wait long for the disk."""
+        if self.state.is_slow_to_write(now, self.timing.heartbeat // 2):
+            sometimes("a follower sends a sign of life while its reply waits for the disk")
+            received = reply.index if reply.success else 0
+            self._show_life(leader, Alive(reply.term, received, is_receiving=False), now, out)
+
+    def _show_life(self, leader: NodeId, sign: Alive, now: int, out: Out) -> None:
+        # A server with a stalled disk is of no use to a quorum, so the leader should count it as failed.
+        if not self.state.stalled(now, self.timeouts.stall):
+            out.now.append((leader, sign))
+
+    def _on_alive(self, sender: NodeId, message: Alive, now: int, out: Out) -> None:
+        if self.leading is not None and message.term == self.state.term:
+            self.leading.on_alive(sender, message, now, out)
 
     def _on_confirmed(self, sender: NodeId, message: Confirmed, now: int, out: Out) -> None:
         state = self.state
@@ -558,6 +613,7 @@ class RaftCore:
                 self._offered = max(self._offered, (message.term, message.index))
                 out.wait.append((sender, reply))
                 self.state.bound_term = message.term
+                self._excuse_slow_disk(sender, reply, now, out)
 
     # ------------------------------------------------------------------------------------------------ reads
 

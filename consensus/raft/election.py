@@ -5,6 +5,9 @@ A failed pre-vote is repeated soon, but an election gets more time. A pre-vote n
 election needs two syncs in a row, first the candidate's and then the voters'. If one short time-out had to cover both, candidates
 on slow disks would start term after term, and never see the answers. So a candidate's time-out begins only when its own vote is
 on disk.
+
+In a slow cluster an election lasts far longer than the time after which the others would begin their own. So whoever takes part
+in one waits for it (`Timeouts.ballot`), and of two servers that ask for pre-votes at the same time, one yields.
 """
 
 from __future__ import annotations
@@ -15,11 +18,11 @@ from typing import Final
 from consensus import quorum
 from consensus.core import NEVER, NodeId, Out, Role
 from consensus.marks import sometimes
-from consensus.raft.lending import lend
+from consensus.raft.lending import Lender
 from consensus.raft.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from consensus.raft.persistent import PersistentState
 from consensus.raft.rollback import Announcements
-from consensus.raft.timing import Timing
+from consensus.raft.timeouts import Timeouts
 
 FOLLOWER: Final = Role.FOLLOWER
 PRECANDIDATE: Final = Role.PRECANDIDATE
@@ -42,28 +45,36 @@ class Election:
         "_node",
         "_rng",
         "_state",
+        "_timeouts",
         "_timing",
         "_votes",
+        "_yielded_term",
         "announcements",
         "deadline",
         "heard_leader_at",
         "holds_back_until",
         "is_slow",
         "leader",
+        "leader_spoke_at",
+        "lender",
         "resigned",
         "role",
         "round_trip",
         "started_at",
     )
 
-    def __init__(self, node: NodeId, state: PersistentState, timing: Timing, rng: random.Random) -> None:
+    def __init__(self, node: NodeId, state: PersistentState, timeouts: Timeouts, rng: random.Random) -> None:
         self._node = node
         self._state = state
-        self._timing = timing
+        self._timeouts = timeouts
+        self._timing = timeouts.timing
         self._rng = rng
         self._votes: dict[NodeId, bool] = {}  # voter -> granted, in the current pre-vote or election
-        self.announcements = Announcements(timing)
-        self.heard_leader_at = -NEVER  # time of the leader's last message
+        self._yielded_term = 0  # the latest term in which this server has let another one go first
+        self.announcements = Announcements(timeouts)
+        self.lender = Lender(state, timeouts)
+        self.heard_leader_at = -NEVER  # time of the leader's last message, or of a part of one
+        self.leader_spoke_at = -NEVER  # time of its last complete message
         self.started_at = 0
         self.holds_back_until = 0
         """Until then this server does not ask for votes, because it has made way for another."""
@@ -90,6 +101,7 @@ class Election:
         self.leader = leader
         self._votes = {}
         if was_leader or leader is not None:
+            self.lender.loans.clear()
             self.reset(now)
             if was_leader and self._state.full:
                 self._let_others_first()
@@ -104,6 +116,11 @@ class Election:
 
     def heard_leader(self, now: int) -> None:
         """Note that the leader of this term has sent a message, and restart the election timeout."""
+        self.heard_leader_at = self.leader_spoke_at = now
+        self.reset(now)
+
+    def heard_part_of_message(self, now: int) -> None:
+        """Note that a long message of the leader is still arriving, and restart the election timeout."""
         self.heard_leader_at = now
         self.reset(now)
 
@@ -118,21 +135,30 @@ class Election:
 
     def reset(self, now: int) -> None:
         """Restart the election timeout with a new random length."""
-        election = self._timing.election
+        election = self._timeouts.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
         self.deadline = now + election + int(self._rng.random() * election)
         if self.is_slow:
             self._let_others_first()
 
+    def _await_votes(self, now: int) -> None:
+        """Restart the election timeout, and allow for the writes of an election that is under way."""
+        self.reset(now)
+        self._allow_for_writes()
+
+    def _allow_for_writes(self) -> None:
+        """Postpone the next `campaign` by the time that slow disks add to a vote. That is 0 in a quick cluster."""
+        self.deadline += self._timeouts.ballot - self._timeouts.election
+
     def _let_others_first(self) -> None:
         """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others ask for votes first."""
-        self.deadline += 2 * self._timing.election
+        self.deadline += 2 * self._timeouts.election
 
     def _retry_soon(self, now: int) -> None:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
         rival candidates. The random delay makes it unlikely that they collide again. An attempt that comes too early does no
         harm, because it begins with pre-votes, which do not disturb other servers."""
-        election = self._timing.election
+        election = self._timeouts.election
         spread = max(election, RETRY_ROUND_TRIPS * min(self.round_trip, election))
         self.deadline = now + self._timing.heartbeat + self._rng.randrange(spread)
 
@@ -160,7 +186,7 @@ class Election:
         self._retry_soon(now)
         # With a stalled disk this server could make neither votes nor entries durable. And while its last vote is not durable,
         # its vote requests have not been sent: a new term now would end that candidacy before any peer had heard of it.
-        if state.stalled(now, self._timing.stall):
+        if state.stalled(now, self._timeouts.stall):
             sometimes("no campaign: the disk has stalled")
             return
         if not state.vote_durable:
@@ -209,7 +235,7 @@ class Election:
     def can_succeed(self, now: int) -> bool:
         """Return whether this server may take over from a leader that has not failed."""
         state = self._state
-        able = not (self.resigned or state.full or state.stalled(now, self._timing.stall)) and state.vote_durable
+        able = not (self.resigned or state.full or state.stalled(now, self._timeouts.stall)) and state.vote_durable
         return able and state.priority > 0 and state.may_lead()
 
     def _request_votes(self, planned: bool, now: int, out: Out) -> None:
@@ -219,7 +245,7 @@ class Election:
         self.leader = None
         self._votes = {}  # its own vote counts once it is durable
         state.enter_term(state.term + 1, self._node, now, out)
-        self.reset(now)
+        self._await_votes(now)
         out.changed = True
         message = RequestVote(state.term, state.log.last_index, state.log.last_term, planned)
         out.wait.extend((peer, message) for peer in self._other_voters())  # sent only when the new term and vote are durable
@@ -231,7 +257,7 @@ class Election:
         self._votes[self._node] = True
         # The vote requests are sent only now, and each voter must write its vote to disk before it answers. If the timeout also
         # included this server's own write, it could be too short: the server would start term after term and never see an answer.
-        self.reset(now)
+        self._await_votes(now)
         return self._has_quorum(now)
 
     def _has_quorum(self, now: int) -> bool:
@@ -253,7 +279,7 @@ class Election:
             return True  # a leader that loses contact with the majority steps down by itself (`LeaderState.tick`)
         # One heartbeat interval less than the shortest election timeout. Otherwise the first server to time out could be
         # refused by a peer that received the last heartbeat a moment later.
-        timeout_us = self._timing.election - self._timing.heartbeat
+        timeout_us = self._timeouts.election - self._timing.heartbeat
         return self.leader is not None and now - self.heard_leader_at < timeout_us
 
     def _log_is_current(self, last_index: int, last_term: int) -> bool:
@@ -274,12 +300,13 @@ class Election:
             # Usually another server is elected soon. If not, the sender may be the only one that reaches a majority. A server
             # that has resigned, such as a witness, does not wait: it cannot be elected, and may be the only one with the latest
             # entries.
-            if self.resigned or now - max(self.heard_leader_at, self.started_at) > 3 * self._timing.election:
-                out.now.append((sender, lend(self._state, message)))
+            if self.resigned or now - max(self.heard_leader_at, self.started_at) > 3 * self._timeouts.ballot:
+                self.lender.offer(sender, message, now, out)
         elif self.announcements.against((message.last_term, message.last_index), now):
             sometimes("a pre-vote is refused: the log lacks an announced entry")
         else:
             granted = True
+            self._yield_to(sender, message, now, out)
         # This reply need not wait for the disk, because it does not bind this server. It only decides whether the sender goes on
         # to request votes, and the term in it can only raise the sender's term.
         out.now.append((sender, PreVoteReply(message.term if granted else term, granted)))
@@ -288,6 +315,22 @@ class Election:
             self._send_pre_votes([sender], out)
         elif self._must_announce(sender, message, now):
             self._send_pre_votes([sender], out)
+
+    def _yield_to(self, rival: NodeId, message: PreVote, now: int, out: Out) -> None:
+        """In a slow cluster, leave the next election to a server that has just got this one's pre-vote. Its vote request is a
+        round trip and a sync away, and a second candidate in that time would split the votes."""
+        if self._timeouts.ballot == self._timing.election:
+            return
+        if message.term <= self._yielded_term:
+            return  # a rival that reaches no majority must not keep this server from trying for ever
+        if self.role == PRECANDIDATE:
+            if (self._state.position, self._node) > ((message.last_term, message.last_index), rival):
+                return  # the rival yields, because it makes the same comparison
+            self.role = FOLLOWER
+            out.changed = True
+        sometimes("a server leaves a slow election to a rival")
+        self._yielded_term = message.term
+        self._await_votes(now)
 
     def _must_announce(self, sender: NodeId, message: PreVote, now: int) -> bool:
         """Return whether the sender of a pre-vote must be told that it lacks committed entries. The announcement at the start
@@ -335,7 +378,7 @@ class Election:
             state.vote(sender, now, out)
             self.role = FOLLOWER
             self._votes = {}
-            self.reset(now)
+            self._await_votes(now)
             out.changed = True
         out.wait.append((sender, RequestVoteReply(state.term, granted)))
 
@@ -352,5 +395,6 @@ class Election:
         if False not in self._votes.values():
             sometimes("a candidate is refused a vote and will try again sooner")
             self._retry_soon(now)
+            self._allow_for_writes()  # a refusal needs no write, so it overtakes the votes that may still elect somebody
         self._votes.setdefault(sender, False)
         return False

@@ -24,7 +24,7 @@ from consensus.raft.health import Health
 from consensus.raft.messages import Ping, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
-from consensus.raft.timing import Timing
+from consensus.raft.timeouts import Timeouts
 
 LONGEST_PAUSE: Final = 20
 """The pause between attempts grows to this many times `Timing.stall`, or to `Timing.settle` if that is longer. A failed attempt
@@ -39,19 +39,20 @@ class Backoff:
     """Spaces a server's attempts to hand over, because each stops writes for a moment. It outlasts a term: a successor that fails
     has usually ended the leader's term, and the leader is elected again."""
 
-    __slots__ = ("_asked", "_pause", "_timing", "until")
+    __slots__ = ("_asked", "_pause", "_timeouts", "_timing", "until")
 
-    def __init__(self, timing: Timing) -> None:
-        self._timing = timing
+    def __init__(self, timeouts: Timeouts) -> None:
+        self._timeouts = timeouts
+        self._timing = timeouts.timing
         self._asked: NodeId | None = None
-        self._pause = timing.stall
+        self._pause = self._timing.stall
         self.until = 0
         """No attempt begins before this time."""
 
     def attempt(self, successor: NodeId, now: int) -> None:
         """Note that an attempt begins. It counts as failed until `follows` says otherwise."""
         self._asked = successor
-        self.until = now + self._timing.election + self._pause
+        self.until = now + self._timeouts.ballot + self._pause
         self._pause = min(2 * self._pause, max(LONGEST_PAUSE * self._timing.stall, self._timing.settle))
 
     def follows(self, leader: NodeId) -> None:
@@ -69,13 +70,14 @@ class Handover:
 
     __slots__ = (
         "_able", "_answered", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due", "_health",
-        "_state", "_survey_at", "_surveys", "_timing", "_until", "pinned", "successor",
+        "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "_until", "pinned", "successor",
     )  # fmt: skip
 
-    def __init__(self, state: PersistentState, timing: Timing, backoff: Backoff, health: Health) -> None:
+    def __init__(self, state: PersistentState, timeouts: Timeouts, backoff: Backoff, health: Health) -> None:
         self._health = health
         self._state = state
-        self._timing = timing
+        self._timeouts = timeouts
+        self._timing = timeouts.timing
         self._backoff = backoff
         self._better_since: dict[NodeId, int] = {}
         """Peer that would be a better leader -> since when, without interruption."""
@@ -100,7 +102,7 @@ class Handover:
     def choose(self, peer: NodeId, now: int, *, by_operator: bool) -> None:
         """Hand over to this peer as soon as it is ready and able, whatever its priority."""
         self._chosen, self._by_operator = peer, by_operator
-        self._chosen_until = now + CHOICE_TIMEOUTS * self._timing.election
+        self._chosen_until = now + CHOICE_TIMEOUTS * self._timeouts.election
 
     def tick(self, peers: Mapping[NodeId, Progress], lacks_domains: bool, now: int, out: Out) -> None:
         """Ask the best peer that is able to take over, if it is better than this leader. Called at regular intervals.
@@ -137,7 +139,7 @@ class Handover:
                 self._ask(peer, now, out)
                 return
         if now >= self._survey_at:
-            self._survey_at = now + self._timing.election
+            self._survey_at = now + self._timeouts.election
             surveyed = list(peers) if lacks_domains else self._due
             self._surveys = {peer: min(self._surveys.get(peer, 0) + 1, IGNORED_SURVEYS) for peer in surveyed}
             ping = Ping(state.term, True)
@@ -183,7 +185,7 @@ class Handover:
             if (
                 progress is not None
                 and progress.priority > above
-                and progress.is_near(log, log.last_index, now - self._timing.election)
+                and progress.is_near(log, log.last_index, now - self._timeouts.election)
             ):
                 is_shunned = self._health.is_shunned(peer)
                 is_slow = is_shunned and peer in self._health.slow
@@ -191,12 +193,12 @@ class Handover:
         return [ranked[-1] for ranked in sorted(found)]
 
     def _is_able(self, node: NodeId, now: int) -> bool:
-        return now - self._able.get(node, -NEVER) <= 2 * self._timing.election
+        return now - self._able.get(node, -NEVER) <= 2 * self._timeouts.election
 
     def _ask(self, peer: NodeId, now: int, out: Out) -> None:
         sometimes("a leader asks a member with a higher priority to take over")
         self.successor, self._due = peer, []
-        self._until = now + self._timing.election
+        self._until = now + self._timeouts.ballot
         self._backoff.attempt(peer, now)
         out.now.append((peer, self._request(peer)))
 

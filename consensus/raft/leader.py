@@ -16,12 +16,13 @@ from consensus.marks import sometimes
 from consensus.raft.handover import Handover
 from consensus.raft.member_change import MemberChange
 from consensus.raft.membership import Membership
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, Confirmed, InstallSnapshot, ReadReply
+from consensus.raft.messages import Alive, AppendEntries, AppendEntriesReply, Confirmed, InstallSnapshot, ReadReply
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, SNAPSHOT, Progress, Span
 from consensus.raft.reach import Domains
 from consensus.raft.reads import Asker, ReadRounds
-from consensus.raft.timing import SafetyViolation, Timing
+from consensus.raft.timeouts import Timeouts
+from consensus.raft.timing import SafetyViolation
 
 
 class LeaderState:
@@ -41,6 +42,7 @@ class LeaderState:
         "_placement",
         "_quiet_since",
         "_state",
+        "_timeouts",
         "_timing",
         "deadline",
         "handover",
@@ -51,13 +53,20 @@ class LeaderState:
     )
 
     def __init__(
-        self, node: NodeId, state: PersistentState, timing: Timing, now: int, placement: Mapping[NodeId, str], handover: Handover
+        self,
+        node: NodeId,
+        state: PersistentState,
+        timeouts: Timeouts,
+        now: int,
+        placement: Mapping[NodeId, str],
+        handover: Handover,
     ) -> None:
         """`placement`: server -> its power domain. It has precedence over the domain in the log."""
         self._node = node
         self._placement = placement
         self._state = state
-        self._timing = timing
+        self._timeouts = timeouts
+        self._timing = timing = timeouts.timing
         next_index = state.log.last_index + 1
         self._members = members = state.log.membership
         self._is_leaving = node not in members.voters
@@ -72,11 +81,11 @@ class LeaderState:
         self.handover = handover
         self.makes_way = False
         """Whether `tick` has ended this leadership so that another server can be elected."""
-        self._change = MemberChange(state, timing, self.handover)
+        self._change = MemberChange(state, timeouts, self.handover)
         self.term_start = next_index
         """Index of the first entry that this leader appends."""
         self._committed = state.commit_index
-        self._committed_at = now  # when the commit index last changed, or when nothing was left to commit
+        self._committed_at = now  # when the next commit last came closer, or when nothing was left to commit
         self._quiet_since = now  # when `tick` last found a new commit index
         self._check_at = now + timing.heartbeat
         self._heartbeat_at = now + timing.heartbeat
@@ -132,7 +141,7 @@ class LeaderState:
 
     def _with_space(self, now: int) -> list[NodeId]:
         """Return the peers that have disk space and were heard from recently."""
-        since = now - 2 * self._timing.election
+        since = now - 2 * self._timeouts.election
         return [peer for peer, progress in self.progress.items() if not progress.full and progress.heard >= since]
 
     @property
@@ -144,14 +153,14 @@ class LeaderState:
         """Return whether voters in too few power domains were heard from recently, so that nothing can be committed."""
         if self._domains.needed == 1:
             return False
-        since = now - 2 * self._timing.election
+        since = now - 2 * self._timeouts.election
         answering = [peer for peer, progress in self.progress.items() if progress.heard >= since]
         return not self._domains.covered_by([*answering, self._node])
 
     def _successor_is_ready(self, now: int) -> bool:
         """Return whether another server can take over at once: the peers with disk space are a majority of the cluster, and a
         peer with disk space has the whole log."""
-        if now - self._state.full_since < 2 * self._timing.election:
+        if now - self._state.full_since < 2 * self._timeouts.election:
             return False  # other disks may be full, too, and their servers may not have reported it yet
         last = self._state.log.last_index
         peers = [self.progress[name] for name in self._members.successors if name != self._node]
@@ -163,7 +172,7 @@ class LeaderState:
         no majority answers (check-quorum, thesis 6.2), entries stay uncommitted for too long, its disk has stalled, its disk is
         full and another server can take over, it has been removed from the cluster, or only a server that it cannot reach could
         commit."""
-        if self._state.stalled(now, self._timing.stall):
+        if self._state.stalled(now, self._timeouts.stall):
             sometimes("a leader steps down: its disk has stalled")
             return False
         if self._state.full and self._successor_is_ready(now):
@@ -179,7 +188,7 @@ class LeaderState:
         heard = {self._node: now}
         for peer, progress in self.progress.items():
             heard[peer] = progress.heard
-        if quorum.reached_by_quorum(self._members.quorums, heard) < now - 2 * self._timing.election:
+        if quorum.reached_by_quorum(self._members.quorums, heard) < now - 2 * self._timeouts.election:
             sometimes("a leader steps down: it hears no majority")
             return False
         if self._commits_nothing(now):
@@ -218,7 +227,7 @@ class LeaderState:
         if state.commit_index != self._committed or state.commit_index >= state.log.last_index:
             self._committed, self._committed_at = state.commit_index, now
             return False
-        if now - self._committed_at <= 3 * self._timing.stall:
+        if now - self._committed_at <= 3 * max(self._timeouts.stall, self._timeouts.ballot):
             return False
         if state.commit_index >= self.term_start and self._lacks_domains(now):
             sometimes("a leader goes on although nothing is committed: too few power domains answer")
@@ -259,19 +268,48 @@ class LeaderState:
                 sometimes("a peer has lost entries that it had acknowledged, and gets them again")
                 progress.match_index = 0
             if progress.mismatched(log, message.index, message.hint_index, message.hint_term):
-                self._send(sender, progress, out, heartbeat=True)
+                self._send(sender, progress, now, out, heartbeat=True)
             return
         if message.index > log.last_index:
             raise SafetyViolation(
                 f"{self._node}: {sender} acknowledges entry {message.index}, but the log ends at {log.last_index}"
             )
-        if progress.matched(message.index) and message.index > self._state.commit_index:
-            self._advance_commit(now, out)
+        if progress.matched(message.index):
+            progress.arrived(message.index, now)
+            if message.index > self._state.commit_index:
+                self._advance_commit(now, out)
+            else:
+                self._catches_up(progress, now)
         if progress.full:
             progress.pause()
             return
         if progress.next_index <= log.last_index or progress.mode is not REPLICATE:
-            self._send(sender, progress, out)
+            self._send(sender, progress, now, out)
+
+    def on_alive(self, sender: NodeId, message: Alive, now: int, out: Out) -> None:
+        """Handle a follower's sign of life in this term. It counts for no commit and no read round."""
+        progress = self.progress.get(sender)
+        if progress is None:
+            return
+        progress.heard = now
+        if message.is_receiving:
+            self._catches_up(progress, now)
+        elif progress.mode is REPLICATE:
+            progress.arrived(message.received, now)
+            self._send(sender, progress, now, out)
+
+    def receiving(self, sender: NodeId, now: int) -> None:
+        """Note that a follower is sending bulk data, or asks for the next piece of a snapshot."""
+        progress = self.progress.get(sender)
+        if progress is not None:
+            progress.heard = now
+            if progress.mode is SNAPSHOT:
+                self._catches_up(progress, now)
+
+    def _catches_up(self, progress: Progress, now: int) -> None:
+        """Note that a peer gets more of the log. If the next commit waits for that, another leader would do no better."""
+        if progress.match_index <= self._state.commit_index:
+            self._committed_at = now
 
     def change_members(self, wanted: Membership, now: int, out: Out) -> Refusal | None:
         """Begin a change to these voters and learners, and return None. Returns a refusal if another change is not finished, and
@@ -349,7 +387,7 @@ class LeaderState:
                 all_sent = all_sent and heartbeat
                 self._offer_snapshot(peer, progress, out, heartbeat)
                 continue
-            spans = progress.spans(log, heartbeat)
+            spans = progress.spans(log, heartbeat, now)
             all_sent = all_sent and bool(spans)
             for span in spans:
                 peers_by_span.setdefault(span, []).append(peer)
@@ -363,14 +401,14 @@ class LeaderState:
             self._heartbeat_at = now + self._timing.heartbeat
             self.deadline = min(self._check_at, self._heartbeat_at)
 
-    def _send(self, peer: NodeId, progress: Progress, out: Out, heartbeat: bool = False) -> None:
+    def _send(self, peer: NodeId, progress: Progress, now: int, out: Out, heartbeat: bool = False) -> None:
         """Send one peer the entries that it lacks, within the limits for messages and unacknowledged bytes. If there are
         none, send a message only with `heartbeat`."""
         log = self._state.log
         if progress.next_index <= log.base_index or progress.mode is SNAPSHOT:
             self._offer_snapshot(peer, progress, out, heartbeat)
             return
-        for span in progress.spans(log, heartbeat):
+        for span in progress.spans(log, heartbeat, now):
             out.now.append((peer, self._message(span)))
             progress.commit_sent = self._state.commit_index
 
@@ -432,7 +470,7 @@ class LeaderState:
         sometimes("a read round goes to the quickest majority only")
         self.reads.begin(self._state.commit_index)
         for peer in self.reads.quickest:
-            self._send(peer, self.progress[peer], out, heartbeat=True)
+            self._send(peer, self.progress[peer], now, out, heartbeat=True)
 
     def _advance_reads(self, now: int, out: Out) -> None:
         """Start a read round if a barrier needs one, and answer the barriers of finished rounds."""
@@ -462,5 +500,5 @@ class LeaderState:
                 known = self.progress.get(asker)
                 if known is not None and known.commit_sent < index:
                     sometimes("the commit index that a read barrier needs is sent with the barrier")
-                    self._send(asker, known, out, heartbeat=True)
+                    self._send(asker, known, now, out, heartbeat=True)
                 out.now.append((asker, ReadReply(state.term, token, True, index)))

@@ -33,17 +33,57 @@ the last one that C knows to be committed and the first one that C lacks do not 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from consensus.core import UNLIMITED_SPACE, NodeId, Out
 from consensus.marks import sometimes
 from consensus.raft.follower import entry_terms
 from consensus.raft.messages import AppendEntries, LentEntries, PreVote
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import MAX_APPEND_BYTES
+from consensus.raft.records import Position
+from consensus.raft.timeouts import Timeouts
+from consensus.raft.window import MIN_WINDOW_BYTES
 
 
-def lend(state: PersistentState, request: PreVote) -> LentEntries:
-    """Return the entries that the sender of a refused pre-vote lacks, as many as fit into one message. Entries that are not in
-    memory any more are left out."""
+@dataclass(slots=True)
+class _Loan:
+    """The latest entries that were lent to a peer, whose log then ended at `borrower_end`."""
+
+    borrower_end: Position
+    size: int
+    repeat_at: int
+
+
+class Lender:
+    """Lends entries no faster than the link takes them. Pre-votes are repeated far more often than a narrow link can carry a long
+    answer, and the votes that would end the outage would wait behind the copies."""
+
+    __slots__ = ("_state", "_timeouts", "loans")
+
+    def __init__(self, state: PersistentState, timeouts: Timeouts) -> None:
+        self._state = state
+        self._timeouts = timeouts
+        self.loans: dict[NodeId, _Loan] = {}
+        """The loans since this server last knew a leader."""
+
+    def offer(self, peer: NodeId, request: PreVote, now: int, out: Out) -> None:
+        """Answer a refused pre-vote with entries, unless the same ones may still be on their way."""
+        end = (request.last_term, request.last_index)
+        earlier = self.loans.get(peer)
+        if earlier is not None and earlier.borrower_end == end and now < earlier.repeat_at:
+            return
+        # Either the last loan has arrived, so the link can take more, or it may have been too short to be accepted.
+        size = MIN_WINDOW_BYTES if earlier is None else min(2 * earlier.size, MAX_APPEND_BYTES)
+        message = lend(self._state, request, size)
+        wait = self._timeouts.election * sum(map(len, message.entries)) // MIN_WINDOW_BYTES
+        self.loans[peer] = _Loan(end, size, repeat_at=now + wait)
+        out.now.append((peer, message))
+
+
+def lend(state: PersistentState, request: PreVote, size: int) -> LentEntries:
+    """Return about `size` bytes of the entries that the sender of a refused pre-vote lacks. Entries that are not in memory any
+    more are left out."""
     log, after = state.log, request.last_index
     if not log.agrees(after, request.last_term):
         # The logs agree on everything that is committed. If this log has entries of the term in which the other one ends, they
@@ -54,7 +94,7 @@ def lend(state: PersistentState, request: PreVote) -> LentEntries:
         sometimes("some of the entries to lend are only in a snapshot")
         after = log.base_index
     after = min(after, log.last_index)
-    entries = log.slice(after + 1, log.last_within(after, MAX_APPEND_BYTES))
+    entries = log.slice(after + 1, log.last_within(after, size))
     return LentEntries(state.term, after, log.term_at(after), entries)
 
 

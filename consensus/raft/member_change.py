@@ -11,7 +11,7 @@ from consensus.raft.handover import Handover
 from consensus.raft.membership import Membership
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
-from consensus.raft.timing import Timing
+from consensus.raft.timeouts import Timeouts
 
 FAREWELL: Final = 10
 """A removed member still gets the log for this many election timeouts, so that it learns that its removal is committed."""
@@ -20,11 +20,11 @@ FAREWELL: Final = 10
 class MemberChange:
     """A leader's part in a change of the members. Every step is in the log, so a new leader can continue the change."""
 
-    __slots__ = ("_handover", "_removed", "_state", "_timing")
+    __slots__ = ("_handover", "_removed", "_state", "_timeouts")
 
-    def __init__(self, state: PersistentState, timing: Timing, handover: Handover) -> None:
+    def __init__(self, state: PersistentState, timeouts: Timeouts, handover: Handover) -> None:
         self._state = state
-        self._timing = timing
+        self._timeouts = timeouts
         self._handover = handover
         self._removed: dict[NodeId, int] = {}
         """Removed member -> time until which it still gets the log."""
@@ -51,7 +51,7 @@ class MemberChange:
             sometimes("a leader that will be removed hands over before the members change")
             return None
         # Under load, the newest entries are always still on their way to the members. So only committed entries count.
-        since, index = now - self._timing.election, state.commit_index
+        since, index = now - self._timeouts.election, state.commit_index
         caught_up = [peer for peer, progress in peers.items() if progress.is_near(log, index, since)]
         return membership.following([*caught_up, state.node])
 
@@ -64,7 +64,7 @@ class MemberChange:
             if name != self._state.node and name not in peers:
                 peers[name] = Progress(max(log.last_index, log.base_index + 1), now)
         for name in [peer for peer in peers if peer not in names]:
-            if now > self._removed.setdefault(name, now + FAREWELL * self._timing.election):
+            if now > self._removed.setdefault(name, now + FAREWELL * self._timeouts.ballot):
                 sometimes("a removed member gets no more entries")
                 del peers[name]
                 self._removed.pop(name, None)

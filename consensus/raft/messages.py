@@ -226,7 +226,10 @@ class Echo:
 @dataclass(slots=True)
 class Alive:
     """A sign of life from a follower of the leader of `term`, whose replies wait for its disk or for the end of a long message.
-    It promises nothing. `received`: the last entry of the leader's that has arrived, or 0 if a long message is still arriving."""
+    It promises nothing."""
 
     term: int
     received: int
+    """Up to which entry the leader's log has arrived, durable or not. 0 if the sender does not say."""
+    is_receiving: bool
+    """Whether a long message of the leader is still arriving."""

@@ -427,6 +427,10 @@ class PersistentState:
         finished = self._sync_took if self._synced_at > since else 0
         return max(finished, now - self._unfinished_writes[0].began_at) if self._unfinished_writes else finished
 
+    def is_slow_to_write(self, now: int, limit: int) -> bool:
+        """Return whether a write is in progress, and it or the one before has taken more than `limit` microseconds."""
+        return bool(self._unfinished_writes) and (self._sync_took > limit or self.stalled(now, limit))
+
     def stalled(self, now: int, limit: int) -> bool:
         """Return whether a write has taken more than `limit` microseconds and is still not finished."""
         return bool(self._unfinished_writes) and now - self._unfinished_writes[0].began_at > limit

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final
 
 from consensus.core import SnapshotMeta
 from consensus.marks import sometimes
 from consensus.raft.log import Log
+from consensus.raft.window import Window
 
 MAX_APPEND_BYTES: Final = 1 << 20
 """Maximum bytes of entries in one message. A single entry may be larger."""
 MAX_INFLIGHT_BYTES: Final = 32 << 20
-"""No more entries are sent to a peer while it has this many bytes of entries still to acknowledge."""
+"""No more entries are sent to a peer while it has this many bytes of entries still to acknowledge. This limits what waits for its
+disk, as `Progress.window` limits what waits for its link."""
 BURST_BYTES: Final = 2 << 20
 """After this many bytes at once, further entries wait for a reply or a broadcast. Encoding and encrypting `MAX_INFLIGHT_BYTES` in
 one turn would delay the heartbeats of the other peers for longer than an election timeout."""
@@ -46,7 +48,7 @@ class Progress:
 
     next_index: int
     heard: int
-    """When the last reply of this term arrived. Before the first reply: when this object was created (microseconds)."""
+    """When the last reply or sign of life of this term arrived. Before the first: when this object was created (microseconds)."""
     match_index: int = 0
     mode: Mode = PROBE
     probing: bool = False
@@ -64,8 +66,11 @@ class Progress:
     """Whether the peer has reported that its disk has no space for entries."""
     priority: int = 0
     """The peer's priority as a leader; 0 until it is known."""
+    received: int = field(default=0, compare=False)
+    """Up to which entry the peer has received the log, durable or not. This only frees room in `window`, and commits nothing."""
+    window: Window = field(default_factory=Window, compare=False, repr=False)
 
-    def spans(self, log: Log, heartbeat: bool) -> list[Span]:
+    def spans(self, log: Log, heartbeat: bool, now: int) -> list[Span]:
         """Return which entries to send in which messages now, and count them as sent. With `heartbeat` there is at least one
         message. Must not be called in mode SNAPSHOT."""
         previous = self.next_index - 1
@@ -75,30 +80,45 @@ class Progress:
                 if heartbeat:
                     sometimes("a probe is repeated with a heartbeat")
                 return [(previous, previous)] if heartbeat else []
-            last = log.last_within(previous, MAX_APPEND_BYTES)
+            last = log.last_within(previous, min(self.window.bytes, MAX_APPEND_BYTES))
             if last == previous and not heartbeat:
                 return []
             self.probing = True
             return [(previous, last)]
         if previous == log.last_index:  # the most common case
             return [(previous, previous)] if heartbeat else []
-        found: list[Span] = []
-        acknowledged = self.match_index
-        # If the log in memory begins after that entry, many entries are on their way already.
-        while (
-            previous < log.last_index
-            and acknowledged >= log.base_index
-            and log.bytes_between(acknowledged, previous) < MAX_INFLIGHT_BYTES
-        ):
-            last = log.last_within(previous, MAX_APPEND_BYTES)
-            found.append((previous, last))
-            previous = last
-            if last < log.last_index and log.bytes_between(found[0][0], last) >= BURST_BYTES:
-                break
-        self.next_index = previous + 1
+        # If the log in memory begins after the acknowledged entries, many are on their way already.
+        found = self._next_spans(log, now) if self.match_index >= log.base_index else []
         if heartbeat and not found:
             found.append((previous, previous))
         return found
+
+    def _next_spans(self, log: Log, now: int) -> list[Span]:
+        """Return the messages with new entries for which the peer's link and disk have room, and count them as sent."""
+        found: list[Span] = []
+        window = self.window
+        previous = self.next_index - 1
+        unacknowledged = log.bytes_between(self.match_index, previous)
+        flight = unacknowledged if self.received <= self.match_index else log.bytes_between(self.received, previous)
+        room = min(window.bytes - flight, MAX_INFLIGHT_BYTES - unacknowledged, BURST_BYTES)
+        sent = 0
+        while previous < log.last_index and sent < room:
+            last = log.last_within(previous, min(room - sent, MAX_APPEND_BYTES))
+            found.append((previous, last))
+            sent += log.bytes_between(previous, last)
+            previous = last
+        if found:
+            window.sent(previous, flight + sent, now)
+        self.next_index = previous + 1
+        return found
+
+    def arrived(self, index: int, now: int) -> None:
+        """Note that the entries up to `index` have reached the peer."""
+        # A late message may speak of entries that the peer has lost since, and is about to get again.
+        if self.received < index < self.next_index:
+            self.received = index
+        if index >= self.window.timed_index:
+            self.window.arrived(now)
 
     def is_near(self, log: Log, index: int, since: int) -> bool:
         """Return whether the peer has answered after `since`, has disk space, and lacks only a few entries up to `index`."""
@@ -135,9 +155,15 @@ class Progress:
         """Send only heartbeats, because the peer's disk is full. Entries are sent again once the peer reports that it
         has space."""
         if self.mode is not SNAPSHOT:
-            self.next_index = self.match_index + 1
-            self.mode = PROBE
+            self._go_back_to(self.match_index)
             self.probing = True
+
+    def _go_back_to(self, previous: int) -> None:
+        """Count the entries after `previous` as not sent, and find out with a probe whether the logs agree there."""
+        self.next_index = previous + 1
+        self.mode = PROBE
+        self.received = 0
+        self.window.lost()
 
     def mismatched(self, log: Log, index: int, hint_index: int, hint_term: int) -> bool:
         """Handle a reply which says that the peer's log does not match at `index`. The peer's hint (`hint_index`, `hint_term`) is
@@ -155,8 +181,7 @@ class Progress:
             may_agree = hint_index  # not in memory; with this `next_index` the leader will offer a snapshot
         if may_agree < index - 1:
             sometimes("a hint saves probes")
-        self.next_index = max(min(may_agree, index - 1), self.match_index) + 1
-        self.mode = PROBE
+        self._go_back_to(max(min(may_agree, index - 1), self.match_index))
         self.probing = False
         return True
 

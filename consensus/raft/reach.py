@@ -26,7 +26,7 @@ from consensus.raft.election import Election
 from consensus.raft.membership import Membership
 from consensus.raft.messages import CanLead, Ping, Pong
 from consensus.raft.persistent import PersistentState
-from consensus.raft.timing import Timing
+from consensus.raft.timeouts import Timeouts
 
 
 class Domains:
@@ -48,12 +48,12 @@ class Domains:
 class Reach:
     """The part in a survey of a server that does not lead."""
 
-    __slots__ = ("_election", "_placement", "_state", "_timing", "answered")
+    __slots__ = ("_election", "_placement", "_state", "_timeouts", "answered")
 
-    def __init__(self, state: PersistentState, election: Election, timing: Timing, placement: Mapping[NodeId, str]) -> None:
+    def __init__(self, state: PersistentState, election: Election, timeouts: Timeouts, placement: Mapping[NodeId, str]) -> None:
         self._state = state
         self._election = election
-        self._timing = timing
+        self._timeouts = timeouts
         self._placement = placement
         self.answered: dict[NodeId, int] = {}
         """Peer -> when it last answered a ping or a pre-vote."""
@@ -61,7 +61,7 @@ class Reach:
     def on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         """Answer a ping, and take part in a survey of this server's leader."""
         state = self._state
-        if state.stalled(now, self._timing.stall):
+        if state.stalled(now, self._timeouts.stall):
             return  # this server could neither vote nor acknowledge entries
         if message.survey and message.term == state.term and sender == self._election.leader:
             self.answered[sender] = now
@@ -85,7 +85,7 @@ class Reach:
         state, members = self._state, self._state.log.membership
         if self._election.resigned or state.full or not state.may_lead():
             return False
-        since = now - 2 * self._timing.election
+        since = now - 2 * self._timeouts.election
         reached = [state.node, *[peer for peer, at in self.answered.items() if at >= since]]
-        domains = Domains(members, self._placement, self._timing.commit_domains)
+        domains = Domains(members, self._placement, self._timeouts.timing.commit_domains)
         return quorum.is_quorum(members.quorums, reached) and domains.covered_by(reached)

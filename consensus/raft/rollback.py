@@ -36,7 +36,7 @@ from consensus.raft.messages import AppendEntries, Confirmed, PreVote
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import Progress
 from consensus.raft.records import Position
-from consensus.raft.timing import Timing
+from consensus.raft.timeouts import Timeouts
 
 ANNOUNCEMENT_TIMEOUTS: Final = 20
 """An announcement counts for this many election timeouts. A server that is there repeats it much sooner."""
@@ -85,10 +85,10 @@ class Announcements:
     candidates anyway (paper, 5.4.1), so they delay no election either. They are kept in memory only, and not for long: a peer
     that announces entries and then fails for good must not stop the cluster."""
 
-    __slots__ = ("_timing", "heard", "sent_at")
+    __slots__ = ("_timeouts", "heard", "sent_at")
 
-    def __init__(self, timing: Timing) -> None:
-        self._timing = timing
+    def __init__(self, timeouts: Timeouts) -> None:
+        self._timeouts = timeouts
         self.heard: dict[NodeId, tuple[int, PreVote]] = {}
         """Peer -> (time, message) of its latest announcement."""
         self.sent_at: dict[NodeId, int] = {}
@@ -96,13 +96,13 @@ class Announcements:
 
     def against(self, end: Position, now: int) -> list[NodeId]:
         """Return the peers that have committed an entry which a log that ends at `end` lacks."""
-        since = now - ANNOUNCEMENT_TIMEOUTS * self._timing.election
+        since = now - ANNOUNCEMENT_TIMEOUTS * self._timeouts.election
         return [peer for peer, (at, message) in self.heard.items() if at > since and _lacks_committed(end, message)]
 
     def may_answer(self, peer: NodeId, now: int) -> bool:
         """Return whether to answer a peer's pre-vote request with an announcement, and note it if so. That is a request, too, so
         without a pause two servers could answer each other for ever."""
-        if peer in self.sent_at and now - self.sent_at[peer] < self._timing.election:
+        if peer in self.sent_at and now - self.sent_at[peer] < self._timeouts.election:
             return False
         self.sent_at[peer] = now
         return True

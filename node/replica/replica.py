@@ -252,6 +252,7 @@ class Replica:
             self._compare_digest(sender, message, now)
         elif kind is ChunkRequest:
             self._compaction.serve(sender, message, now, self._effects, distrusted=bool(self.quarantined))
+            self.receiving(sender, now)
         elif kind is StateWanted:
             if not (self.quarantined or self.stopping):
                 self._digest_schedule.hasten(now)  # that member waits for a comparison of the states

@@ -22,9 +22,9 @@ from node.state import blocks
 from node.state.blocks import Group
 from node.state.state import OpenedSession, ReplicatedState
 
-BLOCK_BYTES: Final = 512 << 10
+BLOCK_BYTES: Final = 64 << 10
 """Maximum bytes of commands in a block, if the state machine does not set its own limit
-(`node.machine.LargeMachine.block_bytes`)."""
+(`node.machine.LargeMachine.block_bytes`). An entry travels in one piece, so a longer one would hold up a narrow link for long."""
 MAX_BLOCK_BYTES: Final = 2 << 20
 """The highest limit that a machine can set. Sizes are estimates, and the encoded block must still pass `Seat.check`."""
 OPENINGS_A_CLIENT: Final = 64

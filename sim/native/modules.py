@@ -26,7 +26,7 @@ _PACKAGES: Final = {
     ),
     "consensus.raft": (
         "core election follower handover health leader lending log member_change membership messages persistent progress pulses "
-        "reach reads records rehearsal replacements rollback timing"
+        "reach reads records rehearsal replacements rollback timeouts timing window"
     ),
     "node": "disk effects hash_tree limits machine protocol settings shares",
     "node.io.client": "bft_pacing bft_writes commands link raft_writes routes tunnel",

@@ -14,6 +14,7 @@ from consensus.raft.membership import read_texts
 from consensus.raft.messages import AppendEntriesReply, Ping, Pong, PreVote, RequestVote, RequestVoteReply, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
+from consensus.raft.timeouts import Timeouts
 
 TIMING = Timing(settle=1_000_000)
 
@@ -168,7 +169,7 @@ class Search:
         state = PersistentState("n1", read_texts([f"n1 {stage}", "n2", "n3"]))
         state.priority = 2
         self.priorities = dict(zip(("n2", "n3"), priorities, strict=True))
-        self.handover = Handover(state, DEFAULTS, Backoff(DEFAULTS), Solo().core.health)
+        self.handover = Handover(state, Timeouts(DEFAULTS), Backoff(Timeouts(DEFAULTS)), Solo().core.health)
 
     def asked(self, now: int) -> list[str]:
         """Returns the peers that are asked to take over at this time."""

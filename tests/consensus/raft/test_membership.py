@@ -19,6 +19,7 @@ from consensus.raft.membership import MAX_MEMBER_CHARS, MAX_MEMBERS, Member, Mem
 from consensus.raft.messages import AppendEntriesReply, PreVote, TimeoutNow
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import REPLICATE, Progress
+from consensus.raft.timeouts import Timeouts
 from consensus.raft.timing import Timing
 
 NAMES = [f"n{number}" for number in range(1, 7)]
@@ -250,9 +251,9 @@ class Leader:
         self.state = PersistentState("n1", of_names(["n1", "n2", "n3"]))
         self.append(*members)
         self.state.commit_to(commit, Out())
-        self.backoff = Backoff(TIMING)
-        self.handover = Handover(self.state, TIMING, self.backoff, Solo().core.health)
-        self.change = MemberChange(self.state, TIMING, self.handover)
+        self.backoff = Backoff(Timeouts(TIMING))
+        self.handover = Handover(self.state, Timeouts(TIMING), self.backoff, Solo().core.health)
+        self.change = MemberChange(self.state, Timeouts(TIMING), self.handover)
         names = self.state.log.membership.names
         self.peers = {name: Progress(2, NOW, match_index=1, mode=REPLICATE, priority=1) for name in names if name != "n1"}
 

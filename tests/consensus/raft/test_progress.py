@@ -29,18 +29,18 @@ def test_a_peer_gets_no_more_entries_while_it_has_not_acknowledged_the_last_ones
         log.append(entry, 1)
     peer = Progress(11, 0, match_index=5, mode=REPLICATE)
     log.compact(8)
-    assert peer.spans(log, heartbeat=False) == []
-    assert peer.spans(log, heartbeat=True) == [(10, 10)]
+    assert peer.spans(log, heartbeat=False, now=0) == []
+    assert peer.spans(log, heartbeat=True, now=0) == [(10, 10)]
     peer.matched(8)
-    assert peer.spans(log, heartbeat=False) == [(10, 20)]
+    assert peer.spans(log, heartbeat=False, now=0) == [(10, 20)]
 
 
 def test_a_probe_without_entries_is_sent_only_as_a_heartbeat() -> None:
     log = Log(of_names(["n1", "n2"]))
     peer = Progress(1, 0)
-    assert peer.spans(log, heartbeat=False) == []
+    assert peer.spans(log, heartbeat=False, now=0) == []
     assert not peer.probing
-    assert peer.spans(log, heartbeat=True) == [(0, 0)]
+    assert peer.spans(log, heartbeat=True, now=0) == [(0, 0)]
     assert peer.probing
 
 
@@ -65,19 +65,21 @@ def log_of(count: int, size: int = 100) -> Log:
 def test_an_empty_message_is_sent_only_as_a_heartbeat_and_only_if_there_are_no_entries_to_send(
     last: int, heartbeat: bool, spans: list[tuple[int, int]]
 ) -> None:
-    assert Progress(6, 0, 5, REPLICATE).spans(log_of(last), heartbeat) == spans
+    assert Progress(6, 0, 5, REPLICATE).spans(log_of(last), heartbeat, now=0) == spans
 
 
 def test_sending_stops_when_exactly_the_maximum_of_bytes_is_not_acknowledged() -> None:
     most = MAX_INFLIGHT_BYTES // MAX_APPEND_BYTES
     peer, log = Progress(1, 0, 0, REPLICATE), log_of(most + 2, MAX_APPEND_BYTES)
-    spans = [span for _ in range(most) for span in peer.spans(log, heartbeat=False)]
+    peer.window.bytes = 2 * MAX_INFLIGHT_BYTES
+    spans = [span for _ in range(most) for span in peer.spans(log, heartbeat=False, now=0)]
     assert spans == [(index, index + 1) for index in range(most)]
 
 
 def test_a_peer_that_is_far_behind_gets_its_entries_in_bursts() -> None:
     peer, log = Progress(1, 0, 0, REPLICATE), log_of(5, MAX_APPEND_BYTES)
-    assert [peer.spans(log, heartbeat=False) for _ in range(4)] == [[(0, 1), (1, 2)], [(2, 3), (3, 4)], [(4, 5)], []]
+    peer.window.bytes = MAX_INFLIGHT_BYTES
+    assert [peer.spans(log, heartbeat=False, now=0) for _ in range(4)] == [[(0, 1), (1, 2)], [(2, 3), (3, 4)], [(4, 5)], []]
 
 
 @pytest.mark.parametrize(("lacks", "near"), [(MAX_APPEND_BYTES, True), (MAX_APPEND_BYTES + 1, False)])
