@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from raft_solo import FIVE, Solo, entries, snapshot
 
-from consensus.core import UNLIMITED_SPACE, Role
+from consensus.core import UNLIMITED_SPACE, EntryKind, Role, encode_entry
 from consensus.raft import records
 from consensus.raft.messages import AppendEntriesReply, InstallSnapshot, LentEntries, PreVote
 from sim.bench.reproduce.comparison import Tolerance
@@ -155,3 +155,35 @@ def test_a_lent_snapshot_is_not_acknowledged_to_a_leader_that_may_lack_its_entri
     assert solo.said(AppendEntriesReply) == []
     solo.give("n2", InstallSnapshot(3, 0, 1, 1, bytes(32), list(FIVE), bytes(32), 1))
     assert [reply.index for _, reply in solo.said(AppendEntriesReply)] == [1]
+
+
+def lender_of_long_log() -> Solo:
+    solo = Solo(FIVE)
+    solo.follow(1, [encode_entry(index, 1, EntryKind.BLOCK, bytes(10_000)) for index in range(1, 301)])
+    solo.later(2_000_000)
+    solo.quiet()
+    return solo
+
+
+def test_repeated_pre_votes_are_not_answered_with_more_entries_than_a_narrow_link_carries() -> None:
+    solo = lender_of_long_log()
+
+    for _ in range(40):
+        solo.give("n3", PreVote(2, 0, 0))
+        solo.later(50_000)
+
+    loans = lent_by(solo)
+    assert len(loans) > 1, "a loan may get lost"
+    assert sum(len(entry) for loan in loans for entry in loan.entries) < 2_500_000  # a mebibyte each would be 40 MiB
+
+
+def test_a_borrower_that_keeps_up_gets_longer_loans_without_a_wait() -> None:
+    solo = lender_of_long_log()
+
+    lengths = []
+    while sum(lengths) < 300:
+        solo.give("n3", PreVote(2, sum(lengths), 1 if lengths else 0))
+        (loan,) = lent_by(solo)
+        lengths.append(len(loan.entries))
+
+    assert lengths[:4] == [6, 13, 26, 52]

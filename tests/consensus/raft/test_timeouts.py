@@ -1,0 +1,176 @@
+"""Which measurements stretch a server's time-outs, and how elections use them."""
+
+import pytest
+from raft_solo import FIVE, THREE, Solo
+
+from consensus.core import Role
+from consensus.patience import MEMORY_US
+from consensus.raft import Timing
+from consensus.raft.membership import read_texts
+from consensus.raft.messages import PreVote, ReadRequest, RequestVote, RequestVoteReply
+from consensus.raft.timeouts import Timeouts
+
+MS, SECOND = 1000, 1_000_000
+DEFAULT = Timing()
+
+
+def measure(timeouts, *, members=THREE, round_trips=None, syncs=None, leader=None, since=0):
+    """Lets n1 measure the same for three seconds. Peers without a round trip are silent, and disks without a time are quick."""
+    round_trips = dict.fromkeys(members[1:], MS) if round_trips is None else round_trips
+    syncs = syncs or {}
+    for now in range(since, since + 3 * SECOND, 150 * MS):
+        for peer, round_trip in round_trips.items():
+            timeouts.on_echo(peer, round_trip)
+            timeouts.on_pulse(peer, syncs.get(peer, MS))
+        timeouts.tick("n1", read_texts(members), leader, syncs.get("n1", MS), now)
+    return timeouts
+
+
+def values(timeouts):
+    return timeouts.election, timeouts.ballot, timeouts.stall
+
+
+CONFIGURED = (DEFAULT.election, DEFAULT.election, DEFAULT.stall)
+
+
+@pytest.mark.parametrize(
+    "world",
+    [
+        pytest.param({}, id="quick"),
+        pytest.param({"round_trips": {"n2": 90 * MS, "n3": 90 * MS}}, id="a continent apart"),
+        pytest.param({"round_trips": {"n2": MS, "n3": SECOND}}, id="one late follower"),
+        pytest.param({"round_trips": {}}, id="cut off"),
+        pytest.param({"syncs": {"n1": 5 * SECOND}}, id="only the own disk is slow"),
+        pytest.param({"syncs": {"n2": 5 * SECOND}}, id="only one other disk is slow"),
+    ],
+)
+def test_the_time_outs_keep_their_configured_values_while_a_quorum_is_quick_or_silent(world):
+    assert values(measure(Timeouts(DEFAULT), **world)) == CONFIGURED
+
+
+def test_late_links_to_a_quorum_stretch_the_election_time_out_beyond_the_round_trip():
+    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND})
+
+    assert SECOND < timeouts.election < 2 * SECOND
+
+
+def test_a_follower_allows_for_the_link_to_its_leader_although_its_other_links_are_quick():
+    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": MS}, leader="n2")
+
+    assert timeouts.election > SECOND
+
+
+def test_slow_disks_stretch_what_waits_for_a_disk_but_not_the_wait_for_a_heartbeat():
+    timeouts = measure(Timeouts(DEFAULT), syncs=dict.fromkeys(THREE, SECOND))
+
+    assert timeouts.election == DEFAULT.election
+    assert timeouts.ballot > 2 * SECOND
+    assert timeouts.stall > 2 * SECOND
+
+
+def test_a_slow_disk_counts_once_the_quorum_needs_it_because_another_peer_has_failed():
+    timeouts = measure(Timeouts(DEFAULT), syncs={"n2": SECOND})
+
+    measure(timeouts, round_trips={"n2": MS}, syncs={"n2": SECOND}, since=3 * SECOND)
+
+    assert timeouts.sync_time == SECOND
+
+
+def test_disks_that_hang_one_after_the_other_never_add_up_to_a_slow_quorum():
+    timeouts = Timeouts(DEFAULT)
+
+    for turn, node in enumerate(THREE):
+        measure(timeouts, syncs={node: 3 * SECOND}, since=turn * 3 * SECOND)
+
+    assert values(timeouts) == CONFIGURED
+
+
+def test_the_time_outs_shrink_again_within_a_minute():
+    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND}, syncs=dict.fromkeys(THREE, SECOND))
+
+    measure(timeouts, since=2 * MEMORY_US)
+
+    assert values(timeouts) == CONFIGURED
+
+
+def on_slow_disks(members=THREE):
+    """Returns a follower without a leader that has measured syncs of a second everywhere."""
+    solo = Solo(members)
+    measure(solo.core.timeouts, members=members, syncs=dict.fromkeys(members, SECOND))
+    return solo
+
+
+def test_a_candidate_on_slow_disks_waits_for_the_votes():
+    solo = on_slow_disks()
+    solo.campaign()
+
+    solo.later(2 * SECOND)
+    solo.give("n2", RequestVoteReply(1, True))
+
+    assert solo.core.role == Role.LEADER
+
+
+def test_a_refusal_does_not_end_an_election_whose_other_votes_are_still_being_synced():
+    solo = on_slow_disks()
+    solo.campaign()
+
+    solo.give("n3", RequestVoteReply(1, False))
+    solo.later(SECOND)
+    solo.give("n2", RequestVoteReply(1, True))
+
+    assert solo.core.role == Role.LEADER
+
+
+def test_a_voter_on_slow_disks_waits_for_the_candidate_to_win():
+    solo = on_slow_disks()
+
+    solo.give("n2", RequestVote(1, 0, 0))
+    solo.sync()
+    solo.later(2 * SECOND)
+
+    assert solo.said(PreVote) == []
+
+
+def test_a_server_that_grants_a_pre_vote_waits_for_the_slow_vote_request_but_only_once_a_term():
+    solo = on_slow_disks(FIVE)
+
+    solo.give("n2", PreVote(1, 0, 0))
+    solo.later(2 * SECOND)
+    assert solo.said(PreVote) == []
+
+    solo.give("n2", PreVote(1, 0, 0))  # n2 may reach no majority, and would go on asking for ever
+    solo.later(SECOND)
+    assert solo.said(PreVote) != []
+
+
+@pytest.mark.parametrize(("rival", "role"), [("n2", Role.FOLLOWER), ("n0", Role.PRECANDIDATE)])
+def test_of_two_servers_that_ask_for_pre_votes_together_in_a_slow_cluster_exactly_one_yields(rival, role):
+    solo = on_slow_disks(("n1", "n0", "n2"))
+    solo.expire()
+
+    solo.give(rival, PreVote(1, 0, 0))
+
+    assert solo.core.role == role
+
+
+def test_nobody_yields_in_a_quick_cluster():
+    solo = Solo()
+    solo.expire()
+
+    solo.give("n2", PreVote(1, 0, 0))
+
+    assert solo.core.role == Role.PRECANDIDATE
+
+
+def test_a_read_barrier_waits_for_the_replies_of_slow_disks():
+    solo = on_slow_disks()
+    solo.follow(1)
+    solo.core.read(7, solo.clock, solo.out)
+    solo.take()
+    assert len(solo.said(ReadRequest)) == 1
+
+    for _ in range(60):
+        solo.later(50 * MS)
+        solo.append("n2", 1, 0, 0)
+
+    assert solo.refused == []
