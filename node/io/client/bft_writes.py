@@ -10,7 +10,7 @@ sequence number.
 
 The client's time-out follows the time that bundles take. A Byzantine node could stretch that time by holding back the bundles
 that it gets. So a bundle is timed only from when `lie + 1` nodes have it, of which one is honest. While outcomes are slow, the
-client now and then sends a new bundle to that many nodes at once, in order to time it.
+client now and then sends a new command to that many nodes at once, in order to time it.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ _MAX_REFUSALS: Final = 3
 """After this many other refusals by the preferred node, the client prefers another node. It does so at most once per time-out,
 because each switch sends all unsettled commands again."""
 _TIMING_INTERVAL_S: Final = 2.0
-"""The shortest time between two bundles that go to several nodes only in order to be timed."""
+"""The shortest time between two commands that go to several nodes only in order to be timed."""
 _MAX_DOUBLINGS: Final = 3
 """How often the time-out doubles while switching to other nodes does not help."""
 
@@ -373,12 +373,13 @@ class BftWrites(Commands):
             self._next_seq += 1
             batch.append(pending)
         self.budget.earn(room)
+        if self._is_slow and now >= self._next_timing_at:
+            self._next_timing_at = now + _TIMING_INTERVAL_S
+            timed = self._sign([batch.pop(0)])
+            self._send(timed, preferred, now)
+            self._send_again(timed, self._next_channels(timed.sent_to, now)[: self._need - 1], "to time the cluster", now)
         for part in split(batch, self._settings.bundle):
-            bundle = self._sign(part)
-            self._send(bundle, preferred, now)
-            if self._is_slow and now >= self._next_timing_at:
-                self._next_timing_at = now + _TIMING_INTERVAL_S
-                self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: self._need - 1], "to time the cluster", now)
+            self._send(self._sign(part), preferred, now)
 
     def _is_full(self) -> bool:
         """Whether so many new commands wait that waiting for more would save little, or nothing."""
@@ -508,9 +509,9 @@ class BftWrites(Commands):
             # Of a backlog that was signed since the outage, only the oldest bundles can have been applied already.
             size = 0
             for bundle in self.bundles:
-                if (bundle.was_cut_off or size < COPY_BYTES) and bundle.sent_to.get(channel.node) is not channel:
-                    self._send_again(bundle, [channel], "connected again", self._sender.now())
                 size += sum([len(command) for command in bundle.message.commands])
+                if (bundle.was_cut_off or size <= COPY_BYTES) and bundle.sent_to.get(channel.node) is not channel:
+                    self._send_again(bundle, [channel], "connected again", self._sender.now())
         self._wake()
 
     def on_down(self, channel: Channel, reason: str) -> None:

@@ -37,6 +37,8 @@ TICK_S: Final = 0.01
 COPY_BYTES: Final = 64 << 10
 """A client copies only about this many bytes at a time on the mere suspicion that they are needed. A link of 2 Mbit/s takes a
 quarter of a second for them."""
+LONGEST_ANSWER_US: Final = 3 * LONGEST_US
+"""The limit of the wait for an outcome. A write can take several time-outs of the nodes, such as three rounds of the BFT log."""
 _WRITE_ROUND_TRIPS: Final = 4
 """A write takes about this many round trips, which do not count towards `Settings.answer_ms`."""
 
@@ -123,7 +125,7 @@ class AnswerTimeout:
     def __init__(self, answer_ms: int) -> None:
         self.quick_s = answer_ms / 2000
         """A request that takes no longer than this need not be noted."""
-        self._patience = Patience(answer_ms * 1000, LONGEST_US)
+        self._patience = Patience(answer_ms * 1000, LONGEST_ANSWER_US)
         self._grows_at = 0.0
 
     def note(self, took_s: float, now: float) -> None:
@@ -140,7 +142,7 @@ class AnswerTimeout:
         """Returns the time-out for the first copy of a request."""
         patience = self._patience
         patience.relax(int(now * 1e6))
-        distance_s = min(_WRITE_ROUND_TRIPS * round_trip_s, LONGEST_US / 1e6)
+        distance_s = min(_WRITE_ROUND_TRIPS * round_trip_s, LONGEST_ANSWER_US / 1e6)
         return max(patience.timeout / 1e6, patience.configured / 1e6 + distance_s)
 
     def stretch(self, now: float) -> float:
@@ -149,8 +151,8 @@ class AnswerTimeout:
 
 
 def doubled(timeout_s: float, times: int) -> float:
-    """Returns a time-out after it was doubled so many times, up to the limit of all time-outs."""
-    return max(timeout_s, min(timeout_s * (1 << min(max(0, times), 5)), LONGEST_US / 1e6))
+    """Returns a time-out after it was doubled so many times, up to its limit."""
+    return max(timeout_s, min(timeout_s * (1 << min(max(0, times), 5)), LONGEST_ANSWER_US / 1e6))
 
 
 class Commands:

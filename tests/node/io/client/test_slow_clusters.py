@@ -155,7 +155,7 @@ async def test_a_bft_client_stays_with_its_node_when_every_write_takes_ten_secon
         writes = await write_for(client, 45)  # longer than the client's memory
 
         assert count(events, "leader") == 0
-        assert count(events, "resend") <= 23, "one bundle in two seconds is timed"
+        assert count(events, "resend") <= 23, "one command in two seconds is timed"
         await writes[-1].wait()
 
 
