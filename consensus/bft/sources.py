@@ -27,7 +27,7 @@ from consensus.core import NodeId
 
 
 class Sources:
-    """The time that this node has waited for each peer, in microseconds. `resend`: the longest wait for one request."""
+    """The time that this node has waited for each peer, in microseconds. `resend`: the usual wait for one request."""
 
     def __init__(self, resend: int) -> None:
         self._turn = resend // 4

@@ -1,18 +1,22 @@
-"""A Byzantine strategy that tries to make healthy members give up their turns (`consensus.bft.health`)."""
+"""A Byzantine strategy that tries to make healthy members give up their turns (`consensus.bft.health`), and to stretch their
+time-outs (`consensus.bft.waits`)."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from consensus.bft.messages import Probe, ProbeReply
 from consensus.core import NodeId
 from sim.faults.byzantine.base import Send
 from sim.faults.byzantine.strategy import Strategy
 
+_PHASE_US: Final = 1_000_000
+_SLOW_WRITE_US: Final = 60_000_000
+
 
 class Slander(Strategy):
-    """Tells each member that it is slow, as often as fits into a probe. Replies to probes at once, without its disk, so that all
-    others look slow beside it."""
+    """Tells each member that it is slow, as often as fits into a probe. By turns, it claims that its own disk takes no time,
+    so that all others look slow beside it, and that it takes a minute, so that they wait longer for everything."""
 
     name = "slander"
     every = 100_000
@@ -26,6 +30,7 @@ class Slander(Strategy):
 
     def incoming(self, sender: NodeId, message: Any, now: int) -> list[Send]:
         if type(message) is Probe:
-            self.send(sender, ProbeReply(message.sent_at, write_time=0))
+            write_time = _SLOW_WRITE_US if now // _PHASE_US % 2 else 0
+            self.send(sender, ProbeReply(message.sent_at, write_time))
             return []
         return [(sender, message)]

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from consensus.bft.messages import BatchRequest, BlockRequest
+from consensus.bft.sync import MAX_DOUBLINGS
 from consensus.bft.timing import Timing
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
@@ -58,8 +59,9 @@ class CatchingUp(Oracle):
             self._running.clear()
             return
         now, began = self.world.timeline.now, self._running.get(host.name)
-        # A member that lacks something repeats its request after `resend`. So after a longer pause, it lacked nothing.
-        if began is not None and began.life == host.life and now - began.asked_at <= 2 * self._resend:
+        # A member that lacks something repeats its request within this time. So after a longer pause, it lacked nothing.
+        longest_pause = self._resend + (self._resend << MAX_DOUBLINGS)
+        if began is not None and began.life == host.life and now - began.asked_at <= longest_pause:
             began.asked_at = now
             if now - began.since <= self._limit:
                 return

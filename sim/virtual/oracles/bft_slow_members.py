@@ -1,11 +1,13 @@
-"""The oracle that compares the BFT members that give up their turns with those that the simulator has made slow."""
+"""The oracle that compares the BFT members that give up their turns, and their time-outs, with what the simulator has made
+slow."""
 
 from __future__ import annotations
 
 from typing import Any, ClassVar, Final
 
 from consensus.bft.messages import Probe, Proposal, Timeout
-from consensus.bft.timing import SLOW_US
+from consensus.bft.timing import SLOW_US, Timing
+from consensus.bft.waits import RESPONSES_A_ROUND
 from sim.check.audit.bft_leaders import read_header
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.host import Host
@@ -14,6 +16,8 @@ from sim.virtual.oracles.oracle import Oracle
 SETTLING_PROBES: Final = 56
 """After a fault has begun or ended, the members have the time of this many probes to notice it."""
 CLEARLY_LATE_US: Final = 50_000
+QUICK_RESPONSE_US: Final = 1_000_000
+"""Over quick links, a healthy member answers within this time, even after a few lost packets."""
 EXCUSED_ROUNDS: Final = 4
 """So soon after a time-out, a slow member may lead, because nothing may have been committed since."""
 
@@ -22,6 +26,8 @@ class SlowMembers(Oracle):
     """A healthy member does not stand aside, whatever the Byzantine members say. A member that limps among healthy ones stands
     aside and proposes nothing, unless the rule is switched off. Only runs with quick links are judged, and only while there is no
     other fault than Byzantine members and one `limp`.
+
+    If a run has no other kinds of faults at all, no time-out grows beyond what the limping members can need.
 
     Counts the *probes of healthy members* and the *probes of limping members* at which it has judged their senders."""
 
@@ -38,16 +44,22 @@ class SlowMembers(Oracle):
         self._situation: list[int] = []
         self._since = 0
         self._timeout_round = 0
+        self._round_us = plan.timing.get("round", Timing().round)
+        self._saw_unplanned_fault = False
 
     def said(self, host: Host, dest: str, message: Any) -> None:
         if not self._applies:
             return
+        if self.world.unplanned_faults:
+            self._saw_unplanned_fault = True
         if type(message) is Timeout:
             self._timeout_round = max(self._timeout_round, message.round)
             return
         limping = self._settled_limps()
         if limping is None:
             return
+        if type(message) is Probe:
+            self._check_timeout(host)
         if host.name not in limping or not self._slow_us:
             self._check_healthy(host, message)
         elif CLEARLY_LATE_US <= limping[host.name] <= 8 * self._probe_us and not self.world.byzantine:
@@ -66,6 +78,16 @@ class SlowMembers(Oracle):
         if now - self._since < SETTLING_PROBES * self._probe_us:
             return None
         return {world.names[fault.params["node"] % len(world.names)]: fault.params["late"] for fault in limps}
+
+    def _check_timeout(self, host: Host) -> None:
+        faults = [running.fault for running in self.world.running if running.fault.kind != "byzantine"]
+        if self._saw_unplanned_fault or any(fault.kind != "limp" for fault in faults):
+            return  # a time-out outlasts the fault that has stretched it
+        slowest_response = QUICK_RESPONSE_US + sum([fault.params["late"] for fault in faults])
+        assert host.replica is not None
+        timeout = host.replica.core.observe().timeout
+        if timeout > max(self._round_us, RESPONSES_A_ROUND * slowest_response):
+            self.violated(f"{host.name} gives a round {timeout / 1e6:.1f} s, although the honest members are quick", host.name)
 
     def _check_healthy(self, host: Host, message: Any) -> None:
         if type(message) is Probe:
