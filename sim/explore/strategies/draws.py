@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from sim.explore.swarm import budget
 from sim.faults.catalogue import not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
+from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan, dumps
@@ -35,11 +36,12 @@ def topology(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Topolo
 
 
 def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
-    """Returns those of `kinds` (if empty, of all kinds) that this cluster allows. Raises FaultError for an unknown name."""
+    """Returns those of `kinds` that this cluster allows. If `kinds` is empty, it stands for all but `slowdown`, from which a
+    protocol need not recover soon. Raises FaultError for an unknown name."""
     unknown = [name for name in kinds if name not in KINDS]
     if unknown:
         raise FaultError(not_in_plans(unknown[0], KINDS))
-    chosen = [KINDS[name] for name in kinds] or list(KINDS.values())
+    chosen = [KINDS[name] for name in kinds] or [kind for kind in KINDS.values() if kind.name != SLOWDOWN]
     return [
         kind for kind in chosen if (where.damageable or not kind.damages) and (where.liars or kind.name in kinds or not kind.lies)
     ]
