@@ -93,6 +93,24 @@ groups:
         annotations:
           summary: "For some seconds, a node could not confirm that its state is up to date. Its answers are marked as stale."
           description: "Look for failed members and network faults. If all nodes raise this alarm, nothing can be written."
+      - alert: AllDisksSlow
+        expr: "ridethrough_server_leader_timeout_seconds and ridethrough_disk_quorum_slow > 0 and ignoring (instance, pod, node, domain) avg without (instance, pod, node, domain) (ridethrough_disk_quorum_slow) > 0.5"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The disks are slow in every quorum, so all writes are slow. The time-out for a leader is {{ $value | humanizeDuration }}."
+          description: "Look for a common cause, such as write caches whose batteries are recharging, or shared storage."
+      - alert: AllLinksSlow
+        expr: "ridethrough_server_leader_timeout_seconds and ridethrough_network_quorum_slow > 0 and ignoring (instance, pod, node, domain) avg without (instance, pod, node, domain) (ridethrough_network_quorum_slow) > 0.5"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The links are slow in every quorum, so all writes are slow. The time-out for a leader is {{ $value | humanizeDuration }}."
+          description: "Look for a common cause, such as a backup route, a full uplink, or hosts that lack CPU time."
       - alert: TimeoutsTooShort
         expr: "ridethrough_server_timeouts_too_short > 0"
         for: 0ms
@@ -100,10 +118,10 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The members are too far apart for their time-outs. Answers may be stale, and elections may fail."
+          summary: "The members are too far apart for a limit that does not grow by itself, such as fresh_ms. Answers may be stale."
           description: "If the distance is intended, set the values that `ridethrough cluster status` and the node's log name."
       - alert: DiskHangs
-        expr: "ridethrough_server_storage_stalled > 0 or (increase((ridethrough_disk_wal_fsync_duration_seconds_count - ignoring (le) ridethrough_disk_wal_fsync_duration_seconds_bucket{le=\"0.512\"})[1m:1s]) > 0)"
+        expr: "ridethrough_server_storage_stalled > 0 or (increase((ridethrough_disk_wal_fsync_duration_seconds_count - ignoring (le) ridethrough_disk_wal_fsync_duration_seconds_bucket{le=\"0.512\"})[1m:1s]) > 0 unless max_over_time(ridethrough_disk_quorum_sync_seconds[1m]) > 0.256)"
         for: 0ms
         keep_firing_for: 1m
         labels:

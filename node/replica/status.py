@@ -7,7 +7,7 @@ from typing import Any, Final, TypedDict
 
 SILENT_US: Final = 200_000
 """A member counts as silent if it has sent nothing for this many microseconds, although it should send regularly. (Four
-heartbeats.) With a longer election time-out, it has that long."""
+heartbeats.) If the present election time-out is longer, it has that long."""
 SLOW_SILENT_US: Final = 3_000_000
 """The same if either of the two members is slow. Gaps are to be expected then, and the slow one has an alarm already."""
 MISSED_US: Final = 3_000_000
@@ -81,6 +81,14 @@ class StatusFields(OptionalFields):
     """Up to which age it counts as fresh."""
     round_trip_us: int | None
     """The shortest recent round trip to a quorum; None if that is not known."""
+    sync_us: int | None
+    """How long the disks of the quickest quorum take for a write; None if that is not known."""
+    timeout_us: int | None
+    """The present time-out for a leader (`CoreView.timeout`); None if the protocol does not say."""
+    slow_disks: bool | None
+    slow_links: bool | None
+    """Whether `sync_us` and `round_trip_us` have been too long for some seconds (`node.replica.distance`); None if that is not
+    known. A node that is far from the others has slow links, so it takes most nodes to tell that all links are slow."""
     timing_advice: dict[str, int]
     """Key of [timing] that is too low for this round trip -> the value to set (`node.replica.distance`)."""
     quarantined: str | None

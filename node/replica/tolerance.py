@@ -25,11 +25,12 @@ class Tolerance:
 
 
 def with_leader(view: CoreView, now: int, slow: Sequence[NodeId] = (), election_us: int = 0) -> Tolerance:
-    """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures."""
+    """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures.
+    `election_us`: the configured time-out, for a core that does not tell its present one."""
     silent = []
     for peer, heard_at in view.heard.items():
         allowed_us = SLOW_SILENT_US if peer in slow or view.node in slow else SILENT_US
-        if now - heard_at > max(allowed_us, election_us):
+        if now - heard_at > max(allowed_us, election_us, view.timeout):
             silent.append(peer)
     heard = [peer for peer in view.heard if peer not in silent]
     if not view.match_index:

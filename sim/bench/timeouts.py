@@ -1,4 +1,5 @@
-"""Measures election time-outs: short ones end an outage sooner, but cause elections although the leader is alive."""
+"""Measures election time-outs: short ones end an outage sooner, but cause elections although the leader is alive.
+Each time-out is kept from growing, because the result would otherwise be that of another one."""
 
 from __future__ import annotations
 
@@ -64,7 +65,7 @@ def measure(
     for repetition in range(1, repeat + 1):
         for election in timeouts:
             say(f"{repetition} of {repeat}: {election} ms")
-            timing = {"election_ms": election, "heartbeat_ms": max(1, round(election / HEARTBEATS))}
+            timing = {"election_ms": election, "heartbeat_ms": max(1, round(election / HEARTBEATS)), "longest_ms": 0}
             with data_folder(folder) as home, cluster.running(home, 3, 256, RAFT, timing) as running:
                 before = running.term()
                 running.measure(Load(FULL_LOAD), 0.0, seconds)

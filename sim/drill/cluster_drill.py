@@ -13,7 +13,7 @@ from node.io.client.client import Client
 from node.io.client.types import EventHook, NodeUnavailable
 from node.io.config.abilities import abilities_of
 from node.io.monitoring.alarms import OF_FAULTS, Alarm, Watch
-from node.replica.distance import advice_text
+from node.replica.distance import advice_text, slowness_text
 from node.replica.status import is_rejoining
 from sim.check.records import StateRecord
 from sim.drill.failovers import Failovers, OwnFailovers
@@ -117,7 +117,8 @@ class ClusterDrill(Drill[Cluster]):
                 write_row(row | {"silent": ends} if (ends := alarm.other_ends(status)) else row)
         for node, of_node in changes.items():
             if shown := self._shown_alarms.choose(node, of_node, len(after), now):
-                self._note(f"alarm: {shown.headline([node], shown.other_ends(status))}. {shown.means}")
+                figures = slowness_text(status) if status and shown.is_of_whole_cluster else ""
+                self._note(f"alarm: {shown.headline([node], shown.other_ends(status))}. {shown.means} {figures}".rstrip())
 
     def _record_sample(self, member: DrillNode, status: dict[str, Any] | None, write_row: Callable[..., None]) -> None:
         write_row(self._sample(member, status))

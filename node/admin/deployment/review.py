@@ -22,7 +22,8 @@ from node.ranking.settings import MODEL, ModelSettings
 from node.ranking.switching import MODEL_KEY
 
 _IF_LOWER: Final = {
-    "timing.round_ms": "correct leaders may run out of time, which stops writes",
+    "timing.round_ms": "correct leaders may run out of time, which delays writes",
+    "timing.longest_ms": "writes may stop if all disks or links become slow",
     "timing.idle_ms": "an idle cluster uses more CPU time",
     "timing.fresh_ms": "more answers are marked as stale",
     "limits.max_command_bytes": "longer commands are refused",
@@ -39,6 +40,7 @@ _IF_LOWER: Final = {
 _MORE_MEMORY: Final = "others can make your node use more memory"
 _IF_HIGHER: Final = {
     "timing.round_ms": "a faulty leader can hold up writes for longer",
+    "timing.longest_ms": "a slow cluster may wait longer for a faulty leader",
     "timing.idle_ms": "an idle cluster notices a faulty leader later",
     "timing.barrier_ms": "your node checks less often whether its state is current",
     "timing.fresh_ms": "older answers are marked as fresh",

@@ -54,6 +54,9 @@ class Alarm:
     """Whether the alarm is raised on those members, instead of the node that reports them."""
     is_observation: bool = False
     """Whether the node has only noticed a problem, whose cause may be elsewhere."""
+    is_of_whole_cluster: bool = False
+    """Whether the alarm says that the cluster is slow as a whole. Most nodes that have the metric must then agree, because a node
+    that is far away finds all others slow. The operator is also told the present time-out."""
 
     def headline(self, nodes: Sequence[str], silent: Sequence[str] = ()) -> str:
         """Return the alarm's name and its nodes, in words that blame no mere observer. `silent`: whom these do not hear."""
@@ -202,13 +205,37 @@ ALARMS: Final = (
         is_observation=True,
     ),
     Alarm(
+        name="AllDisksSlow",
+        metric="disk_quorum_slow",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=False,
+        means="The disks are slow in every quorum, so all writes are slow.",
+        todo="Look for a common cause, such as write caches whose batteries are recharging, or shared storage.",
+        is_observation=True,
+        is_of_whole_cluster=True,
+    ),
+    Alarm(
+        name="AllLinksSlow",
+        metric="network_quorum_slow",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=False,
+        means="The links are slow in every quorum, so all writes are slow.",
+        todo="Look for a common cause, such as a backup route, a full uplink, or hosts that lack CPU time.",
+        is_observation=True,
+        is_of_whole_cluster=True,
+    ),
+    Alarm(
         name="TimeoutsTooShort",
         metric="server_timeouts_too_short",
         comparison=">",
         bound=0,
         lasts_ms=0,
         urgent=False,
-        means="The members are too far apart for their time-outs. Answers may be stale, and elections may fail.",
+        means="The members are too far apart for a limit that does not grow by itself, such as fresh_ms. Answers may be stale.",
         todo="If the distance is intended, set the values that `ridethrough cluster status` and the node's log name.",
         is_observation=True,
     ),
@@ -318,6 +345,8 @@ class Watch:
         self._since: dict[tuple[str, str], dict[str, int]] = {}
         """(reporting node, alarm's name) -> node that the alarm would name -> since when."""
         self._named: dict[tuple[str, str], list[str]] = {}
+        self._opinions: dict[str, dict[str, bool]] = {}
+        """Name of an alarm of the whole cluster -> node that has its metric -> whether that is beyond the bound."""
         self.raised: dict[tuple[str, str], Alarm] = {}
         """The alarms that are raised now: (reporting node, alarm's name) -> alarm."""
 
@@ -339,7 +368,7 @@ class Watch:
             key = node, alarm.name
             named = []
             before = self._since.pop(key, {})
-            if alarm.holds(values.get(alarm.full_metric, ())):
+            if self._holds(alarm, node, values.get(alarm.full_metric, ())):
                 suspects = status[alarm.members] if status and alarm.blames_members else [node]
                 since = self._since[key] = {suspect: before.get(suspect, now) for suspect in suspects}
                 named = self._named[key] = [suspect for suspect in since if now - since[suspect] >= alarm.lasts_ms * 1000]
@@ -351,11 +380,22 @@ class Watch:
                 changes.append((alarm, False))
         return changes
 
+    def _holds(self, alarm: Alarm, node: str, values: Sequence[float]) -> bool:
+        if not alarm.is_of_whole_cluster:
+            return alarm.holds(values)
+        opinions = self._opinions.setdefault(alarm.name, {})
+        if not values:
+            opinions.pop(node, None)
+            return False
+        opinions[node] = alarm.holds(values)
+        return opinions[node] and 2 * sum(opinions.values()) > len(opinions)
+
     def forget(self, node: str) -> list[tuple[Alarm, bool]]:
         """Clear all alarms of a node that is not watched any more. Returns the changes, like `look`."""
         changes = []
         for alarm in self._alarms:
             self._since.pop((node, alarm.name), None)
+            self._opinions.get(alarm.name, {}).pop(node, None)
             if self.raised.pop((node, alarm.name), None):
                 changes.append((alarm, False))
         return changes
@@ -365,9 +405,9 @@ def raised_by(statuses: Mapping[str, Mapping[str, Any] | None]) -> dict[str, lis
     """Return the alarms that would be raised if the nodes' statuses lasted: alarm's name -> nodes. `statuses`: node -> its
     status, or None if it does not answer."""
     watch = Watch()
-    for node, status in statuses.items():
-        # An alarm is raised only after its condition has lasted for a while. Instead of waiting, repeat with a much later time.
-        for now in (0, 1 << 60):
+    # An alarm is raised only after its condition has lasted for a while. Instead of waiting, repeat with a much later time.
+    for now in (0, 1 << 60):
+        for node, status in statuses.items():
             watch.look(node, status, now)
     found: dict[str, list[str]] = {}
     for node, alarm in watch.by_named_node():

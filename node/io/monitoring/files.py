@@ -28,6 +28,8 @@ _REPORTER_LABELS: Final = "instance, pod, node, domain"
 """The usual labels of a scraped node. An alert about another member must not have them."""
 _NAME_MEMBER: Final = "{{ with $labels.member }} The member is {{ . }}.{{ end }}"
 _NAME_LIMIT: Final = " The limit is {{ $labels.limit }}."
+_TIMEOUT: Final = f"{PREFIX}_server_leader_timeout_seconds"
+_NAME_TIMEOUT: Final = " The time-out for a leader is {{ $value | humanizeDuration }}."
 _FSYNC: Final = f"{PREFIX}_disk_wal_fsync_duration_seconds"
 _SLOW_FSYNC_S: Final = min(bound for bound in FSYNC_BUCKETS if bound >= 0.5)
 _TRACES: Final = {
@@ -36,7 +38,11 @@ _TRACES: Final = {
         f"{_UP} unless {PREFIX}_server_has_leader",
         f"resets({PREFIX}_server_uptime_seconds[1m]) > 0",
     ),
-    "DiskHangs": (f'increase(({_FSYNC}_count - ignoring (le) {_FSYNC}_bucket{{le="{_SLOW_FSYNC_S}"}})[1m:{INTERVAL}]) > 0',),
+    # A long fsync does not single a disk out if those of a quorum were slow at the time.
+    "DiskHangs": (
+        f'increase(({_FSYNC}_count - ignoring (le) {_FSYNC}_bucket{{le="{_SLOW_FSYNC_S}"}})[1m:{INTERVAL}]) > 0'
+        f" unless max_over_time({PREFIX}_disk_quorum_sync_seconds[1m]) > {_SLOW_FSYNC_S / 2}",
+    ),
     # Nodes before 0.6.0 lack the ratio.
     "StateGrowsOld": (f"{PREFIX}_server_state_age_seconds > 0.75 unless {PREFIX}_server_state_age_ratio",),
     # A node can repair its state within a second.
@@ -88,6 +94,8 @@ _PANELS: Final = (
             )
         ],
     ),
+    ("Time-out for a leader", "s", [(_TIMEOUT, "{{instance}}")]),
+    ("Round trip to a quorum", "s", [(f"{PREFIX}_network_quorum_round_trip_seconds", "{{instance}}")]),
     ("Free disk space", "bytes", [(f"{PREFIX}_disk_free_bytes", "{{instance}}")]),
     (
         "Share of the model's limits that is used", "percentunit",
@@ -101,6 +109,9 @@ def expression(alarm: Alarm) -> str:
     if alarm is LEADER_CHANGES:
         return _LEADER_CHANGES
     own = f"{_UP if alarm.metric == UP else alarm.full_metric} {alarm.comparison} {alarm.bound:g}"
+    if alarm.is_of_whole_cluster:
+        most_agree = f"avg without ({_REPORTER_LABELS}) ({alarm.full_metric}) > 0.5"
+        return f"{_TIMEOUT} and {own} and ignoring ({_REPORTER_LABELS}) {most_agree}"  # the alert's value is the time-out
     if alarm.members:
         each = f"{PREFIX}_{BY_MEMBER[alarm.members][0]}"
         named = f"max without ({_REPORTER_LABELS}) ({each})" if alarm.blames_members else each
@@ -114,6 +125,8 @@ def rules() -> str:
     lines += [f"  - name: {JOB}", f"    interval: {INTERVAL}", "    rules:"]
     for alarm in (*ALARMS, LEADER_CHANGES):
         summary = alarm.means + (_NAME_MEMBER if alarm.members else "") + (_NAME_LIMIT if alarm.is_about_limits else "")
+        if alarm.is_of_whole_cluster:
+            summary += _NAME_TIMEOUT
         lines += [
             f"      - alert: {alarm.name}",
             f"        expr: {json.dumps(expression(alarm))}",

@@ -15,7 +15,7 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.renewing import end_of_client
 from node.io.monitoring.alarms import BY_NAME, FULL, NEARLY_FULL
 from node.io.terminal import echo
-from node.replica.distance import advice_text
+from node.replica.distance import advice_text, slowness_text
 from node.replica.status import LIMIT_NAMES, UsageFields, is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
@@ -84,7 +84,8 @@ def alarms(result: dict[str, Any]) -> list[str]:
         headline = "; ".join(alarm.headline(group, silent) for silent, group in groups.items())
         if limits := dict.fromkeys(limit for node in nodes for limit in alarm.limits(statuses.get(node, {}))):
             headline += f" ({', '.join(limits)})"
-        lines.append(f"alarm {headline}: {alarm.means} {alarm.todo}")
+        figures = slowness_text(statuses[nodes[0]]) if alarm.is_of_whole_cluster else ""
+        lines.append(" ".join(filter(None, (f"alarm {headline}:", alarm.means, figures, alarm.todo))))
     return lines
 
 
@@ -109,7 +110,7 @@ def _usage(what: str, usage: UsageFields, is_near: bool) -> str:
 
 
 def distance(result: dict[str, Any]) -> list[str]:
-    """Return a line for each node that finds the members too far apart for its time-outs."""
+    """Return a line for each node that finds the members too far apart for its settings."""
     return [
         f"{name}: {advice_text(status['round_trip_us'], status['timing_advice'])}"
         for name, node in result["nodes"].items()

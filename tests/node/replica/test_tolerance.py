@@ -56,3 +56,9 @@ def test_a_raft_leader_counts_with_a_majority_and_the_domains_that_a_commit_need
     heard = {peer: 0 if peer in silent else NOW for peer in ("n2", "n3", "n4", "n5")}
     seen = view("AABBC", match=dict.fromkeys(heard, 0), heard=heard, domains=placed("AABBC"), commit_domains=commit_domains)
     assert with_leader(seen, NOW).critical_domains == [*critical]
+
+
+def test_a_member_is_silent_only_after_the_present_time_out() -> None:
+    heard = {"n2": NOW - 3 * SILENT_US, "n3": NOW - 5 * SILENT_US}
+
+    assert with_leader(view("ABC", heard=heard, timeout=4 * SILENT_US), NOW).silent == ["n3"]

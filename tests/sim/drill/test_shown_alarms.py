@@ -20,3 +20,9 @@ def test_a_node_that_catches_up_begins_no_new_incident():
     assert shown.choose("n1", [(AWAY, True)], 1, CATCH_UP_US - 1) is AWAY
     assert shown.choose("n2", [(OLD, True)], 1, CATCH_UP_US - 1) is OLD
     assert shown.choose("n1", [(OLD, True)], 1, CATCH_UP_US) is OLD
+
+
+def test_the_cause_of_a_slow_cluster_is_shown_once_although_older_alarms_are_active():
+    shown, cause = ShownAlarms(), BY_NAME["AllDisksSlow"]
+    assert shown.choose("n1", [(cause, True)], 4, 0) is cause
+    assert shown.choose("n2", [(cause, True)], 5, 1_000_000) is None

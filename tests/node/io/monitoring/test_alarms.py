@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from node.io.monitoring import files as monitoring
-from node.io.monitoring.alarms import ALARMS, UP, Alarm, Watch, raised_by
+from node.io.monitoring.alarms import ALARMS, BY_NAME, UP, Alarm, Watch, raised_by
 from node.io.monitoring.metrics import Metrics, samples
 
 SHIPPED = Path(__file__).parents[4] / "docs/monitoring"
@@ -30,7 +30,8 @@ CALM: dict[str, Any] = {
     "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
     "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6, "usage": usage(users=799),
-    "critical_domains": ["A"], "newly_critical_domains": [],
+    "critical_domains": ["A"], "newly_critical_domains": [], "timeout_us": 120_000, "round_trip_us": 400, "slow_disks": False,
+    "slow_links": False, "sync_us": 300,
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
@@ -42,6 +43,8 @@ WRONG: dict[str, dict[str, Any]] = {
     "NoLeader": {"leader": None, "role": "follower"},
     "StateGrowsOld": {"age_us": 800_000},
     "StateIsStale": {"tier": "stale", "age_us": None},
+    "AllDisksSlow": {"slow_disks": True},
+    "AllLinksSlow": {"slow_links": True},
     "TimeoutsTooShort": {"timing_advice": {"fresh_ms": 3500}},
     "DiskHangs": {"storage_stalled": True},
     "Diverged": {"quarantined": "digest differs"},
@@ -104,6 +107,25 @@ def test_a_member_is_not_named_at_once_because_another_has_long_been_slow() -> N
     assert list(watch.by_named_node()) == [("n3", "MemberSlow")]
 
 
+FAR = {**CALM, "slow_links": True}
+LEARNER = {**CALM, "slow_links": None}
+
+
+@pytest.mark.parametrize(
+    ("statuses", "reporters"),
+    [
+        pytest.param([FAR, CALM, CALM], None, id="one far node"),
+        pytest.param([FAR, FAR, CALM, CALM], None, id="half of the nodes"),
+        pytest.param([FAR, FAR, CALM], ["n1", "n2"], id="most nodes"),
+        pytest.param([FAR, FAR, None, LEARNER, LEARNER], ["n1", "n2"], id="all that measure"),
+    ],
+)
+def test_all_links_are_slow_only_if_most_nodes_find_that(statuses, reporters) -> None:
+    raised = raised_by({f"n{number}": status for number, status in enumerate(statuses, 1)})
+
+    assert raised.get("AllLinksSlow") == reporters
+
+
 def test_the_state_grows_old_later_if_it_stays_fresh_for_longer() -> None:
     assert not raised_by({"n1": {**CALM, "age_us": 2_000_000, "fresh_us": 3_500_000}})
 
@@ -157,6 +179,23 @@ def test_prometheus_names_a_slow_member_once_and_not_the_nodes_that_report_it(tm
 
 @pytest.mark.slow
 @needs_promtool
+@pytest.mark.parametrize(("slow", "reporters"), [((1, 0, 0), ()), ((1, 1, 0), ("n1", "n2"))])
+def test_prometheus_calls_all_links_slow_if_most_nodes_do_and_names_the_time_out(tmp_path: Path, slow, reporters) -> None:
+    series = [
+        {"series": f'ridethrough_{metric}{{instance="n{number}"}}', "values": f"{value}x8"}
+        for number, is_slow in enumerate(slow, 1)
+        for metric, value in (("network_quorum_slow", is_slow), ("server_leader_timeout_seconds", 2.5))
+    ]
+    alarm = BY_NAME["AllLinksSlow"]
+    texts = {"summary": f"{alarm.means} The time-out for a leader is 2.5s.", "description": alarm.todo}
+    alerts = [{"exp_labels": {"instance": node, "severity": "ticket"}, "exp_annotations": texts} for node in reporters]
+
+    check = {"eval_time": "30s", "alertname": alarm.name, "exp_alerts": alerts}
+    promtool_passes([{"interval": "5s", "input_series": series, "alert_rule_test": [check]}], tmp_path)
+
+
+@pytest.mark.slow
+@needs_promtool
 def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path) -> None:
     """For each alarm, give Prometheus the metrics of a node with that problem. After two minutes this alarm must fire, and no
     other."""
@@ -190,6 +229,7 @@ def test_prometheus_raises_the_same_alarms_from_the_same_metrics(tmp_path: Path)
     ("happens", "shown", "alert"),
     [
         pytest.param(lambda metrics: metrics.fsync(0.6), [{}], "DiskHangs", id="a write hangs"),
+        pytest.param(lambda metrics: metrics.fsync(0.6), [{"sync_us": 600_000}], None, id="all disks are as slow"),
         pytest.param(lambda metrics: metrics.fsync(0.3), [{}], None, id="a write is slow"),
         pytest.param(lambda metrics: metrics.event("diverged", {"node": "n1"}), [{}], "Diverged", id="the node diverges"),
         pytest.param(lambda metrics: metrics.event("diverged", {"node": "n2"}), [{}], None, id="another node diverges"),
