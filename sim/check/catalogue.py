@@ -51,6 +51,7 @@ RECOVERY: Final = "recovery_s"
 """Two limits outside [require]: a table of the scenario, and an attribute of another program's adapter."""
 
 LINEARIZABLE: Final = "general_linearizable"
+WHILE_SLOW: Final = "progress_while_slow"
 FAILED_OVER: Final = "failed_over"
 UNSYNCED: Final = "loss_of_unsynced_data"
 UNFLUSHED: Final = "loss_of_unflushed_writes"
@@ -121,6 +122,7 @@ CHECKS: Final = {
     "progress_during_faults": _of_time(
         "writes go on during a fault", "max_progress_ms", needs=Needs.WRITE, assumed=True, why_empty="no_progress_due"
     ),
+    WHILE_SLOW: _of_time("writes go on while every quorum is slow", "max_progress_ms"),
     "progress_after_heals": _of_time("writes resume soon after a fault", "max_progress_ms", needs=Needs.WRITE, assumed=True),
     "writes_in_time": _of_time("writes were quick enough", "max_write_ms", "min_writes_in_time", needs=Needs.WRITE),
     "writes_settled": _of_time("every write got an outcome"),

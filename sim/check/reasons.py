@@ -67,6 +67,7 @@ SENTENCES: Final = {
     # A drill of our own nodes has left a check out.
     "no_digests": "the nodes of this protocol do not hash their states, so only their logs were compared",
     "switched_off": "[require] {key} is 0",
+    "short_deadline": "a write may take {write_s:.1f} s in so slow a cluster, but the load's deadline_s is {deadline_s:g}",
     "one_version": "the nodes were only restarted; for an upgrade, give --before with a checkout of another version",
     "no_control": "there was no fault of kind busy to compare the attack with",
     "memory_unknown": "the memory of the nodes could not be measured",

@@ -24,6 +24,7 @@ from sim.check.audit.bft_leaders import check_leaders
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect_folders
 from sim.check.audit.folders import read_folder
 from sim.check.audit.sources import source_of
+from sim.check.catalogue import WHILE_SLOW
 from sim.check.delay import Delay, allowed_misses, delay_of, late_requests
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history, describe
@@ -56,6 +57,7 @@ from sim.drill.omissions import omissions
 from sim.drill.poison import check_recovery
 from sim.drill.quorum import Quorum
 from sim.drill.service import check_service, events_of, is_overloaded, service_of
+from sim.drill.slow_quorum import check_progress_while_slow
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import iterate_metrics, read_facts
@@ -159,6 +161,7 @@ def judge(
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
     served = goodput_of(run, scenario)
     more: list[Result] = [*check_record(run, scenario, quorum, iterate_metrics(folder)), *check_service(service, scenario)]
+    more += check_progress_while_slow(operations, quorum.slow_times(facts["load_end_us"]), scenario)
     if stream is not None:
         more += check_goodput(served, scenario.require)
     elif run.cuts:
@@ -203,6 +206,8 @@ def judge(
     add_description(verdict, run, scenario, served, service)
     has_limits = "max_outage_ms" in scenario.stated or not scenario.require.min_writes_per_s
     if statement := quorum.statement(of_cuts_alone=not (has_limits and "rank_requests_may_fail" in scenario.stated)):
+        if any(isinstance(result, Check) and result.name == WHILE_SLOW for result in more):
+            statement += " While a quorum was only slow, some writes had to be acknowledged, however late."
         verdict["beyond_promise"] = statement
     write_verdict(verdict, folder)
     return verdict

@@ -2,7 +2,8 @@
 
 Writes must go on while clients can reach a healthy, connected quorum; with our Raft, one member of it is enough. That
 depends on the links and nodes that were really hit, not on how the scenario names them. At other times the cluster must
-stay safe and come back afterwards, but a limit on time applies only if the scenario states it.
+stay safe and come back afterwards, but a limit on time applies only if the scenario states it. `sim.drill.slow_quorum` has the
+one exception: a quorum that is merely slow must acknowledge something.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from sim.check.records import TOOK_EFFECT, CutRecord, FaultRecord, nodes_of
 from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps, time_to_first
 from sim.check.run.progress import RESUME_US, Stretch, Window
 from sim.check.verdict import Requirements
+from sim.drill.slow_quorum import SlowTime
 from sim.faults.shapes import Pair, largest_clique
-from sim.scenario.tables import MEMBERS, ON_NODES, OUTSIDE, RESTARTING, Scenario, plugin_of
+from sim.scenario.tables import MEMBERS, ON_NODES, OUTSIDE, RESTARTING, Scenario, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
 
 USUAL_DELAY_MS: Final = 40
@@ -74,6 +76,8 @@ class _Span:
     cut: Collection[Pair] = ()
     slow_nodes: Collection[str] = ()
     slow_links: Collection[Pair] = ()
+    slowed_by: ScenarioFault | None = None
+    """Its plan, if it does nothing but slow down disks, links or CPUs."""
     restarts: bool = False
     """Whether the nodes that are down start anew at its end."""
     exempt: bool = False
@@ -210,6 +214,26 @@ class Quorum:
                     stretches.append(Stretch(begin_us, end_us, excused_until_us))
         return stretches
 
+    def slow_times(self, load_end_us: int) -> list[SlowTime]:
+        """Return the times in which a quorum of Raft or BFT was connected, but none was quick."""
+        scenario = self._scenario
+        # A stated limit replaces ours. And what Byzantine members cost does not follow from the slowness.
+        if is_plugin(scenario.cluster.protocol) or "max_progress_ms" in scenario.stated or scenario.liars:
+            return []
+        times = []
+        for episode in self.unpromised:
+            changes = {int(min(at, load_end_us)) for span in episode.spans for at in (span.begin_us, span.end_us)}
+            for begin_us, end_us in pairwise(sorted(changes)):
+                active = episode.active(begin_us)
+                slowing = [span for span in active if not span.down]
+                faults = [(span.begin_us, span.slowed_by) for span in slowing if span.slowed_by]
+                if len(faults) < len(slowing) or any(span.exempt for span in active):
+                    continue
+                if self._has_quorum(active, begin_us) and not self._has_healthy_quorum(active, begin_us):
+                    name = ", ".join(span.label for span in active)
+                    times.append(SlowTime(name=name, begin_us=begin_us, end_us=end_us, faults=faults))
+        return times
+
     def windows(self) -> list[Window]:
         """Return the window of each fault, with what is demanded during and after it."""
         stretches, bound_us = self._stretches(), self._scenario.require.max_progress_ms * 1000
@@ -339,6 +363,7 @@ def _spans(facts: Happened, scenario: Scenario) -> Iterator[_Span]:
             cut=_links(fault["pairs"]) if kind == "partition" else (),
             slow_nodes=nodes if plan.slows_node else (),
             slow_links=_links(_slow_pairs(fault, facts["faults"], scenario)),
+            slowed_by=plan if plan.slows_node or kind in ("delay", "rate") else None,
             exempt=not plan.progress,
             restarts=kind in RESTARTING,
             fault=fault,
