@@ -106,7 +106,7 @@ def _load(tool: str, words: list[str]) -> ModuleType:
         from sim import native
 
         native.forgo()
-    elif tool == "bench" and words[:1] != ["sickness"]:  # that runs drills, whose world cannot inherit from a compiled class
+    elif tool == "bench" and words[:1] not in (["sickness"], ["slowness"]):  # their world cannot inherit from a compiled class
         from sim import native
 
         modules = native.use()

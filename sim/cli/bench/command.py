@@ -26,6 +26,7 @@ SECTIONS: Final = {
     "Outages": (
         Entry("failover", "sim.cli.bench.outages", "Measure the outage after the leader is killed."),
         Entry("sickness", "sim.cli.bench.sickness", "Compare a slow or badly connected domain with a dead one."),
+        Entry("slowness", "sim.cli.bench.slowness", "Measure clusters whose disks or links are all slow."),
         Entry("recovery", "sim.cli.bench.outages", "Measure the restart after a crash of all nodes."),
         Entry("timeouts", "sim.cli.bench.outages", "Measure how the election timeout affects outages."),
         Entry("soak", "sim.cli.bench.outages", "Run full load for a long time, with regular power cuts."),

@@ -58,7 +58,7 @@ def failover(
     measurement.finish(*measurement.run(contenders))
 
 
-def _check_image(image: Path | None, as_json: bool) -> None:
+def check_image(image: Path | None, as_json: bool) -> None:
     """Exit with 2 if a plot cannot be written to this file."""
     if image is not None:
         if image.suffix not in PLOTS:
@@ -88,7 +88,7 @@ def timeouts_(
 
     A short timeout ends the outage after a leader's death sooner, but it also starts elections while the leader is alive. The
     table shows both effects for each timeout."""
-    _check_image(image, as_json)
+    check_image(image, as_json)
     try:
         environment = describe_machine(folder)
         found = timeouts.measure(elections or ELECTIONS, seconds, repeat, folder, say)
@@ -117,7 +117,7 @@ def soak_(minutes: float, every_s: float, image: Path | None, folder: Path | Non
 
     The exit code is 1 if memory, open files or disk use kept growing, if updates failed or stalled, or if the nodes differ at
     the end."""
-    _check_image(image, as_json)
+    check_image(image, as_json)
     if every_s + 2 * soak.DARK_S >= 60 * minutes:
         fail(2, f"a test of {60 * minutes:g} s would end before its first power cut; lower --cut-every", as_json)
     try:
