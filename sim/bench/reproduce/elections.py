@@ -100,7 +100,7 @@ def run_trial(setup: Setup, seed: int) -> Trial:
     rng = random.Random(seed)
     shortest = setup.shortest_ms * 1000
     spread = (setup.longest_ms - setup.shortest_ms) / setup.shortest_ms
-    timing = Timing(heartbeat=shortest // 2, election=shortest)
+    timing = Timing(heartbeat=shortest // 2, election=shortest, longest=0)
     cores = {name: RaftCore(name, (*FOLLOWERS, CRASHED), NarrowRandom(rng.getrandbits(60), spread), timing) for name in FOLLOWERS}
     for length, core in enumerate(cores.values(), 1):
         core.recover(journal(length), None)

@@ -33,7 +33,7 @@ NAME: Final = "regions"
 STEP_US: Final = 1_000
 """Microseconds that a member needs to handle and record a message that it acts on, as in the published model."""
 PROPOSE_EVERY_US: Final = 5_000
-TIMING: Final = Timing(round=5_000_000, resend=5_000_000, idle=0, probe=0)
+TIMING: Final = Timing(round=5_000_000, resend=5_000_000, idle=0, probe=0, longest=0)
 """So long that no round ends by a timeout."""
 
 

@@ -87,7 +87,7 @@ class Simulation:
 
     def _raft_cores(self) -> dict[NodeId, Core]:
         timeout = self._setup.timeout_us
-        timing = RaftTiming(heartbeat=timeout // 10, election=timeout, stall=4 * timeout)
+        timing = RaftTiming(heartbeat=timeout // 10, election=timeout, stall=4 * timeout, longest=0)
         return {name: RaftCore(name, self._names, random.Random(self._rng.getrandbits(60)), timing) for name in self._names}
 
     def _plugin_cores(self) -> dict[NodeId, Core]:
@@ -102,7 +102,7 @@ class Simulation:
         timing = BftTiming(
             probe=0,  # every region keeps its turns, however far away it is
             round=timeout, idle=timeout // 10, resend=timeout * 2 // 3, stall=3 * timeout, backoff_most=8 * timeout,
-            linger=timeout // 15, deferred_bytes=4096,
+            linger=timeout // 15, deferred_bytes=4096, longest=0,
         )  # fmt: skip
         notary = Notary(self._names)
         return {
