@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -20,6 +20,7 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import ClientError, NotDone
 from node.io.config.config import BFT, Limits
 from node.kv import machine as kv
+from node.replica.status import StatusFields
 from sim.bench.systems.system import BenchError
 from sim.report import plots
 from sim.scenario.tables import ALL
@@ -239,7 +240,7 @@ class _Run:
         """Return node -> its term, or with BFT its failed rounds."""
         statuses = {name: node.status for name, node in self.cluster.status().nodes.items() if node.status}
         if self._case.protocol == BFT:
-            return {name: status.fields["facts"]["view_changes"] for name, status in statuses.items()}
+            return {name: cast(StatusFields, status.fields)["facts"]["view_changes"] for name, status in statuses.items()}
         return {name: status.term for name, status in statuses.items()}
 
     async def _write(self, seconds: float, client: Client, *, counted: int) -> list[float]:

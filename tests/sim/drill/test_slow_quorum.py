@@ -99,7 +99,7 @@ def test_the_run_is_void_if_the_machine_stood_still(tmp_path):
 @pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
-@pytest.mark.parametrize(("longest_ms", "failures"), [(0, ["progress_while_slow"])])
+@pytest.mark.parametrize(("longest_ms", "failures"), [(0, ["progress_while_slow"]), (20_000, [])])
 def test_raft_gets_through_slow_disks_only_if_its_time_outs_may_grow(tmp_path, longest_ms, failures):
     cluster = f"cluster = {{ nodes = 3, timing = {{ longest_ms = {longest_ms} }} }}"
     load = 'workload = { machine = "kv", clients = 2, per_s = 10 }'
