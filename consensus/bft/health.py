@@ -52,7 +52,9 @@ class Peer:
         self.response_times: deque[int] = deque(maxlen=WINDOW)
         self.round_trips: deque[int] = deque(maxlen=WINDOW)
         """The response times without the time of a disk write."""
-        self.write_times: deque[int] = deque(maxlen=CONFIRMATIONS)
+        self.latest_responses: deque[int] = deque(maxlen=CONFIRMATIONS)
+        self.latest_writes: deque[int] = deque(maxlen=CONFIRMATIONS)
+        """These two outlast a silence, because a narrow link is silent during each long message."""
         self.replied_at = 0
         """When the latest reply that counted arrived."""
         self.heard_at = 0
@@ -90,7 +92,6 @@ class Peer:
         if self.heard_at < oldest:
             self.response_times.clear()
             self.round_trips.clear()
-            self.write_times.clear()
             self.suspicion, self.is_suspect = 0, False
 
 
@@ -124,7 +125,7 @@ class Health:
     def start(self, now: int) -> None:
         if self._interval and self._peers:
             self.deadline = now + self._interval
-            self._waits.echoed = dict.fromkeys(self._peers, now)
+            self._waits.start(self._peers, now)
 
     def on_probe(self, sender: NodeId, message: Probe, now: int, out: Out) -> None:
         """Note whom the sender suspects, and reply. Raises Rejected."""
@@ -147,12 +148,13 @@ class Health:
         if message.sent_at > now:
             return
         peer.heard_at = now
-        self._waits.echoed[sender] = message.sent_at
+        self._waits.echoed(sender, message.sent_at, now)
         if peer.replied_at < message.sent_at:
             peer.replied_at = now
-            peer.write_times.append(message.write_time)
             peer.round_trips.append(now - message.sent_at)
             peer.response_times.append(now - message.sent_at + message.write_time)
+            peer.latest_responses.append(peer.response_times[-1])
+            peer.latest_writes.append(message.write_time)
 
     def round_trips(self) -> dict[NodeId, int]:
         """Return peer -> the shortest of the latest round trips to it."""
@@ -198,11 +200,11 @@ class Health:
 
     def _measure_quorum(self, now: int) -> None:
         """Tell `waits` what the quickest quorum needs. This node counts with its own disk, because a quorum may need it."""
-        measured = [peer for peer in self._peers.values() if len(peer.response_times) >= CONFIRMATIONS]
+        measured = [peer for peer in self._peers.values() if peer.response_times and len(peer.latest_responses) == CONFIRMATIONS]
         own = self._write_time(now)
-        responses = [min(list(peer.response_times)[-CONFIRMATIONS:]) for peer in measured]
+        responses = [min(peer.latest_responses) for peer in measured]
         self._waits.measured(self._of_quickest_quorum([own, *responses]), now)
-        self.sync_time = self._of_quickest_quorum([own] + [min(peer.write_times) for peer in measured])
+        self.sync_time = self._of_quickest_quorum([own] + [min(peer.latest_writes) for peer in measured])
 
     def _of_quickest_quorum(self, times: list[int]) -> int:
         """Return the longest of the times of the quickest quorum; 0 if they are too few, because silence stretches nothing."""

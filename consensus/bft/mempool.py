@@ -48,7 +48,7 @@ class Mempool:
         self.deadline = NEVER
         """When to call `resend`."""
         self._held_up_at = -NEVER
-        """When the links to a quorum were last found to be down or full."""
+        """When `_is_held_up` was last true."""
         self._ignored: dict[NodeId, int] = {}
         """Member -> time until which its unrequested batches are ignored."""
 
@@ -95,17 +95,26 @@ class Mempool:
     def resend(self, now: int, out: Out) -> None:
         """Resend this node's batches that have waited too long to be ordered, if a copy can be of any use."""
         self.set_deadline(now)
-        wait = 2 * self._waits.resend
-        keeping_up = [peer for peer in self._peers if not self._waits.is_under_way(peer, now - wait, now)]
-        if not self._committee.is_quorum([self._node, *keeping_up]):
+        wait, round = 2 * self._waits.resend, self._pacemaker.round
+        if self._is_held_up(now - wait, now):
             self._held_up_at = now
         if now < self._held_up_at + wait:
-            return  # the first copy may be in the queue of a link, or may only just have left it
-        # A quorum has stored the batches of certified blocks.
-        certified = {digest for placed in self._tree.open.values() if placed.certified for digest in placed.block.payload}
-        for author, kind, payload in self._payloads.overdue_own(now, wait, certified):
+            return  # the first copy has had no chance to be ordered yet
+        # A quorum has stored the batches of a certified block, and is about to store those of this round's.
+        blocks = [placed.block for placed in self._tree.open.values() if placed.certified or placed.block.round == round]
+        arrived = {digest for block in blocks for digest in block.payload}
+        for author, kind, payload in self._payloads.overdue_own(now, wait, arrived):
             sometimes("an own batch is resent: it has waited too long to be ordered")
             self._send(Batch(author, kind, payload), out)
+
+    def _is_held_up(self, sent_at: int, now: int) -> bool:
+        """Whether something else than its loss explains that a batch which was sent at that time is not ordered."""
+        if self._pacemaker.given_up:
+            return True
+        if self._sync.is_catching_up:
+            return True  # the batch may be in a block that this node does not have yet
+        clear = [peer for peer in self._peers if not self._waits.is_under_way(peer, sent_at, now)]
+        return not self._committee.is_quorum([self._node, *clear])
 
     def on_batch(self, sender: NodeId, message: Batch, now: int, out: Out) -> list[bytes]:
         """Store a batch that this node has requested. Store any other batch only if its author sent it and this node has

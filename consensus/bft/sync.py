@@ -388,6 +388,11 @@ class Synchronizer:
         """Whether certified blocks are being requested, or a batch is still missing after all peers were asked for it."""
         return bool(self._blocks) or any(want.tries >= len(want.sources) for want in self._batches.values())
 
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether this node lacks a certified block, or some of its batches, and has room for them."""
+        return not self._journal.full and self._tree.get(self._state.high_qc.block) is None
+
     def fetch_state(self, sender: NodeId, now: int, out: Out) -> None:
         """If this node lacks blocks, fetch the state at the newest certified checkpoint. `sender` has shown a checkpoint
         certificate, so it may have deleted them."""

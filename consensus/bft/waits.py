@@ -21,6 +21,7 @@ liar among them is one fault too many, and could as well stop the cluster by sil
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from consensus.bft.timing import Timing
@@ -30,6 +31,9 @@ from consensus.patience import Patience
 RESPONSES_A_ROUND: Final = 3
 """The leader writes and sends its block, and the members write and send their votes. The third is for a member that must first
 fetch a batch, or that has entered the round before its leader."""
+ANSWERS_PROBES_US: Final = 600_000_000
+"""A peer that has answered a probe is expected to do so again for this long, which is more than any queue takes. After that, it
+may have gone back to an old release."""
 
 
 class Waits:
@@ -43,8 +47,8 @@ class Waits:
         """After how long a request or a message is first repeated at present."""
         self.stall = timing.stall
         """After how long a write counts as stalled at present."""
-        self.echoed: dict[NodeId, int] = {}
-        """Peer -> when the latest probe that it has answered was sent, or when this node began to send probes."""
+        self._echoes: dict[NodeId, tuple[int, int]] = {}
+        """Peer -> (when the latest probe that it has answered was sent, until when this node waits for the next answer)."""
         self._patience = Patience(timing.round, timing.longest)
 
     def measured(self, response_time: int, now: int) -> None:
@@ -59,9 +63,16 @@ class Waits:
         in_proportion = configured * self.round // self.timing.round
         return max(configured, min(in_proportion, self.timing.longest))
 
+    def start(self, peers: Iterable[NodeId], now: int) -> None:
+        """Note that this node begins to send probes. Members of old releases answer none, so it does not wait long for them."""
+        self._echoes = {peer: (now, now + self.timing.longest) for peer in peers}
+
+    def echoed(self, peer: NodeId, sent_at: int, now: int) -> None:
+        """Note that a peer has answered the probe that was sent at `sent_at`."""
+        self._echoes[peer] = (sent_at, now + ANSWERS_PROBES_US)
+
     def is_under_way(self, peer: NodeId, sent_at: int, now: int) -> bool:
         """Whether a message that was sent to a peer, or the answer to it, may still be waiting in the queue of a link. A copy
-        would only make that queue longer. Links keep the order of messages, so the reply to a later probe ends the doubt. So does
-        a silence of `Timing.longest`, because members of old releases answer no probes."""
-        echoed = self.echoed.get(peer)
-        return echoed is not None and now - self.timing.longest < echoed <= sent_at
+        would only make that queue longer. Links keep the order of messages, so the reply to a later probe ends the doubt."""
+        answered, expected_until = self._echoes.get(peer, (0, 0))
+        return answered <= sent_at and now < expected_until

@@ -166,7 +166,8 @@ def test_the_wait_for_a_reply_doubles_when_all_peers_have_been_asked_in_vain() -
 def test_a_peer_is_asked_again_only_when_it_has_answered_a_later_probe() -> None:
     core = bare_core(Committee.usual("sync", 1, NAMES), Timing(resend=RESEND), "n1")
     core.sync.request_block(BLOCK, 5, (), 0)
-    core.ledger.waits.echoed = {"n2": 0, "n3": 2 * RESEND, "n4": 0}
+    core.ledger.waits.start(NAMES[1:], 0)
+    core.ledger.waits.echoed("n3", sent_at=2 * RESEND, now=2 * RESEND)
 
     asked = [peer for _ in range(9) for peer, _ in core.sync.requests(0, core.sync.deadline)]
 
