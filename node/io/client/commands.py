@@ -132,9 +132,14 @@ class AnswerTimeout:
         """Note how long a request took."""
         patience = self._patience
         before_us = patience.timeout
-        needed_us = int(2e6 * took_s)
+        needed_us, now_us = int(2e6 * took_s), int(now * 1e6)
         # After a single stall, many late outcomes arrive together. They count as one, and so at most double the time-out.
-        patience.needed(needed_us if now >= self._grows_at else min(needed_us, before_us), int(now * 1e6))
+        if now < self._grows_at:
+            needed_us = min(needed_us, before_us)
+        patience.needed(needed_us, now_us)
+        if before_us > patience.configured:
+            # The slowness lasts. Outcomes are then seconds apart, and one doubling for each would take too long.
+            patience.needed(needed_us, now_us)
         if patience.timeout > before_us:
             self._grows_at = now + before_us / 2e6
 
