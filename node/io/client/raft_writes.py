@@ -96,8 +96,6 @@ class RaftWrites(Commands):
         """The last command in the latest outcome."""
         self._progress_at = 0.0
         """When an outcome last arrived, or unanswered commands were last sent again."""
-        self._backlog_seq = 0
-        """The commands before this number were already waiting when the present route was chosen."""
         self._routes = Routes(settings, sender, links, lost=self.on_down, moved=self._route_changed)
 
     # ------------------------------------------------------------------------------------------------ sending
@@ -185,7 +183,6 @@ class RaftWrites(Commands):
         if channel is None:
             return
         if self.session is not None and self._session_lost_at is None:
-            self._backlog_seq = self._next_seq + len(self._unsent)
             batch = [pending for pending in self._in_flight.values() if pending.awaiting is not channel]
             if batch:
                 self.budget.take(1, self._sender.now())
@@ -261,7 +258,6 @@ class RaftWrites(Commands):
         self._session_attempts = 0
         self._next_seq = 1
         self._answered_seq = 0
-        self._backlog_seq = 1 + len(self._unsent)
         self._answer_timeout.note(self._sender.now() - self._session_asked_at, self._sender.now())
         self._events(Event(self._sender.now(), "session", channel.node, f"session {message.session} at {message.index}"))
         self._wake()
@@ -417,8 +413,7 @@ class RaftWrites(Commands):
         now = self._sender.now()
         if now >= self._earliest:
             self._expire(now)
-        has_backlog = next(iter(self._in_flight), self._backlog_seq) < self._backlog_seq
-        self._routes.check(self.leader, now, has_backlog=has_backlog)
+        self._routes.check(self.leader, now)
         if self._session_lost_at is not None:
             if now - self._session_lost_at > self._timeout_s(now):
                 self._end_session("no answer")

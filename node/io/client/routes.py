@@ -4,7 +4,7 @@ One rule decides: leave a route that is lost, or much slower than another one. R
 trying one delays nothing. Distance and an overloaded leader slow down all routes alike, and so change nothing.
 
 A change of the route sends all unanswered commands again, and a backlog delays the pings of whichever route carries it. So a
-route that works is judged only when it has delivered the commands that were waiting when it was chosen."""
+route that works gets as much extra time as its pings are late. By then, a backlog has drained."""
 
 from __future__ import annotations
 
@@ -57,6 +57,8 @@ class Routes:
         """Since when the direct route has been much slower than the connection to some follower."""
         self._beaten_since = math.inf
         """Since when another route has been better than the one in use."""
+        self._drain_s = 0.0
+        """The delay of the route in use at that time."""
         self._stay_s = 0.0
         self._tunnel_used_at = -math.inf
         self._checked_at = 0.0
@@ -66,9 +68,8 @@ class Routes:
         used = self._used
         return used if used is not None and used.node == leader else self._links.channel_of(leader)
 
-    def check(self, leader: str | None, now: float, *, has_backlog: bool) -> None:
-        """Measure the routes, and change to a better one. Called regularly while commands are unsettled. `has_backlog`: whether
-        some of them were already waiting when the present route was chosen."""
+    def check(self, leader: str | None, now: float) -> None:
+        """Measure the routes, and change to a better one. Called regularly while commands are unsettled."""
         self._checked_at = now
         if leader != self._leader:
             self._leader = leader
@@ -79,7 +80,7 @@ class Routes:
             return
         if self._needs_tunnels(leader, now):
             self._keep_tunnels(leader, now)
-            self._choose(now, has_backlog)
+            self._choose(now)
         elif self.tunnels:
             self._close_all("it is reachable directly")
 
@@ -90,7 +91,7 @@ class Routes:
             self._doubted_since = math.inf
             self._close_all("there was nothing to write")
 
-    def _choose(self, now: float, has_backlog: bool) -> None:
+    def _choose(self, now: float) -> None:
         """Change the route if another one has been better for long enough."""
         used = self._used
         direct_s = self._direct_delay_s(self._leader or "", now)
@@ -101,20 +102,22 @@ class Routes:
             if tunnel.delay_s(now) < best_s:
                 best, best_s = tunnel, tunnel.delay_s(now)
         is_better = best_s < math.inf if best is None else _much_slower(current_s, best_s)
-        is_lost = current_s == math.inf
-        if best is used or not is_better or (has_backlog and not is_lost):
+        if best is used or not is_better:
             self._beaten_since = math.inf
             return
-        self._beaten_since = min(self._beaten_since, now)
+        is_lost = current_s == math.inf
+        if self._beaten_since == math.inf:
+            self._beaten_since = now
+            self._drain_s = 0.0 if is_lost else current_s
         if now - self._beaten_since >= self._wait_s(is_lost):
             self._use(best, now)
 
     def _wait_s(self, is_lost: bool) -> float:
         """Return for how long another route must be better than the one in use."""
         if self._used is None:
-            return 0.0 if is_lost else self._patience_s()
+            return 0.0 if is_lost else self._patience_s() + self._drain_s
         # After a pause of the leader all tunnels are silent, and an unused one answers first.
-        return self._patience_s() if is_lost else self._stay_s
+        return self._patience_s() if is_lost else self._stay_s + self._drain_s
 
     def _patience_s(self) -> float:
         return PATIENCE_S + max(0.0, self._links.silence_s(1) - self._settings.silence_ms / 1000)

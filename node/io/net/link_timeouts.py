@@ -48,7 +48,7 @@ class LinkTimeouts:
         try:
             async with trio.open_nursery() as nursery:
                 late: _Attempt[F] | None = None
-                while True:
+                while not opened:
                     self._dial.relax(int(trio.current_time() * 1e6))
                     timeout_s = self._dial.timeout / 1e6
                     attempt = _Attempt(dial, timeout_s)

@@ -15,6 +15,7 @@ from node.kv import put
 from node.protocol import FromClient, ToClient
 from node.replica.tunnels import IDLE_US
 from sim.faults.fault import Fault
+from sim.faults.shaping import Shaper
 from sim.virtual.clients.trio_clock import WorldClock
 from sim.virtual.environment import ActiveFault
 from sim.virtual.network import Condition
@@ -44,6 +45,12 @@ class Scene:
 
     def delay(self, node: str, ms: int) -> None:
         self.world.network.links[node, "c1"].lay(Condition("delay", self._fault, Random(0), 1.0, ms * 1000, ms * 1000))
+
+    def narrow(self, source: str, dest: str) -> None:
+        """Limit a link to 2 Mbit/s."""
+        shaper = Shaper(lambda label, size: None)
+        shaper.limit("narrow", 250_000)
+        self.world.network.links[source, dest].shape(shaper, back=shaper)
 
     def routes(self) -> list[str | None]:
         return [event.node for event in self.events if event.kind == "route"]
@@ -169,3 +176,39 @@ def test_the_first_write_after_a_quiet_time_is_not_sent_into_a_forgotten_tunnel(
     scene.play(script)
 
     assert scene.writes[-1].attempts == 1
+
+
+def test_a_backlog_that_delays_the_pings_of_a_narrow_link_is_not_moved_to_an_equally_narrow_one(scene: Scene) -> None:
+    for node in scene.world.names:
+        scene.narrow("c1", node)
+
+    async def script() -> None:
+        await scene.client.wait_connected()
+        await trio.sleep(0.2)  # until the round trips are known
+        scene.writes = [scene.client.begin(put(b"key", bytes(50_000))) for _ in range(20)]
+        for _ in range(70):  # two fifths of the link
+            await trio.sleep(0.1)
+            scene.writes.append(scene.client.begin(put(b"key", bytes(10_000))))
+
+    scene.play(script)
+
+    assert scene.routes() == []
+    assert {write.attempts for write in scene.writes} == {1}
+
+
+def test_a_tunnel_does_not_fill_a_narrow_link_between_the_nodes(scene: Scene) -> None:
+    follower = scene.followers[0]
+    scene.cut("c1", scene.leader)
+    scene.cut("c1", scene.followers[1])
+    scene.narrow(follower, scene.leader)
+    flying_bytes = []
+
+    async def script() -> None:
+        for _ in range(100):  # four times as much as the link carries
+            scene.writes.append(scene.client.begin(put(b"key", bytes(10_000))))
+            await trio.sleep(0.01)
+            flying_bytes.extend(tunnel._flying_bytes for tunnel in scene.client.writes._routes.tunnels.values())
+
+    scene.play(script)
+
+    assert max(flying_bytes) < 100_000, "the link carries this in 0.4 s"
