@@ -63,7 +63,7 @@ def slowness_text(status: Mapping[str, Any]) -> str:
     """Return the figures of a node's status that show how slow the cluster is, as a sentence for the operator."""
     parts = []
     if status.get("slow_disks") and status.get("sync_us"):
-        parts.append(f"a sync takes {status['sync_us'] // 1000} ms")
+        parts.append(f"a write to disk takes {status['sync_us'] // 1000} ms")
     if status.get("slow_links") and status.get("round_trip_us"):
         parts.append(f"a round trip takes {status['round_trip_us'] // 1000} ms")
     if status.get("timeout_us"):

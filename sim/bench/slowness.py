@@ -78,7 +78,8 @@ class Slowness:
         return max(1000, BY_HAND_STEPS * (self.sync_ms + self.round_trip_ms))
 
 
-GRID: Final = (Slowness(300, 0, 0), Slowness(1000, 0, 0), Slowness(0, 1000, 0), Slowness(0, 0, 2), Slowness(1000, 1000, 2))
+GRID: Final = (Slowness(1000, 0, 0), Slowness(0, 1000, 0), Slowness(0, 0, 2), Slowness(1000, 1000, 2))
+"""The corners: each slowness alone, and all together."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -268,8 +269,8 @@ class _Run:
 def plot(rows: Sequence[Row], path: Path, caption: str) -> None:
     """Draw the three figures of each row beside their targets. Raises OSError, and ValueError if the file's type is unknown."""
     panels: Sequence[tuple[str, float, Callable[[Row], float]]] = (
-        ("writes not acknowledged, %", 100 * (1 - MIN_ACKNOWLEDGED), lambda row: 100 * (1 - row.acknowledged)),
-        ("median latency, as a multiple of\nthat with time-outs set by hand", MAX_RATIO, lambda row: row.ratio),
+        ("writes that were not\nacknowledged, %", 100 * (1 - MIN_ACKNOWLEDGED), lambda row: 100 * (1 - row.acknowledged)),
+        ("median latency over that\nwith time-outs set by hand", MAX_RATIO, lambda row: row.ratio),
         ("elections or failed\nrounds a minute", MAX_ELECTIONS_A_MINUTE, lambda row: row.elections_a_minute),
     )
     cases = list(dict.fromkeys(row.case for row in rows))
@@ -289,5 +290,5 @@ def plot(rows: Sequence[Row], path: Path, caption: str) -> None:
             axes.set_xlabel(title)
             axes.grid(axis="y")
         all_axes[0].set_yticks(range(len(cases)), [f"{case.protocol}: {case.slowness}" for case in cases])
-        all_axes[0].invert_yaxis()
+        all_axes[0].set_ylim(len(cases) - 0.5, -0.5)
         plots.legend(canvas, all_axes[0], len(PHASES) + 1)
