@@ -268,7 +268,8 @@ def decode(body: bytes, accepted: Collection[int] | None = None) -> Any:
         raise WireError("not a message: expected an array [kind, *fields]")
     cls, decoder, checks, names = _entry(value[0], len(value), accepted)
     if len(value) <= len(names):
-        value += [field.default for field in dataclasses.fields(cls)[len(value) - 1 :]]  # the sender speaks an older version
+        for field in dataclasses.fields(cls)[len(value) - 1 :]:  # the sender speaks an older version
+            value.append(field.default if field.default_factory is dataclasses.MISSING else field.default_factory())
     message = decoder(value)
     if message is not None:
         return message

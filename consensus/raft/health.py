@@ -1,12 +1,14 @@
 """Finds slow voters, and replaces a slow leader (an addition to Raft).
 
-There is one rule, whatever the cause. Each voter compares every other one with itself, and calls it *slow* if that one would
-take twice as long to commit a write (`consensus.raft.pulses`), and at least `Timing.slow` longer, for most of `PATIENCE` pulses.
-If everybody is slow, nobody is slower. To be fair, the voter imagines itself in the other's place:
+There is one rule, whatever the cause. At each pulse, a voter compares every other one with itself. The other is *late* if it
+would take twice as long to commit a write (`consensus.raft.pulses`), and at least `Timing.slow` longer. So if everybody is slow,
+nobody is late. To be fair, the voter imagines itself in the other's place: as far from a quorum, because distance is no fault,
+and with the other's work, because a leader is busier than its followers.
 
-- with the other's work, done at its own pace, because a leader is busier than its followers;
-- as far from a quorum as the other has always been, because distance is no fault;
-- with a leader's load on its links (`consensus.raft.rehearsal`).
+A peer is judged by the time that it costs. It runs up a *debt* while it is late, and pays it off far more slowly while it is not.
+It is *slow* from when the debt reaches its limit until it is paid. So it makes no difference whether a node is late for two
+seconds on end, or for one second in every four. A follower calls its leader slow only after a test of its own links
+(`consensus.raft.rehearsal`).
 
 A follower that calls its leader slow *offers* to take over, and the leader hands over (`consensus.raft.handover`). But behind a
 narrow link, the leader's request may wait for seconds, while its old messages keep the followers from an election. So a follower
@@ -27,22 +29,22 @@ from consensus.marks import sometimes
 from consensus.raft.election import Election
 from consensus.raft.messages import Echo, Pulse
 from consensus.raft.persistent import PersistentState
-from consensus.raft.pulses import SILENT_PULSES, WINDOW, Estimates, Link, remember, typical
+from consensus.raft.pulses import SILENT_PULSES, WINDOW, Estimates, Link
 from consensus.raft.reach import Domains
 from consensus.raft.rehearsal import Rehearsal
 from consensus.raft.replacements import Replacements
 from consensus.raft.timing import SLOW_US, Timing
 
-PATIENCE: Final = 14
-"""A peer is called slow when it has been slower at this many more pulses than not, and until it has made up for them."""
+LATE_COST: Final = 6
+"""What a late pulse adds to a debt. Any other pays off 1, so the debt grows if a peer is late for over a seventh of the time."""
+DEBT_LIMIT: Final = 14 * LATE_COST
+"""With a node's default settings, this is run up in two seconds, and paid off in thirteen."""
 SECOND_CHOICE_PULSES: Final = 4
 """A follower that is slow itself, or in a domain that is or was sick, offers this much later than the others."""
 UNANSWERED_OFFERS: Final = 3
 """After this many offers, a follower no longer waits to be asked."""
 PEERS_AT_FULL_RATE: Final = 8
 """With more peers, pulses become rarer, so that a server sends no more of them."""
-DISTANCE_US: Final = 24 * 3600 * 1_000_000
-"""A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
 
 def _work_within(commit_time: int, pulse: Pulse) -> int:
@@ -54,29 +56,16 @@ def _work_within(commit_time: int, pulse: Pulse) -> int:
 class Peer:
     """What a voter knows of another one."""
 
-    __slots__ = ("distance", "distance_at", "is_slow", "is_slower", "link", "pulse", "silent_for", "suspicion")
+    __slots__ = ("debt", "is_slow", "link", "pulse", "pulses", "silent_for")
 
     def __init__(self) -> None:
         self.link = Link()
         self.pulse: Pulse | None = None
         """Its latest pulse. None if it is silent, or runs a release that sends none."""
+        self.pulses = 0  # how many have arrived
         self.silent_for = 0
-        self.distance = NEVER
-        """The shortest round trip to a quorum that it has had."""
-        self.distance_at = 0
-        self.is_slower = False
-        """The result of the latest comparison."""
-        self.suspicion = 0
+        self.debt = 0
         self.is_slow = False
-
-    def compared(self, is_slower: bool) -> None:
-        self.is_slower = is_slower
-        self.suspicion = min(self.suspicion + 1, PATIENCE) if is_slower else max(self.suspicion - 1, 0)
-        if self.suspicion in (0, PATIENCE):
-            self.is_slow = self.suspicion == PATIENCE
-
-    def acquit(self) -> None:
-        self.is_slower, self.suspicion, self.is_slow = False, 0, False
 
 
 class Health:
@@ -92,9 +81,7 @@ class Health:
         self._rng = rng
         self._peers: dict[NodeId, Peer] = {}
         self._domains = Domains(state.log.membership, placement, timing.commit_domains)
-        self._syncs: list[int] = []
         self._replacements = Replacements()
-        self._term = 0
         self._last_leader: NodeId | None = None  # it may still lead, even if its heartbeats are overdue
         self._ready_for = 0  # for how many pulses this server could have offered to take over
         self._offers = 0
@@ -115,13 +102,18 @@ class Health:
         peer = self._peers.get(sender)
         if peer is not None:
             peer.pulse, peer.silent_for = pulse, 0
+            peer.pulses += 1
             if pulse.replaces in self._domains.of:
                 self._replacements.offered(pulse.term, self._domains.of[pulse.replaces])
 
     def on_echo(self, sender: NodeId, echo: Echo, now: int) -> None:
         peer = self._peers.get(sender)
-        if peer is not None:
-            peer.link.echoed(echo.sent_at, now)
+        if peer is None or not self._election.started_at <= echo.sent_at <= now:
+            return  # the pulse may be from before a restart, and so from another clock
+        if echo.sent_at != self.rehearsal.sent_at or sender == self.rehearsal.leader:
+            peer.link.echoed(now - echo.sent_at, now)
+        elif peer.link.answers:
+            self.rehearsal.echoed(sender, max(now - echo.sent_at - peer.link.shortest(), 0))
 
     def is_shunned(self, node: NodeId) -> bool:
         """Return whether this voter should lead only if no other can: it is slow, or a leader in its domain lately was."""
@@ -131,28 +123,30 @@ class Health:
 
     def round_trips(self) -> dict[NodeId, int]:
         """Return peer -> the shortest of the latest round trips to it."""
-        return {name: peer.link.shortest() for name, peer in self._peers.items() if peer.link.shortest() != NEVER}
+        return {name: peer.link.shortest() for name, peer in self._peers.items() if peer.link.answers}
 
     def tick(self, now: int, out: Out) -> bool:
         """Compare the voters, and send each a pulse. Returns True if this server must take over without being asked."""
         state, leader = self._state, self._election.leader
-        self._update_peers()
+        self._last_leader = leader or self._last_leader
         interval = self._timing.pulse * max(len(self._peers), PEERS_AT_FULL_RATE) // PEERS_AT_FULL_RATE
         # At fixed intervals, the pulses could always miss a disturbance that repeats, such as a container's CPU quota.
         self.deadline = now + 2 * interval // 3 + self._rng.randrange(2 * interval // 3 + 1)
+        stuck = self._stuck_leader(interval, now)
+        self._update_peers(stuck, now)
 
         own = self._measure(interval, now)
         pulses = {name: peer.pulse for name, peer in self._peers.items() if peer.pulse is not None}
         pulses[state.node] = own
         estimates = Estimates(pulses, state.log.membership, self._domains)
-        self._compare(own, estimates, now)
-        padding = self._rehearse(estimates, interval, now)
+        times = {name: NEVER if name == stuck else estimates.commit_time(name) for name in pulses}
+        for name, peer in self._peers.items():
+            self._judge(name, peer, own, times, estimates, now)
+        padding = self._rehearse(pulses, times, estimates, interval, now)
 
-        self._last_leader = leader or self._last_leader
-        unproven = None if self.rehearsal.passed else self._last_leader
-        own.slow = [name for name, peer in self._peers.items() if peer.is_slow and name != unproven]
+        own.slow = [name for name, peer in self._peers.items() if peer.is_slow and peer.pulse is not None]
         self.slow = {name for pulse in pulses.values() for name in pulse.slow}
-        self._replacements.tick(leader_is_well=leader is not None and leader not in self.slow)
+        self._replacements.tick()
         self._election.is_slow = state.node in self.slow and self._timing.slow > 0
         round_trip = estimates.quorum_time(state.node, self.round_trips())
         self._election.round_trip = 0 if round_trip == NEVER else round_trip
@@ -160,72 +154,93 @@ class Health:
 
         padded = replace(own, padding=padding) if padding else own
         for name, peer in self._peers.items():
-            peer.link.sent(now)
-            out.now.append((name, own if name == leader else padded))
+            peer.link.sent()
+            out.now.append((name, own if name == self._last_leader else padded))
         return self._offers > UNANSWERED_OFFERS
 
-    def _update_peers(self) -> None:
+    def _stuck_leader(self, interval: int, now: int) -> NodeId | None:
+        """Return the leader if its entries still arrive, but its pulses are stuck behind them. It has not failed then."""
+        leader = self._election.leader
+        peer = self._peers.get(leader or "")
+        if peer is None or peer.pulse is None or peer.pulse.term != self._state.term:
+            return None
+        is_heard = now - self._election.heard_leader_at <= 2 * interval
+        return leader if is_heard and peer.silent_for > 2 else None
+
+    def _update_peers(self, stuck: NodeId | None, now: int) -> None:
         """Follow a change of the voters, and forget the pulses of those that have fallen silent."""
         state = self._state
         voters = state.log.membership.voters
         takes_part = state.node in voters and not state.conflict_index
-        names = [name for name in voters if name != state.node] if takes_part else []
-        if names != list(self._peers):
-            self._peers = {name: Peer() for name in names}  # other voters make other quorums, at other distances
+        self._peers = {name: self._peers.get(name) or Peer() for name in voters if takes_part and name != state.node}
         self._domains = Domains(state.log.membership, self._placement, self._timing.commit_domains)
+        ways = {name: peer.link.distance for name, peer in self._peers.items()} | {state.node: 0}
         for name, peer in self._peers.items():
             peer.silent_for += 1
-            # A leader whose entries still arrive has not failed, even if its pulses are stuck behind them.
-            leads = name == self._election.leader and peer.pulse is not None and peer.pulse.term == state.term
-            if peer.silent_for > SILENT_PULSES and not leads:
+            if peer.silent_for > SILENT_PULSES and name != stuck:
                 peer.pulse = None
+            # Only at first, or the two ends would remind each other for ever of a distance that has changed.
+            if peer.pulse is not None and peer.pulses <= SILENT_PULSES:
+                peer.link.inherit_distance(peer.pulse, ways, now)
 
     def _measure(self, interval: int, now: int) -> Pulse:
         """Return this server's next pulse, still without its verdicts."""
-        # A single slow write must leave the window before it has used up the patience, even if no other write follows.
-        remember(self._syncs, self._state.sync_time(now - WINDOW * interval, now))
-        answering = [name for name, peer in self._peers.items() if peer.link.answers]
+        links = {name: peer.link for name, peer in self._peers.items() if peer.link.answers}
         return Pulse(
             term=self._state.term,
             sent_at=now,
-            peers=answering,
-            round_trips=[self._peers[name].link.typical(now) for name in answering],
-            sync=typical(self._syncs),
+            peers=list(links),
+            round_trips=[link.latest() for link in links.values()],
+            # A single slow write must be forgotten long before the debt reaches its limit, even if no other write follows.
+            sync=self._state.sync_time(now - WINDOW * interval // 2, now),
             busy=self.busy,
             pace=self.pace,
             slow=[],
             replaces="",
             padding=b"",
             latest_sync=self._state.sync_time(now - WINDOW * interval, now),
+            distances=[link.distance for link in links.values()],
+            received_bytes=self.rehearsal.peak_bytes(),
         )
 
-    def _compare(self, own: Pulse, estimates: Estimates, now: int) -> None:
-        own_time = estimates.commit_time(self._state.node)
-        margin = self._timing.slow or SLOW_US
-        for name, peer in self._peers.items():
-            pulse = peer.pulse
-            its_time = NEVER if pulse is None else estimates.commit_time(name)
-            is_cut_off = its_time == NEVER and name != self._election.leader
-            if pulse is None or is_cut_off or own_time == NEVER:
-                peer.acquit()
-                continue
-            distance = estimates.distance(name)
-            if distance <= peer.distance or now - peer.distance_at > DISTANCE_US:
-                peer.distance, peer.distance_at = distance, now
-            its_work = _work_within(its_time, pulse) * own.pace // max(pulse.pace, 1)
-            more_work = max(its_work - _work_within(own_time, own), 0)
-            in_its_place = max(own_time, peer.distance + own.sync) + more_work
-            peer.compared(its_time > max(2 * in_its_place, in_its_place + margin))
+    def _judge(self, name: NodeId, peer: Peer, own: Pulse, times: Mapping[NodeId, int], estimates: Estimates, now: int) -> None:
+        """Compare a peer with this server, and update its debt. `times`: voter that is heard -> its commit time."""
+        own_time, its_time = times[self._state.node], times.get(name, NEVER)
+        is_cut_off = its_time == NEVER and name != self._election.leader
+        is_late = False
+        if peer.pulse is not None and not is_cut_off and own_time != NEVER:
+            if self._is_later(own_time, its_time):
+                # This server has its bad moments too. Where everybody has them, nobody must run up a debt by chance.
+                peer.debt -= 2 * LATE_COST
+            elif self._is_later(its_time, own_time):
+                its_work = _work_within(its_time, peer.pulse) * own.pace // max(peer.pulse.pace, 1)
+                more_work = max(its_work - _work_within(own_time, own), 0)
+                distance = 0 if its_time == NEVER else estimates.distance(name)
+                # The last write counts however old it is, because a disk that is idle need not be quick.
+                in_its_place = max(own_time, distance + self._state.sync_time(0, now)) + more_work
+                is_late = self._is_later(its_time, in_its_place)
+        peer.debt = min(peer.debt + LATE_COST, DEBT_LIMIT) if is_late else max(peer.debt - 1, 0)
+        if peer.debt == 0:
+            peer.is_slow = False
+        elif peer.debt == DEBT_LIMIT and name != self._last_leader:
+            peer.is_slow = True
 
-    def _rehearse(self, estimates: Estimates, interval: int, now: int) -> bytes:
-        """Test this server's links while its leader seems slow. Returns the padding for the next pulse."""
-        node, leader = self._state.node, self._election.leader
-        seems_slow = leader is not None and leader in self._peers and self._peers[leader].is_slow
-        if not seems_slow or self._term != self._state.term:
-            self._term = self._state.term
-            self.rehearsal.reset()
-        self.rehearsal.tick(node, {name: peer.link for name, peer in self._peers.items() if name != leader}, estimates)
-        return self.rehearsal.padding(interval, estimates.distance(node), now) if seems_slow else b""
+    def _is_later(self, time: int, other: int) -> bool:
+        return time // 2 > other and time - other > (self._timing.slow or SLOW_US)
+
+    def _rehearse(
+        self, pulses: Mapping[NodeId, Pulse], times: Mapping[NodeId, int], estimates: Estimates, interval: int, now: int
+    ) -> bytes:
+        """Test this server's links if its leader's debt is at the limit, and call the leader slow when a quorum has answered in
+        time. Returns the padding for the next pulse."""
+        rehearsal, leader = self.rehearsal, self._last_leader or ""
+        if rehearsal.leader in self._peers and estimates.quorum_time(self._state.node, rehearsal.quick) != NEVER:
+            peer = self._peers[rehearsal.leader]
+            peer.debt, peer.is_slow, rehearsal.leader = DEBT_LIMIT, True, ""
+        if leader not in self._peers or self._peers[leader].is_slow or self._peers[leader].debt < DEBT_LIMIT:
+            return b""
+        self._peers[leader].debt = 0  # so that a test which fails is not repeated at once
+        return rehearsal.begin(leader, times[leader], pulses.values(), interval, now)
 
     def _offer(self, own: Pulse, now: int) -> None:
         """Offer in this pulse to take over, if the leader is slow and this server may."""
@@ -239,7 +254,7 @@ class Health:
         is_second_choice = self._domains.of[node] == sick_domain or self.is_shunned(node)
         if is_second_choice and self._ready_for <= SECOND_CHOICE_PULSES:
             return
-        if self._peers[leader].is_slower:
+        if self._peers[leader].debt > DEBT_LIMIT - LATE_COST:  # or else it may have recovered
             sometimes("a follower offers to take over from a slow leader")
             self._offers += 1
             own.replaces = leader

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from consensus.wire import register
 
@@ -188,7 +188,7 @@ class Confirmed:
     committed: bool
 
 
-@register(16, since=8, added={"latest_sync": 9})
+@register(16, since=8, added={"latest_sync": 9, "distances": 9, "received_bytes": 9})
 @dataclass(slots=True)
 class Pulse:
     """Asks another voter for an `Echo`, and tells it what the sender has measured (`consensus.raft.pulses`) and concluded
@@ -198,9 +198,9 @@ class Pulse:
     sent_at: int
     peers: list[str]
     round_trips: list[int]
-    """The typical round trip to each of `peers`."""
+    """The latest round trip to each of `peers`."""
     sync: int
-    """How long a write to the sender's disk typically takes."""
+    """How long a write to the sender's disk takes at present, or 0 if it writes nothing."""
     busy: int
     pace: int
     """This field and the one before are those of `consensus.core.WeighsLoad`."""
@@ -212,6 +212,10 @@ class Pulse:
     """See `consensus.raft.rehearsal`."""
     latest_sync: int = 0
     """How long the sender's latest write has taken, or the one in progress so far (`consensus.raft.timeouts`)."""
+    distances: list[int] = field(default_factory=list)
+    """The shortest round trip that the link to each of `peers` has had."""
+    received_bytes: int = 0
+    """The most that the sender has lately received from a leader between two pulses."""
 
 
 @register(17, since=8)

@@ -4,11 +4,15 @@ Every voter sends every other one a `Pulse` several times a second, and gets an 
 through the same main loop. So a round trip grows with whatever would delay a write: a late, narrow or lossy link, or a process
 that waits for its CPU. A pulse also carries what its sender has measured, so each voter knows all links and all disks.
 
+The *distance* of a link is the shortest round trip that it has had. It belongs to the link and not to a quorum, so it outlasts a
+change of the members. Both ends remember it, so it also outlasts a restart of one of them.
+
 `consensus.raft.health` draws the conclusions.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
@@ -19,65 +23,56 @@ from consensus.raft.messages import Pulse
 from consensus.raft.reach import Domains
 
 WINDOW: Final = 8
-"""A figure is made from the samples of this many pulses."""
-OUTLIERS: Final = 2
-"""This many of the highest samples are ignored, because a healthy machine also stalls now and then."""
+"""A measurement is recent for this many pulses."""
 SILENT_PULSES: Final = 12
 """What has not been measured again after this many pulses is forgotten. A silent peer has failed, and is not slow."""
-
-
-def typical(samples: list[int]) -> int:
-    """Return the highest sample that is no outlier, or 0 if there are too few."""
-    return sorted(samples)[-1 - OUTLIERS] if len(samples) > OUTLIERS else 0
-
-
-def remember(samples: list[int], sample: int) -> None:
-    """Append a sample, and drop those that have left the window."""
-    samples.append(sample)
-    del samples[:-WINDOW]
+DISTANCE_US: Final = 24 * 3600 * 1_000_000
+"""A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
 
 class Link:
-    """The latest round trips to one peer. Times are in microseconds."""
+    """The round trips to one peer. Times are in microseconds."""
 
-    __slots__ = ("_round_trips", "_unanswered")
+    __slots__ = ("_distance_at", "_round_trips", "_unanswered", "distance")
 
     def __init__(self) -> None:
-        self._round_trips: dict[int, int] = {}
-        """When a pulse was sent -> its round trip, or NEVER while its echo is missing."""
-        self._unanswered = SILENT_PULSES
+        self._round_trips: deque[int] = deque(maxlen=WINDOW)
+        self._unanswered = 0
+        self.distance = NEVER
+        self._distance_at = 0
 
     @property
     def answers(self) -> bool:
         """Whether echoes arrive, however late."""
-        return self._unanswered < SILENT_PULSES
+        return bool(self._round_trips)
 
-    def sent(self, now: int) -> None:
-        self._round_trips[now] = NEVER
+    def sent(self) -> None:
         self._unanswered += 1
-        if len(self._round_trips) > WINDOW:
-            del self._round_trips[min(self._round_trips)]
+        if self._unanswered >= SILENT_PULSES:
+            self._round_trips.clear()
 
-    def echoed(self, sent_at: int, now: int) -> None:
+    def echoed(self, round_trip: int, now: int) -> None:
         self._unanswered = 0
-        if self._round_trips.get(sent_at) == NEVER:
-            self._round_trips[sent_at] = now - sent_at
+        self._round_trips.append(round_trip)
+        self.distance = round_trip if now - self._distance_at > DISTANCE_US else min(self.distance, round_trip)
+        if 2 * round_trip <= 3 * self.distance:  # the record itself is seldom reached again
+            self._distance_at = now
 
-    def round_trip_of(self, sent_at: int) -> int:
-        """Return the round trip of one pulse, or NEVER if it is not known."""
-        return self._round_trips.get(sent_at, NEVER)
+    def inherit_distance(self, pulse: Pulse, ways: Mapping[NodeId, int], now: int) -> None:
+        """Learn from the peer's pulse how quick this link was before a restart. If the link is new, it is no longer than a detour
+        over another voter. `ways`: voter -> its distance from this server, which is 0 for this server itself."""
+        for voter, distance in zip(pulse.peers, pulse.distances, strict=False):
+            if ways.get(voter, NEVER) + distance < self.distance:
+                self.distance, self._distance_at = ways[voter] + distance, now
 
     def shortest(self) -> int:
-        """Return the shortest of the latest round trips, or NEVER if none is known."""
-        return min(self._round_trips.values(), default=NEVER)
+        """Return the shortest of the recent round trips, or NEVER if none is known."""
+        return min(self._round_trips, default=NEVER)
 
-    def typical(self, now: int) -> int:
-        """Return the typical round trip. A missing echo counts with the time for which it has been awaited."""
-        # But it counts as no quicker than those that have arrived, or a distant peer would seem near just after a start.
-        shortest = self.shortest()
-        least = 0 if shortest == NEVER else shortest
-        samples = [max(least, min(took, now - sent_at)) for sent_at, took in self._round_trips.items()]
-        return typical(samples) if len(samples) > OUTLIERS else max(samples, default=0)
+    def latest(self) -> int:
+        """Return the longer one of the last two round trips. The peers measure at different moments, so with only one, a quorum
+        would hardly ever agree on a node that stalls often and briefly."""
+        return max(list(self._round_trips)[-2:], default=NEVER)
 
 
 class Estimates:
@@ -105,8 +100,12 @@ class Estimates:
         return max(own_sync, self.quorum_time(node, acknowledged))
 
     def distance(self, node: NodeId) -> int:
-        """Return the round trip from `node` to a quorum."""
-        return self.quorum_time(node, self._round_trips[node])
+        """Return the round trip from `node` to a quorum if its links were as quick as they have ever been."""
+        distances = {
+            peer: min(took, self._reported_distance(node, peer), self._reported_distance(peer, node))
+            for peer, took in self._round_trips[node].items()
+        }
+        return self.quorum_time(node, distances)
 
     def quorum_time(self, node: NodeId, answers: Mapping[NodeId, int]) -> int:
         """Return when `node` has enough answers for a commit. `answers`: peer -> when it answers."""
@@ -116,3 +115,7 @@ class Estimates:
         if self._domains.needed > 1:
             reached = min(reached, quorum.reached_in_domains(negated, self._domains.of, self._domains.needed))
         return -reached
+
+    def _reported_distance(self, node: NodeId, peer: NodeId) -> int:
+        pulse = self._pulses[node]
+        return dict(zip(pulse.peers, pulse.distances, strict=False)).get(peer, NEVER)

@@ -12,9 +12,9 @@ FIRST_PAUSE: Final = 32
 PAUSE_FACTOR: Final = 4
 LONGEST_PAUSE: Final = 4000
 """After a replacement, the next one waits for a pause. That grows with each replacement that has not helped."""
-HELPED_AFTER: Final = 56
-"""A replacement has helped when nobody has called the leader slow for this long. That is more than twice the time in which a
-slow leader is found."""
+HELPED_AFTER: Final = 84
+"""A replacement has helped if no other follows this soon after its pause. That is enough to find a leader that is only sometimes
+slow."""
 FIRST_BAN: Final = 400
 LONGEST_BAN: Final = 24_000
 """For the time of a ban, `priority` does not bring the leadership back to a replaced leader's domain. A narrow link, for
@@ -24,31 +24,28 @@ example, may show only while it carries a leader's load. The ban doubles with ea
 class Replacements:
     """One server's record."""
 
-    __slots__ = ("_ban", "_banned_until", "_calm", "_pause", "_paused_until", "_pulses", "_term")
+    __slots__ = ("_ban", "_banned_until", "_pause", "_paused_until", "_pulses", "_term")
 
     def __init__(self) -> None:
         self._pulses = 0
         self._term = 0  # the latest term in which somebody has offered to take over
-        self._calm = 0  # for how long the leader has not been called slow
-        self._pause = FIRST_PAUSE
+        self._pause = 0
         self._paused_until = 0
         self._ban: dict[str, int] = {}
         self._banned_until: dict[str, int] = {}
 
-    def tick(self, leader_is_well: bool) -> None:
+    def tick(self) -> None:
         """Let the time of one pulse pass."""
         self._pulses += 1
-        self._calm = self._calm + 1 if leader_is_well else 0
-        if self._calm >= HELPED_AFTER:
-            self._pause, self._paused_until = FIRST_PAUSE, 0
 
     def offered(self, term: int, domain: str) -> None:
         """Note that somebody has offered to take over from the leader of `term`, which is in `domain`."""
         if term <= self._term:
             return
-        self._term, self._calm = term, 0
+        self._term = term
+        was_futile = self._pause > 0 and self._pulses < self._paused_until + HELPED_AFTER
+        self._pause = min(PAUSE_FACTOR * self._pause, LONGEST_PAUSE) if was_futile else FIRST_PAUSE
         self._paused_until = self._pulses + self._pause
-        self._pause = min(PAUSE_FACTOR * self._pause, LONGEST_PAUSE)
         is_relapse = domain in self._ban and self._pulses < self._banned_until[domain] + LONGEST_BAN
         self._ban[domain] = min(2 * self._ban[domain], LONGEST_BAN) if is_relapse else FIRST_BAN
         self._banned_until[domain] = self._pulses + self._ban[domain]

@@ -32,7 +32,9 @@ MAX_NODES: Final = 31
 MAX_CLIENTS: Final = 64
 MAX_SEED: Final = (1 << 64) - 1
 MAX_BYTES: Final = 1 << 40
-SICK_ROUNDS: Final = ("leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader")
+SICK_ROUNDS: Final = (
+    "leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader", "on and off", "restarts",
+)  # fmt: skip
 """The kinds of rounds in `sim.virtual.sick_rounds`."""
 UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "hostile client")
 """Kinds of faults that a run with the project's client cannot have. The first four affect single messages, but a connection of

@@ -30,6 +30,9 @@ WARM_UP_PULSES: Final = 10
 """The nodes measure their healthy links for this long. What is slow from the start counts as distance."""
 UNSTEADY_REACTIONS: Final = 3
 """Narrow and lossy links also cause ordinary elections, which a sick node may win. So the rule gets this many times as long."""
+BOUT_PULSES: Final = 7
+BOUTS: Final = 8
+"""A sickness that comes and goes lasts this many pulses, and must be noticed within this many bouts."""
 LATENCY_MARGIN_US: Final = 20_000
 """After a replacement, writes may take twice as long as in the healthy cluster, or this much longer."""
 
@@ -62,6 +65,8 @@ class SickRounds:
             "battery": self._battery,
             "priority": self._priority,
             "every leader": self._every_leader_is_slow,
+            "on and off": self._on_and_off,
+            "restarts": self._restarts,
         }
         loads = [client.load for client in world.clients]
         settings = [host.settings for host in world.hosts.values()]
@@ -126,8 +131,8 @@ class SickRounds:
 
         self._sickness.cure()
         oracle.expect(f"{leader} has the highest priority, and has just recovered", suspects=[leader])
-        oracle.demand_rest(self._without([leader]) if self._timing.slow else [leader], oracle.reaction_us + self._timing.settle)
         oracle.demand_reports([])
+        oracle.demand_rest(self._without([leader]) if self._timing.slow else [leader], oracle.reaction_us + self._timing.settle)
         return True
 
     def _battery(self) -> bool:
@@ -147,6 +152,36 @@ class SickRounds:
         oracle.expect(f"{sick}: {kind}; all others are on battery", suspects=[sick])
         oracle.demand_leader([sick], oracle.reaction_us)
         oracle.demand_rest([sick], oracle.reaction_us)
+        return True
+
+    def _on_and_off(self) -> bool:
+        """A leader that is sick for a quarter of the time is reported, and replaced unless the rule is off."""
+        leader, oracle, kind = self._begin(), self._oracle, self._rng.choice((LATE, SLOW_DISK))
+        if not self._can_spare([leader]):
+            return False
+        oracle.expect(f"{leader}: {kind} for a quarter of the time", suspects=[leader])
+        for _ in range(BOUTS):
+            self._sickness.infect(kind, [leader])
+            oracle.demand_rest(self._world.names, BOUT_PULSES * oracle.pulse_us)
+            self._sickness.cure()
+            oracle.demand_rest(self._world.names, 3 * BOUT_PULSES * oracle.pulse_us)
+        oracle.demand_reports([leader])
+        oracle.demand_leader(self._without([leader]) if self._timing.slow else [leader], 0)
+        return True
+
+    def _restarts(self) -> bool:
+        """A node with late links is still reported when all nodes have been restarted, one after the other."""
+        world, oracle, sick = self._world, self._oracle, self._begin()
+        if not self._can_spare([sick]):
+            return False
+        self._infect(LATE, [sick])
+        for name in self._left():
+            world.hosts[name].kill()
+            world.timeline.run(world.timeline.now + DOWN_US)
+            world.hosts[name].boot()
+            oracle.demand_rest(world.names, WARM_UP_PULSES * oracle.pulse_us)
+        oracle.demand_rest(world.names, oracle.recovery_us)  # so that no verdict from before the restarts is left
+        oracle.demand_reports([sick])
         return True
 
     def _everybody_is_slow(self) -> bool:

@@ -17,7 +17,9 @@ from sim.virtual.host import Host
 from sim.virtual.oracles.oracle import Violation
 
 REACTION_PULSES: Final = 35
-"""The rule notices a steady sickness, or its end, within this many pulses. On a real node, that is about five seconds."""
+"""The rule notices a steady sickness within this many pulses. On a real node, that is about five seconds."""
+RECOVERY_PULSES: Final = 100
+"""It notices the end of a sickness within this many. That takes longer, because the sickness may only pause."""
 ELECTION_US: Final = 500_000
 """The time for the election that follows, which does not depend on the pulses."""
 FULL_RATE_PEERS: Final = 8
@@ -36,6 +38,7 @@ class SlowLeaders:
         self._world = world
         self.pulse_us = world.plan.timing["pulse"] * max(len(world.names) - 1, FULL_RATE_PEERS) // FULL_RATE_PEERS
         self.reaction_us = REACTION_PULSES * self.pulse_us + ELECTION_US
+        self.recovery_us = RECOVERY_PULSES * self.pulse_us + ELECTION_US
         self._suspects: Sequence[str] = world.names
         self._situation = ""
 
@@ -86,7 +89,8 @@ class SlowLeaders:
     def demand_reports(self, nodes: Sequence[str]) -> None:
         """Exactly these nodes must soon be reported as slow."""
         otherwise = f"{', '.join(nodes)}: not reported as slow" if nodes else "a node is still reported as slow"
-        self.demand(lambda: self._reported() == sorted(nodes), otherwise, self.reaction_us)
+        limit_us = self.reaction_us if nodes else self.recovery_us
+        self.demand(lambda: self._reported() == sorted(nodes), otherwise, limit_us)
 
     def demand_writes(self, median_us: int | None = None) -> int:
         """New writes must be acknowledged, and at most with this median latency. Returns their median latency."""

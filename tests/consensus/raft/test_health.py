@@ -4,16 +4,16 @@ import heapq
 import itertools
 import random
 from collections import defaultdict
-from types import SimpleNamespace
 
 import pytest
 
 from consensus import wire
 from consensus.core import EntryKind, Out
 from consensus.raft import RaftCore, Timing
+from consensus.raft.health import Health
+from consensus.raft.membership import read_texts
 from consensus.raft.messages import Echo, Pulse
-from consensus.raft.pulses import WINDOW, Link
-from consensus.raft.rehearsal import Rehearsal
+from consensus.raft.pulses import DISTANCE_US, Link
 
 MS, SECOND = 1000, 1_000_000
 
@@ -21,18 +21,23 @@ MS, SECOND = 1000, 1_000_000
 class Cluster:
     """Has a node for each letter of `domains`. n1 is elected first, and whoever leads appends 20 entries a second."""
 
-    def __init__(self, domains="ABC", *, far=None, old=None, **timing):
+    def __init__(self, domains="ABC", *, far=None, old=None, founders=None, **timing):
         self.domains = {f"n{number}": domain for number, domain in enumerate(domains, 1)}
         timing = Timing(pulse=150 * MS, settle=SECOND, **timing)
         self.cores = {
-            name: RaftCore(name, list(self.domains), random.Random(name), timing, self.domains) for name in self.domains
+            name: RaftCore(name, founders or list(self.domains), random.Random(name), timing, self.domains)
+            for name in self.domains
         }
         self.delay = defaultdict(int, {far: 20 * MS})
         self.sync = defaultdict(lambda: MS)
         self.us_a_byte = defaultdict(int)
+        self.entry_bytes = 1000
+        self.version = defaultdict(lambda: wire.VERSION)
         self.leaders, self.elected_at = [], []
+        self.ever_slow = set()
         self.now = 0
-        self._old = old
+        self.mute = old
+        """The node that neither sends nor gets pulses and echoes."""
         self._outs, self._free_at, self._events, self._order = defaultdict(Out), defaultdict(int), [], itertools.count()
         for name, core in self.cores.items():
             core.recover([], None)
@@ -43,8 +48,27 @@ class Cluster:
     def run(self, seconds):
         for _ in range(round(20 * seconds)):
             self._run_until(self.now + 50 * MS)
-            if self.leaders:
-                self._call(self.leaders[-1], "propose", [(EntryKind.BLOCK, bytes(1000))])
+            self.ever_slow.update(self.slow())
+            if self.leaders and self.entry_bytes:
+                self._call(self.leaders[-1], "propose", [(EntryKind.BLOCK, bytes(self.entry_bytes))])
+
+    def run_sick(self, seconds, sickness, values):
+        """Run while these nodes have this sickness."""
+        getattr(self, sickness).update(values)
+        self.run(seconds)
+        getattr(self, sickness).clear()
+
+    def restart(self, name):
+        """Let a node forget its measurements and verdicts, none of which is on its disk."""
+        core = self.cores[name]
+        core.health = Health(core.state, core.election, core.timing, self.domains, random.Random(name))
+        core.health.start(self.now)
+        core.deadline = core.election.started_at = self.now
+
+    def change_voters(self, voters):
+        self._call(self.leaders[-1], "change_members", read_texts(voters))
+        self.run(2)
+        assert set(self.cores[self.leaders[-1]].state.log.membership.voters) == set(voters)
 
     def slow(self):
         return sorted({name for core in self.cores.values() for name in core.slow_members(self.now)})
@@ -82,9 +106,12 @@ class Cluster:
         out.clear()
 
     def _send(self, source, dest, message):
-        if self._old in (source, dest) and type(message) in (Pulse, Echo):
+        if self.mute in (source, dest) and type(message) in (Pulse, Echo):
             return
-        body = wire.encode(message)
+        version = min(self.version[source], self.version[dest])
+        if not wire.is_known(message, version):
+            return
+        body = wire.encode_for(message, version)
         sent = self._free_at[source, dest] = max(self._free_at[source, dest], self.now) + len(body) * self.us_a_byte[source]
         self._at(sent + 200 + max(self.delay[source], self.delay[dest]), self._call, dest, "receive", source, wire.decode(body))
 
@@ -112,7 +139,7 @@ def test_nothing_moves_and_nobody_is_reported_if_all_are_equally_sick(sickness, 
     cluster.run(30)
 
     assert cluster.leaders == ["n1"]
-    assert cluster.slow() == []
+    assert not cluster.ever_slow
 
 
 def test_followers_that_test_their_narrow_links_do_not_make_each_other_look_slow():
@@ -125,29 +152,127 @@ def test_followers_that_test_their_narrow_links_do_not_make_each_other_look_slow
         assert cluster.slow() == []
 
 
-def test_a_failed_rehearsal_does_not_pass_when_all_later_pulses_are_just_as_late():
-    rehearsal, link = Rehearsal(), Link()
-    estimates = SimpleNamespace(quorum_time=lambda node, delays: delays["n3"])
+@pytest.mark.parametrize(("sickness", "value"), [("delay", 30 * MS), ("sync", 100 * MS)])
+@pytest.mark.parametrize("period_s", [0.4, 1.2, 4, 8])
+def test_a_leader_that_is_sick_for_a_quarter_of_the_time_is_replaced_and_stays_reported(sickness, value, period_s):
+    cluster = Cluster()
 
-    for pulse in range(WINDOW + 1):
-        now = pulse * 150 * MS
-        if pulse == 1:
-            rehearsal.padding(150 * MS, MS, now)
-        link.sent(now)
-        link.echoed(now, now + (140 * MS if pulse else MS))
-        rehearsal.tick("n2", {"n3": link}, estimates)
+    for _ in range(round(24 / period_s)):
+        cluster.run_sick(period_s / 4, sickness, {"n1": value})
+        cluster.run(3 * period_s / 4)
 
-    assert not rehearsal.passed
+    assert cluster.leaders in (["n1", "n2"], ["n1", "n3"])
+    assert cluster.slow() == ["n1"]
 
 
-def test_an_echo_that_is_still_under_way_does_not_make_a_new_link_look_short():
+def test_a_leader_that_is_sick_for_a_tenth_of_the_time_stays():
+    cluster = Cluster()
+
+    for _ in range(8):
+        cluster.run_sick(0.4, "sync", {"n1": 100 * MS})
+        cluster.run(3.6)
+
+    assert cluster.leaders == ["n1"]
+    assert not cluster.ever_slow
+
+
+def test_nobody_is_reported_if_the_nodes_take_turns_in_being_slow():
+    cluster = Cluster()
+
+    for name in list(cluster.cores) * 8:
+        cluster.run_sick(1, "sync", {name: 50 * MS})
+
+    assert cluster.leaders == ["n1"]
+    assert not cluster.ever_slow
+
+
+def test_a_leader_is_not_blamed_for_bursts_that_would_fill_any_link():
+    cluster = Cluster()
+    cluster.us_a_byte.update(dict.fromkeys(cluster.cores, 20))
+
+    for _ in range(6):
+        cluster.entry_bytes = 2000  # the links are nine tenths full
+        cluster.run(1.5)
+        cluster.entry_bytes = 0
+        cluster.run(2.5)
+
+    assert cluster.leaders == ["n1"]
+    assert not cluster.ever_slow
+
+
+def test_a_sick_leader_is_replaced_although_all_links_are_a_fifth_full():
+    cluster = Cluster()
+    cluster.us_a_byte.update(dict.fromkeys(cluster.cores, 9))
+
+    cluster.run_sick(4, "delay", {"n1": 50 * MS})
+
+    assert len(cluster.leaders) == 2
+
+
+def test_a_leader_is_replaced_if_its_heartbeats_arrive_but_its_pulses_are_stuck():
+    cluster = Cluster()
+
+    cluster.mute = "n1"
+    cluster.run(4)
+
+    assert len(cluster.leaders) == 2
+
+
+def test_a_sickness_outlasts_the_removal_of_another_member():
+    cluster = Cluster("ABCD")
+    cluster.delay["n2"] = 30 * MS
+    cluster.run(4)
+
+    cluster.change_voters(["n1", "n2", "n3"])
+    cluster.run(15)
+
+    assert cluster.slow() == ["n2"]
+
+
+def test_a_sickness_outlasts_new_members_that_have_never_seen_the_node_healthy():
+    cluster = Cluster("ABCDE", founders=["n1", "n2", "n3"])
+    cluster.delay["n2"] = 30 * MS
+    cluster.run(4)
+
+    cluster.change_voters(["n1", "n2", "n4", "n5"])
+    cluster.run(15)
+
+    assert cluster.slow() == ["n2"]
+
+
+@pytest.mark.parametrize(("far", "reported"), [(None, ["n2"]), ("n2", [])], ids=["sick", "far"])
+def test_a_rolling_restart_does_not_confuse_sickness_and_distance(far, reported):
+    cluster = Cluster(far=far)
+    cluster.delay["n2"] = 20 * MS
+
+    for name in cluster.cores:
+        cluster.restart(name)
+        cluster.run(1)
+    cluster.run(15)  # longer than a verdict lasts
+
+    assert cluster.slow() == reported
+
+
+def test_a_delay_that_lasts_for_a_day_becomes_distance():
     link = Link()
+    link.echoed(MS, 0)
+    link.echoed(MS + 100, DISTANCE_US // 2)
 
-    for sent_at in (0, 150 * MS, 300 * MS):
-        link.sent(sent_at)
-    link.echoed(0, 300 * MS)
+    link.echoed(60 * MS, DISTANCE_US + SECOND)
+    assert link.distance == MS
 
-    assert link.typical(400 * MS) == 300 * MS
+    link.echoed(60 * MS, 2 * DISTANCE_US)
+    assert link.distance == 60 * MS
+
+
+@pytest.mark.parametrize(("far", "elections"), [(None, 2), ("n1", 1)], ids=["sick", "far"])
+def test_a_leader_whose_pulses_carry_no_distances_is_judged_like_any_other(far, elections):
+    cluster = Cluster(far=far)
+    cluster.version["n1"] = 8
+
+    cluster.run_sick(5, "delay", {"n1": 20 * MS})
+
+    assert len(cluster.leaders) == elections
 
 
 def test_a_leader_that_has_always_been_far_away_is_not_slow():
@@ -261,7 +386,7 @@ def test_with_the_rule_off_a_sick_leader_stays_and_is_reported_until_it_has_reco
     cluster.run(6)
     while_sick = cluster.slow()
     cluster.sync.clear()
-    cluster.run(4)
+    cluster.run(14)
 
     assert (cluster.leaders, while_sick, cluster.slow()) == (["n1"], ["n1"], [])
 
