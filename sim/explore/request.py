@@ -10,7 +10,7 @@ from typing import Final
 from node.io.config import plugins
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.machines import usual_machine
-from sim.explore.slow_seeds import draw_slow_world, suits_slow_worlds
+from sim.explore.slow_seeds import draw_slow_world, is_slow_world, suits_slow_worlds
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
 from sim.faults.slowdown import SLOWDOWN
@@ -68,7 +68,7 @@ class Request:
 
     def plan(self, seed: int) -> Plan:
         """Returns the plan for a seed. Raises FaultError for an unknown kind of fault."""
-        if self.has_only_slow_worlds:
+        if self.has_only_slow_worlds or (self._shares_seeds and is_slow_world(seed) and suits_slow_worlds(self.options)):
             return draw_slow_world(seed, self.options)
         if self._shares_seeds and has_project_client(seed):
             return draw_for_project_client(seed, self.options)

@@ -24,7 +24,7 @@ from sim.virtual.streams import Streams
 from sim.virtual.timeline import MILLION
 
 EVERY: Final = 100
-FIRST: Final = 37
+FIRST: Final = 71
 """One seed in `EVERY` is a slow world, because it takes ten to twenty times as long as others. None of them is a seed of
 `sim.explore.client_seeds`."""
 QUICK_US: Final = 2_000_000

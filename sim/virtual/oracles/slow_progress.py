@@ -22,7 +22,7 @@ from sim.virtual.timeline import MILLION
 SLOW_WORLDS: Final = "slow worlds"
 STRETCHES_JUDGED: Final = "slow stretches judged"
 OPERATIONS_JUDGED: Final = "slow operations judged"
-TIMEOUTS_JUDGED: Final = "time-outs judged after a slowdown"
+SHRINKING_JUDGED: Final = "time-outs judged after a slowdown"
 """Counters in `RunResult.notes`."""
 
 STEPS: Final = {"raft": (4, 2), "bft": (10, 8)}
@@ -84,8 +84,8 @@ class _Stretch:
 
 class SlowProgress(Oracle):
     """A cluster whose disks, links or CPUs are all slow adapts to that, also after an outage. It then has no backlog, answers
-    every operation in the time that its slowness explains, and has at most one election or failed round a minute. When the
-    slowness has ended, its time-outs become as short as configured.
+    every operation in the time that its slowness explains, and has at most one election or failed round a minute. Its clients
+    do not keep repeating their writes. When the slowness has ended, its time-outs become as short as configured.
 
     Judges only the built-in protocols with the timing of real nodes, under a steady load (`Load.steady_bytes`), and if the plan
     has one `slowdown` and otherwise only outages."""
@@ -112,9 +112,29 @@ class SlowProgress(Oracle):
                 stretch = _Stretch(begin + bounds.adapting_us(outage_us))
                 world.timeline.at(stretch.adapted_at, self._begin_to_judge, stretch)
                 world.timeline.at(end - 1, self._judge, stretch)
+        if self._needs_no_election(slowdown):
+            first_change = min(changes, default=slow_until)
+            world.timeline.at(slowdown.at, self._forbid_elections, first_change)
         quick_since = max(fault.until for fault in plan.schedule)
         if quick_since + SHRINKING_US <= plan.duration:
-            world.timeline.at(quick_since + SHRINKING_US, self._check_timeouts)
+            world.timeline.at(quick_since + SHRINKING_US, self._check_shrinking)
+
+    def _needs_no_election(self, slowdown: Fault) -> bool:
+        """Whether the leader must survive even the beginning of the slowness. Signs of life wait neither for disks nor for long
+        messages. Late links and slow CPUs delay them, though, and the first long sync may look like a stalled disk."""
+        plan, slowness = self.world.plan, Slowness(**slowdown.params)
+        has_had_outage = any(fault.at <= slowdown.at for fault in plan.schedule if fault is not slowdown)
+        if plan.protocol != "raft" or slowness.delay or slowness.turn or has_had_outage:
+            return False
+        return slowness.sync < plan.timing.get("stall", 0)
+
+    def _forbid_elections(self, until: int) -> None:
+        if self.world.leader() is not None:
+            self.world.timeline.at(max(until - 1, self.world.timeline.now), self._check_same_leader, self._failed_leaders())
+
+    def _check_same_leader(self, failed_before: int) -> None:
+        if self._failed_leaders() > failed_before:
+            self._fail("a leader was deposed, although nothing has delayed the signs of life")
 
     def _begin_to_judge(self, stretch: _Stretch) -> None:
         stretch.failed_before = self._failed_leaders()
@@ -132,8 +152,11 @@ class SlowProgress(Oracle):
             self._check_answer(operation, stretch.adapted_at)
         answered = [one for one in due if one.returned is not None and one.returned <= due_before]
         self._check_lag(max([one.index or 0 for one in answered], default=0))
+        new = [one for one in due if one.invoke >= stretch.adapted_at]
+        if self._failed_leaders() == stretch.failed_before:
+            self._check_repetitions([one for one in new if one.op == "write"])
         world.notes[STRETCHES_JUDGED] += 1
-        world.notes[OPERATIONS_JUDGED] += sum(one.invoke >= stretch.adapted_at for one in due)
+        world.notes[OPERATIONS_JUDGED] += len(new)
 
     def _check_failed_leaders(self, stretch: _Stretch) -> None:
         failed, judged_us = self._failed_leaders() - stretch.failed_before, self.world.timeline.now - stretch.adapted_at
@@ -159,7 +182,13 @@ class SlowProgress(Oracle):
             if self.world.power.powered(host.name) and host.name not in self.world.witnesses and host.applied < index:
                 self._fail(f"the backlog has not drained: {host.name} has applied {host.applied} of {index} entries", host.name)
 
-    def _check_timeouts(self, _: None) -> None:
+    def _check_repetitions(self, writes: list[Operation]) -> None:
+        """No connection loses anything, so copies only add to the load. An election explains them, though."""
+        repeated = sum(write.attempts > 1 for write in writes)
+        if 2 * repeated > len(writes):
+            self._fail(f"{repeated} of {len(writes)} writes were sent more than once, although no leader has failed")
+
+    def _check_shrinking(self, _: None) -> None:
         timing = self.world.plan.timing
         configured = timing.get("election") or timing.get("round")
         for host in self.world.hosts.values():
@@ -169,7 +198,7 @@ class SlowProgress(Oracle):
             if timeout > configured:
                 since = f"{SHRINKING_US / 1e6:g} s after the slowness has ended"
                 self._fail(f"{host.name} still has a time-out of {timeout} us instead of {configured} us, {since}", host.name)
-            self.world.count(TIMEOUTS_JUDGED)
+            self.world.count(SHRINKING_JUDGED)
 
     def _failed_leaders(self) -> int:
         """Returns a number that grows by one with each election or failed round, as long as no node restarts."""
@@ -188,5 +217,7 @@ def _sole_slowdown(plan: Plan) -> Fault | None:
     measures_itself = plan.timing.get("pulse") or plan.timing.get("probe")
     if plan.protocol not in STEPS or not measures_itself or not plan.load.steady_bytes:
         return None
+    if any(fault.until <= fault.at for fault in plan.schedule):
+        return None  # such a fault has no planned end, so the stretches are unknown
     others = [fault for fault in plan.schedule if fault.kind != "outage"]
     return others[0] if [fault.kind for fault in others] == [SLOWDOWN] else None

@@ -94,6 +94,15 @@ def test_drawn_worlds_have_every_slowness_alone_and_a_load_that_they_can_carry(p
         assert Bounds(plan, Slowness(**plan.schedule[0].params)).fullness < FULLEST
 
 
+@pytest.mark.parametrize("protocol", ["raft", "bft"])
+def test_a_default_campaign_has_one_slow_world_in_a_hundred_seeds(protocol: str) -> None:
+    request = Request(Options(protocol=protocol, machine="mixed"))
+
+    slow = [seed for seed in range(100) if request.plan(seed).load.steady_bytes]
+
+    assert len(slow) == 1
+
+
 def test_a_slow_world_can_be_saved() -> None:
     plan = slow_world(1)
 
