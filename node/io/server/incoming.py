@@ -351,6 +351,7 @@ class IncomingConnections:
             try:
                 return await self._read_peer(connection, peer, role, messages)
             finally:
+                frames.receiving = None  # or a reference cycle would keep the stream's buffers until the next collection
                 if self._peer_connections[peer, role] is connection:
                     del self._peer_connections[peer, role]
                     if role == "peer":
@@ -458,6 +459,7 @@ class IncomingConnections:
                 if reason or self._shutdown_reason or connection.expelled:
                     await close_after_reading(frames.stream, FINAL_MESSAGE_S)
         finally:
+            frames.receiving = None  # as for peers
             del self.clients[connection]
             account.close()
             if connection.has_place:
