@@ -102,6 +102,8 @@ class Synchronizer:
         self.deadline = NEVER
         """When to call `requests`."""
         self.pending: dict[bytes, PendingBlock] = {}
+        self._rounds: dict[int, int] = {}
+        """Round -> the number of its pending blocks, if it has any."""
         self._children: dict[bytes, list[bytes]] = {}
         """Digest of a block -> digests of its pending children."""
         self._proposals: dict[NodeId, bytes] = {}
@@ -135,6 +137,7 @@ class Synchronizer:
                 self.drop(old)
             self._proposals[pending.sender] = digest
         self.pending[digest] = pending
+        self._rounds[pending.block.round] = self._rounds.get(pending.block.round, 0) + 1
         self._children.setdefault(pending.justify.block, []).append(digest)
         if self._blocks.pop(digest, None) is not None:
             pending.certified = True
@@ -188,6 +191,9 @@ class Synchronizer:
         pending = self.pending.pop(digest, None)
         if pending is None:
             return
+        others = self._rounds.pop(pending.block.round) - 1
+        if others:
+            self._rounds[pending.block.round] = others
         siblings = self._children[pending.justify.block]
         siblings.remove(digest)
         if not siblings:
@@ -432,7 +438,7 @@ class Synchronizer:
                 peer = self._next_peer(want, now)
                 if peer is not None:
                     want.asked[peer] = digest
-                    found.append((peer, BlockRequest(digest, MAX_BLOCKS, above)))
+                    found.append((peer, BlockRequest(digest, self._gap(want.round), above)))
             due = min(due, want.ask_at)
         by_peer: dict[NodeId, list[bytes]] = {}
         blocks_too: dict[NodeId, bytes] = {}
@@ -457,6 +463,16 @@ class Synchronizer:
         found += [(peer, BlockRequest(digest, 1, above)) for peer, digest in blocks_too.items()]
         self.deadline = due
         return found
+
+    def _gap(self, round: int) -> int:
+        """Return how many blocks to request, from the one of `round` back to the nearest pending one.
+
+        While this node catches up, new blocks arrive out of order, because some of its links are fuller than others. If each
+        small gap caused a long reply, the links would stay full, and the node would never catch up."""
+        for count in range(1, MAX_BLOCKS):
+            if round - count in self._rounds:
+                return count
+        return MAX_BLOCKS
 
     def _all_peers(self, sources: Iterable[NodeId]) -> list[NodeId]:
         """Return all peers, each once, those in `sources` first."""

@@ -65,7 +65,7 @@ class Waits:
 
     def start(self, peers: Iterable[NodeId], now: int) -> None:
         """Note that this node begins to send probes. Members of old releases answer none, so it does not wait long for them."""
-        self._echoes = {peer: (now, now + self.timing.longest) for peer in peers}
+        self._echoes = dict.fromkeys(peers, (now, now + self.timing.longest))
 
     def echoed(self, peer: NodeId, sent_at: int, now: int) -> None:
         """Note that a peer has answered the probe that was sent at `sent_at`."""

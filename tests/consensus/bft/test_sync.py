@@ -150,6 +150,16 @@ def test_a_block_is_requested_from_its_sources_first_then_from_the_others_and_ne
         assert sync.requests(2, turn * RESEND) == [(peer, BlockRequest(BLOCK, MAX_BLOCKS, 2))]
 
 
+def test_blocks_are_requested_only_back_to_the_nearest_pending_one() -> None:
+    far, near, dropped = pending(4), pending(6), pending(8)
+    sync = holding(far, near, dropped)
+    sync.drop(dropped.block.digest)
+
+    sync.request_block(BLOCK, 9, ("n3",), 0)
+
+    assert sync.requests(2, 0) == [("n3", BlockRequest(BLOCK, 3, 2))]
+
+
 def test_the_wait_for_a_reply_doubles_when_all_peers_have_been_asked_in_vain() -> None:
     sync = new_sync()
     sync.request_block(BLOCK, 5, (), 0)
