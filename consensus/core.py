@@ -18,10 +18,10 @@ Ordering rules. Comments, tests and documents refer to them by number.
      its own copy of an entry too early (rule 3); `PreVote` and `PreVoteReply`, which bind nobody; `LentEntries`, which the
      borrower checks; `Confirmed`, which repeats what its receiver has promised; `ReadRequest` and `ReadReply`; `Alive`, which
      acknowledges nothing; and `TimeoutNow`, `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
-   - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`. `ProbeReply` waits too, but only to measure the disk.
+   - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`.
    - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
      `Consent`, which is signed, but states only the sender's configuration; `ReadRequest` and `ReadReply`; and `BatchRequest`,
-     `BlockRequest` and `Probe`, which only ask.
+     `BlockRequest`, `Probe` and `ProbeReply`, which only ask or measure.
 
    It is easy to overlook that a candidate's vote request must wait. Suppose that it did not, and the candidate lost power just
    after sending it. The new term and the last log entry would be lost, because they were not synced yet. After the restart, the

@@ -74,7 +74,7 @@ from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
 from consensus.raft.rehearsal import MESSAGE_BYTES
 from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
-from consensus.raft.timeouts import FRESH_TICKS, Timeouts
+from consensus.raft.timeouts import Timeouts
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
@@ -242,8 +242,7 @@ class RaftCore:
     def _update_timeouts(self, now: int) -> None:
         state, election, timeouts = self.state, self.election, self.timeouts
         before = timeouts.ballot
-        own_sync_time = state.sync_time(now - FRESH_TICKS * self.timing.pulse, now)
-        timeouts.tick(self.node, state.log.membership, election.leader, own_sync_time, now)
+        timeouts.tick(self.node, state.log.membership, election.leader, self.health.sync_time(now), now)
         if election.leader is None and election.deadline != NEVER:
             # After a start, it is the first election that shows how slow the cluster is. It must not fail for that.
             election.deadline += max(timeouts.ballot - before, 0)
@@ -508,15 +507,14 @@ class RaftCore:
                 self._pinned_term = self.state.term
 
     def _on_pulse(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
-        self.health.on_pulse(sender, message, out)
-        self.timeouts.on_pulse(sender, message.latest_sync)
+        self.health.on_pulse(sender, message, now, out)
         if self.leading is not None and message.replaces == self.node and message.term == self.state.term:
             self.leading.handover.choose(sender, now, by_operator=False)
             self.leading.handover.able(sender, now, out)  # a quorum has just answered its rehearsal
 
     def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
         self.health.on_echo(sender, message, now)
-        self.timeouts.on_echo(sender, now - message.sent_at)
+        self.timeouts.on_echo(sender, now - message.sent_at, message.sync)
 
     def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         self.reach.on_ping(sender, message, now, out)

@@ -97,8 +97,8 @@ class Health:
         if self._timing.pulse:
             self.deadline = now
 
-    def on_pulse(self, sender: NodeId, pulse: Pulse, out: Out) -> None:
-        out.now.append((sender, Echo(pulse.sent_at)))
+    def on_pulse(self, sender: NodeId, pulse: Pulse, now: int, out: Out) -> None:
+        out.now.append((sender, Echo(pulse.sent_at, self.sync_time(now))))
         peer = self._peers.get(sender)
         if peer is not None:
             peer.pulse, peer.silent_for = pulse, 0
@@ -114,6 +114,10 @@ class Health:
             peer.link.echoed(now - echo.sent_at, now)
         elif peer.link.answers:
             self.rehearsal.echoed(sender, max(now - echo.sent_at - peer.link.shortest(), 0))
+
+    def sync_time(self, now: int) -> int:
+        """Return how long this server's latest write has taken if it is recent, or the one in progress so far."""
+        return self._state.sync_time(now - WINDOW * self._timing.pulse, now)
 
     def is_shunned(self, node: NodeId) -> bool:
         """Return whether this voter should lead only if no other can: it is slow, or a leader in its domain lately was."""
@@ -171,7 +175,8 @@ class Health:
         """Follow a change of the voters, and forget the pulses of those that have fallen silent."""
         state = self._state
         voters = state.log.membership.voters
-        takes_part = state.node in voters and not state.conflict_index
+        # A learner gets no pulses, so it judges nobody. But it sends some, because its time-outs follow their echoes.
+        takes_part = state.node in state.log.membership.names and not state.conflict_index
         self._peers = {name: self._peers.get(name) or Peer() for name in voters if takes_part and name != state.node}
         self._domains = Domains(state.log.membership, self._placement, self._timing.commit_domains)
         ways = {name: peer.link.distance for name, peer in self._peers.items()} | {state.node: 0}
@@ -198,7 +203,6 @@ class Health:
             slow=[],
             replaces="",
             padding=b"",
-            latest_sync=self._state.sync_time(now - WINDOW * interval, now),
             distances=[link.distance for link in links.values()],
             received_bytes=self.rehearsal.peak_bytes(),
         )

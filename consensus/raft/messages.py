@@ -188,7 +188,7 @@ class Confirmed:
     committed: bool
 
 
-@register(16, since=8, added={"latest_sync": 9, "distances": 9, "received_bytes": 9})
+@register(16, since=8, added={"distances": 9, "received_bytes": 9})
 @dataclass(slots=True)
 class Pulse:
     """Asks another voter for an `Echo`, and tells it what the sender has measured (`consensus.raft.pulses`) and concluded
@@ -210,20 +210,20 @@ class Pulse:
     """The leader of `term`, if the sender offers to take over from it. Otherwise empty."""
     padding: bytes
     """See `consensus.raft.rehearsal`."""
-    latest_sync: int = 0
-    """How long the sender's latest write has taken, or the one in progress so far (`consensus.raft.timeouts`)."""
     distances: list[int] = field(default_factory=list)
     """The shortest round trip that the link to each of `peers` has had."""
     received_bytes: int = 0
     """The most that the sender has lately received from a leader between two pulses."""
 
 
-@register(17, since=8)
+@register(17, since=8, added={"sync": 9})
 @dataclass(slots=True)
 class Echo:
     """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""
 
     sent_at: int
+    sync: int = 0
+    """How long the sender's latest write has taken, or the one in progress so far (`consensus.raft.timeouts`)."""
 
 
 @register(18, since=9)

@@ -1,7 +1,7 @@
 """A Raft server's present time-outs, which follow the speed of the cluster (an addition to Raft).
 
 Each time-out has its configured value, or covers what it waits for has lately taken, if that is longer (`consensus.patience`).
-The pulses that voters exchange (`consensus.raft.pulses`) give the two measurements:
+The echoes of a server's pulses (`consensus.raft.pulses`) give the two measurements:
 
 round trip  to the quickest quorum, or to the leader if that is longer. It includes queues on the links, and waits for a CPU.
 sync time   of the disks of the quickest quorum. A write that is still in progress counts with the time that it has taken so far.
@@ -31,15 +31,15 @@ FRESH_TICKS: Final = 4
 class _Peer:
     """The measurements of one peer. Times are in microseconds."""
 
-    __slots__ = ("echo_tick", "link_needs", "pulse_tick", "sync_time", "usual_round_trip")
+    __slots__ = ("echo_tick", "link_needs", "sync_time", "usual_round_trip")
 
     def __init__(self) -> None:
         self.usual_round_trip = 0
         self.link_needs = 0
         """The election time-out that its latest echoes call for."""
         self.sync_time = 0
-        self.echo_tick = self.pulse_tick = -FRESH_TICKS
-        """The ticks after which its latest echo and its latest pulse have arrived."""
+        self.echo_tick = -FRESH_TICKS
+        """The tick after which its latest echo has arrived."""
 
 
 class Timeouts:
@@ -63,8 +63,8 @@ class Timeouts:
         self._peers: dict[NodeId, _Peer] = {}
         self._ticks = 0
 
-    def on_echo(self, sender: NodeId, round_trip: int) -> None:
-        """Note how long the echo of a pulse has taken."""
+    def on_echo(self, sender: NodeId, round_trip: int, sync_time: int) -> None:
+        """Note how long the echo of a pulse has taken, and what it reports of the peer's disk."""
         peer = self._peers.get(sender)
         if peer is None or round_trip < 0:  # the pulse may be from before a restart, and so from another clock
             return
@@ -77,20 +77,14 @@ class Timeouts:
         is_first_since_tick = peer.echo_tick != self._ticks
         if is_first_since_tick or needs > peer.link_needs:
             peer.link_needs = needs
-        peer.echo_tick = self._ticks
-
-    def on_pulse(self, sender: NodeId, sync_time: int) -> None:
-        """Note what a peer reports of its disk."""
-        peer = self._peers.get(sender)
-        if peer is not None:
-            peer.sync_time, peer.pulse_tick = sync_time, self._ticks
+        peer.sync_time, peer.echo_tick = sync_time, self._ticks
 
     def tick(self, node: NodeId, members: Membership, leader: NodeId | None, own_sync_time: int, now: int) -> None:
         """Update the time-outs of the server `node`. Called with each of its pulses."""
         self._peers = {name: self._peers.get(name) or _Peer() for name in members.voters if name != node}
-        stale = self._ticks - FRESH_TICKS
-        links = {name: peer.link_needs for name, peer in self._peers.items() if peer.echo_tick > stale}
-        disks = {name: peer.sync_time for name, peer in self._peers.items() if peer.pulse_tick > stale}
+        heard = {name: peer for name, peer in self._peers.items() if peer.echo_tick > self._ticks - FRESH_TICKS}
+        links = {name: peer.link_needs for name, peer in heard.items()}
+        disks = {name: peer.sync_time for name, peer in heard.items()}
         links[node], disks[node] = 0, own_sync_time
         self._ticks += 1
 

@@ -20,8 +20,7 @@ def measure(timeouts, *, members=THREE, round_trips=None, syncs=None, leader=Non
     syncs = syncs or {}
     for now in range(since, since + 3 * SECOND, 150 * MS):
         for peer, round_trip in round_trips.items():
-            timeouts.on_echo(peer, round_trip)
-            timeouts.on_pulse(peer, syncs.get(peer, MS))
+            timeouts.on_echo(peer, round_trip, syncs.get(peer, MS))
         timeouts.tick("n1", read_texts(members), leader, syncs.get("n1", MS), now)
     return timeouts
 
