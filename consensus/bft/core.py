@@ -15,6 +15,7 @@ voter      signs and sends this node's own proposals, votes and timeouts
 votes      collects those of all members, and makes certificates of them
 pacemaker  the current round and its timers
 waits      lets all time-outs follow a cluster that is slow as a whole
+trials     measures how long a long batch holds up a member's links
 pacing     lets a leader collect batches for a moment, while writes overlap
 mempool    accepts batches from clients and members
 sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members.
@@ -72,6 +73,7 @@ from consensus.bft.switch import Switch
 from consensus.bft.sync import PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import Timing
 from consensus.bft.tree import TreeBlock
+from consensus.bft.trials import Trials
 from consensus.bft.voter import Voter
 from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
 from consensus.bft.withheld import Withheld
@@ -141,13 +143,14 @@ class BftCore:
         self._voter = Voter(ledger, keys, self.pacemaker, self.leader)
         self.sync = Synchronizer(ledger, self._verifier, self.leader, self.rejected)
         self._responder = responder = Responder(ledger)
-        self._mempool = Mempool(ledger, self.sync, self.pacemaker, check)
+        trials = Trials(committee.quorum)
+        self._mempool = Mempool(ledger, self.sync, self.pacemaker, trials, check)
         self._pacing = Pacing(ledger, self.pacemaker)
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
         self.attendance = Attendance(node, committee, keys, timing)
         self._slowness = Slowness(node, committee, timing, self.pacemaker, self._pacing)
-        self._health = Health(ledger)
+        self._health = Health(ledger, trials)
         self._withheld = Withheld(ledger, self.sync, self.leader)
         self._switch = Switch(node, committee, keys, timing)
         self._handlers: dict[type, Handler] = {

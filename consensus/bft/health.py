@@ -22,6 +22,8 @@ from typing import Final
 
 from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Probe, ProbeReply, Rejected
+from consensus.bft.trials import Trials
+from consensus.bft.waits import RESPONSES_A_ROUND
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
@@ -98,11 +100,12 @@ class Peer:
 class Health:
     """A member's part in the comparison. It sends no probes if `Timing.probe` is 0."""
 
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Ledger, trials: Trials) -> None:
         self._node = ledger.node
         self._committee = ledger.committee
         self._timing = ledger.timing
         self._waits = ledger.waits
+        self._trials = trials
         self._journal = ledger.journal
         self._peers = {name: Peer() for name in ledger.peers}
         self._interval = ledger.timing.probe * max(len(self._peers), PEERS_AT_FULL_RATE) // PEERS_AT_FULL_RATE
@@ -149,6 +152,7 @@ class Health:
             return
         peer.heard_at = now
         self._waits.echoed(sender, message.sent_at, now)
+        self._trials.echoed(sender, message.sent_at, now)
         if peer.replied_at < message.sent_at:
             peer.replied_at = now
             peer.round_trips.append(now - message.sent_at)
@@ -179,8 +183,17 @@ class Health:
         if stood_aside and not self.stands_aside:
             sometimes("a member that was slow is well again")
 
+        if self._trials.is_due(now):
+            self._try_links(now, out)
         probe = Probe(now, suspects)
         out.now += [(name, probe) for name in self._peers]
+
+    def _try_links(self, now: int, out: Out) -> None:
+        """Begin a trial if a reply was so late that the configured round would be too short for it."""
+        measured = [peer.round_trips for peer in self._peers.values() if peer.round_trips]
+        lateness = max([max(times) - min(times) for times in measured], default=0)
+        if RESPONSES_A_ROUND * lateness > self._timing.round:
+            self._trials.begin(lateness, self.round_trips(), now, out)
 
     def _padding(self) -> bytes:
         """Return as many bytes as a block has, or fewer while blocks are rare, so that probes never crowd them out."""
@@ -203,7 +216,8 @@ class Health:
         measured = [peer for peer in self._peers.values() if peer.response_times and len(peer.latest_responses) == CONFIRMATIONS]
         own = self._write_time(now)
         responses = [min(peer.latest_responses) for peer in measured]
-        self._waits.measured(self._of_quickest_quorum([own, *responses]), now)
+        response_time = self._of_quickest_quorum([own, *responses])
+        self._waits.measured(max(response_time, self._trials.transfer_time(now)), now)
         self.sync_time = self._of_quickest_quorum([own] + [min(peer.latest_writes) for peer in measured])
 
     def _of_quickest_quorum(self, times: list[int]) -> int:

@@ -13,6 +13,7 @@ from consensus.bft.messages import Batch, Rejected
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import OVERHEAD_BYTES
 from consensus.bft.sync import Synchronizer
+from consensus.bft.trials import Trials
 from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.hashing import has_commands
 from consensus.marks import sometimes
@@ -33,7 +34,7 @@ def accept_all(kind: int, payload: bytes) -> str | None:
 class Mempool:
     """See the module docstring. Times in microseconds."""
 
-    def __init__(self, ledger: Ledger, sync: Synchronizer, pacemaker: Pacemaker, check: Check) -> None:
+    def __init__(self, ledger: Ledger, sync: Synchronizer, pacemaker: Pacemaker, trials: Trials, check: Check) -> None:
         self._node = ledger.node
         self._peers = ledger.peers
         self._timing = ledger.timing
@@ -44,6 +45,7 @@ class Mempool:
         self._journal = ledger.journal
         self._sync = sync
         self._pacemaker = pacemaker
+        self._trials = trials
         self._check = check
         self.deadline = NEVER
         """When to call `resend`."""
@@ -78,6 +80,7 @@ class Mempool:
                 continue
             fresh.append(records.batch(self._node, kind, payload))
             self._send(Batch(self._node, kind, payload), out)
+            self._trials.saw_batch(len(payload), now)
         if fresh:
             self._journal.record_soon(out, now, *fresh)
         if payloads:
@@ -151,5 +154,6 @@ class Mempool:
             added = payloads.add(sender, kind, payload, now, fetched=True, digest=digest)
         if added is not None:
             self._journal.record_soon(out, now, records.batch(sender, kind, payload))
+            self._trials.saw_batch(len(payload), now)
             self._pacemaker.hurry(now)
         return self._sync.got_batch(digest, now) if wanted else []

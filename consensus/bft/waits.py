@@ -1,7 +1,8 @@
 """How long a member waits for things. The configured times suit a quick cluster, and grow together while it is slow as a whole.
 
 They all follow one measurement: the time in which the quickest quorum answers this member's probes (`health`), which is a round
-trip and a disk write. A round may take `RESPONSES_A_ROUND` times as long. The other times keep their proportion to the round.
+trip and a disk write, or the time that a long batch needs to reach that quorum (`trials`), if that is longer. A round may take
+`RESPONSES_A_ROUND` times as long. The other times keep their proportion to the round.
 
 Byzantine members cannot keep a time-out long. As long as no more members have failed or lie than the committee tolerates, the
 honest ones that are left are a quorum. The quickest quorum is no slower than that one, so the time-outs never exceed what honest
@@ -13,6 +14,9 @@ members need.
 - Quick replies can keep the time-outs at what the quicker of the honest members need, and never below the configured ones. If
   the liar then withholds its votes, and the others are too slow for that, the doubling still ends the rounds.
 - A liar can send as many writes as a client can. If that makes the honest members slow, they do need the time.
+- A liar that sends a long batch slowly only causes a trial, in which each member measures its own links to the quickest quorum.
+  At most, the time-outs become what they would be if a client had given that batch to an honest member. Bytes that are still
+  arriving hold no round open.
 
 If a dark domain leaves only a bare quorum, each of its members sets the time-outs, which is right if it is honest and slow. A
 liar among them is one fault too many, and could as well stop the cluster by silence. It can stretch the time-outs up to

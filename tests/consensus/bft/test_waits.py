@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from bft_solo import NO_MARKS, Solo
 
+from consensus import wire
 from consensus.bft.block import decode_block
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
@@ -23,6 +24,9 @@ NAMES = ("n1", "n2", "n3", "n4")
 SECOND = 1_000_000
 QUICK = 500
 ROUND = Timing().round
+LONG_BYTES = 60_000
+NARROW = 80_000
+"""Bytes a second. A long batch then takes 750 ms, which is more than a round and an idle leader's wait together."""
 
 Lie = Callable[["Members", Any], int | None]
 """May change a message of n4. Returns how late it is, or None if it is withheld."""
@@ -37,6 +41,9 @@ class Members(Cluster):
         self.dark: tuple[str, ...] = ()
         self.held_until = 0
         """No message arrives before this time."""
+        self.rates: dict[str, int] = {}
+        """Member -> how many bytes a second each link from it carries, if these are narrow."""
+        self._clear_at: dict[tuple[str, str], int] = {}
         self.lie: Lie = lambda members, message: 0
         self.sent: Counter[type] = Counter()
         committee, notary = Committee.usual("waits", 1, NAMES, NAMES), Notary(NAMES)
@@ -52,6 +59,10 @@ class Members(Cluster):
         late = self.lie(self, message) if source == "n4" else 0
         if late is None or source in self.dark or dest in self.dark:
             return None
+        if source in self.rates:
+            begins_at = max(self.now, self._clear_at.get((source, dest), 0))
+            self._clear_at[source, dest] = begins_at + len(wire.encode(message)) * SECOND // self.rates[source]
+            late += self._clear_at[source, dest] - self.now
         return max(self.one_way + late, self.held_until - self.now)
 
     def write(self, host: Host[Core], records: Iterable[Record], replaces: bool = False) -> None:
@@ -68,6 +79,12 @@ class Members(Cluster):
         for _ in range(seconds):
             self.propose("n1", (int(EntryKind.BLOCK), b"%d" % self.now))
             self.wait(1)
+
+    def write_seldom(self, author: str, batches: int) -> None:
+        """Propose a long batch every few seconds. The odd pause lets them meet different leaders."""
+        for _ in range(batches):
+            self.propose(author, (int(EntryKind.BLOCK), (b"%d" % self.now).ljust(LONG_BYTES)))
+            self.wait(3.7)
 
     def timeouts(self) -> set[int]:
         """Returns the time-outs of the members that are always honest."""
@@ -228,6 +245,41 @@ def test_a_liar_that_claims_to_be_quick_does_not_shorten_the_time_outs_of_a_slow
     members.keep_writing(5)
 
     assert min(members.timeouts()) >= 3 * SECOND
+
+
+def test_rare_long_batches_of_one_author_fail_no_round_on_narrow_links() -> None:
+    members = Members()
+    members.rates = dict.fromkeys(NAMES, NARROW)
+    members.wait(1)
+    members.write_seldom("n1", 1)
+    failed = members.failed_rounds
+
+    members.write_seldom("n1", 12)  # longer than a need is remembered
+
+    assert members.failed_rounds == failed
+    assert members.committed >= 13
+    assert max(members.timeouts()) <= 3 * (LONG_BYTES + 1000) * SECOND // NARROW
+
+
+def test_a_liar_that_sends_long_batches_slowly_stretches_no_time_out() -> None:
+    members = Members()
+    members.rates = {"n4": NARROW}
+    members.wait(1)
+
+    members.write_seldom("n4", 2)
+
+    assert members.committed >= 2
+    assert members.timeouts() == {ROUND}
+
+
+def test_a_long_batch_that_was_held_up_once_stretches_nothing() -> None:
+    members = Members()
+    members.wait(1)
+    members.held_until = members.now + 2 * SECOND
+
+    members.write_seldom("n1", 1)
+
+    assert members.timeouts() == {ROUND}
 
 
 def test_a_batch_is_not_resent_until_the_links_have_been_clear_for_a_while() -> None:
