@@ -10,7 +10,8 @@ sequence number.
 
 The client's time-out follows the time that bundles take. A Byzantine node could stretch that time by holding back the bundles
 that it gets. So a bundle is timed only from when `lie + 1` nodes have it, of which one is honest. While outcomes are slow, the
-client now and then sends a new command to that many nodes at once, in order to time it.
+client now and then sends a new command to that many nodes at once, in order to time it. The bundles in between can
+keep the time-out at what the timed one has needed, but cannot raise it further.
 """
 
 from __future__ import annotations
@@ -59,6 +60,8 @@ _MAX_REFUSALS: Final = 3
 because each switch sends all unsettled commands again."""
 _TIMING_INTERVAL_S: Final = 2.0
 """The shortest time between two commands that go to several nodes only in order to be timed."""
+_UNTIMED_BUNDLES: Final = 7
+"""So many bundles go to one node only between two such commands, because each node that gets a copy sends it to all others."""
 _MAX_DOUBLINGS: Final = 3
 """How often the time-out doubles while switching to other nodes does not help."""
 
@@ -339,8 +342,12 @@ class BftWrites(Commands):
         self._vain_switches = 0
         """How often the client has left a node for lack of outcomes, since a bundle was last settled in time."""
         self._is_slow = False
-        """Whether the latest bundle took so long that the time-out may have to grow."""
+        """Whether a bundle has taken so long that the time-out may have to grow, since a command was last sent to be timed."""
         self._next_timing_at = 0.0
+        self._next_timing_bundle = 0
+        """No command is sent to be timed before so many bundles were signed."""
+        self._timed_s = 0.0
+        """How long the latest bundle took that an honest node had. 0 from when the next command is sent to be timed."""
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -373,13 +380,19 @@ class BftWrites(Commands):
             self._next_seq += 1
             batch.append(pending)
         self.budget.earn(room)
-        if self._is_slow and now >= self._next_timing_at:
-            self._next_timing_at = now + _TIMING_INTERVAL_S
-            timed = self._sign([batch.pop(0)])
-            self._send(timed, preferred, now)
-            self._send_again(timed, self._next_channels(timed.sent_to, now)[: self._need - 1], "to time the cluster", now)
+        if self._is_slow and now >= self._next_timing_at and self.bundles.signatures >= self._next_timing_bundle:
+            self._send_timed(self._sign([batch.pop(0)]), preferred, now)
         for part in split(batch, self._settings.bundle):
             self._send(self._sign(part), preferred, now)
+
+    def _send_timed(self, timed: Bundle, preferred: Channel, now: float) -> None:
+        """Send a new bundle to so many nodes that one of them is honest."""
+        self._is_slow = False
+        self._next_timing_at = now + _TIMING_INTERVAL_S
+        self._next_timing_bundle = self.bundles.signatures + _UNTIMED_BUNDLES
+        self._timed_s = 0.0  # or a node could keep an old time in force by refusing these bundles
+        self._send(timed, preferred, now)
+        self._send_again(timed, self._next_channels(timed.sent_to, now)[: self._need - 1], "to time the cluster", now)
 
     def _is_full(self) -> bool:
         """Whether so many new commands wait that waiting for more would save little, or nothing."""
@@ -564,11 +577,12 @@ class BftWrites(Commands):
 
     def _time(self, bundle: Bundle, now: float) -> None:
         """Note how long a bundle has taken, now that it has an outcome."""
-        is_shared = len(bundle.carriers) >= self._need
         took = now - bundle.shared_at
-        self._is_slow = took > self._answer_timeout.quick_s
-        if self._is_slow and is_shared:
-            self._answer_timeout.note(took, now)
+        if len(bundle.carriers) >= self._need:
+            self._timed_s = took
+        if took > self._answer_timeout.quick_s:
+            self._is_slow = True
+            self._answer_timeout.note(min(took, self._timed_s), now)
         if self._vain_switches and took <= self._timeout_s(now):
             self._vain_switches = 0
 
@@ -789,6 +803,7 @@ class BftWrites(Commands):
                 # The network may be at fault, or the node does not pass requests on to the other members.
                 self._vain_switches += 1
                 self._is_slow = True
+                self._next_timing_bundle = 0
                 self._switch(now, f"commands sent to {preferred.node} have no outcome")
 
     # ---------------------------------------------------------------------------------------------- settling

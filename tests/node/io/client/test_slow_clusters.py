@@ -155,8 +155,19 @@ async def test_a_bft_client_stays_with_its_node_when_every_write_takes_ten_secon
         writes = await write_for(client, 45)  # longer than the client's memory
 
         assert count(events, "leader") == 0
-        assert count(events, "resend") <= 23, "one command in two seconds is timed"
+        assert count(events, "resend") <= 12, "one command in eight is timed"
         await writes[-1].wait()
+
+
+async def test_a_bft_client_sends_few_of_its_rare_slow_writes_twice(autojump_clock: MockClock, signed_world: SignedWorld) -> None:
+    async with signed_peers.client_of(signed_world) as client:
+        delay_all(signed_world, 1.5, SignedOpen, SignedSubmit)  # longer than the configured time-out
+        copies = []
+        for _ in range(12):
+            copies.append((await client.submit(b"x")).attempts)
+            await trio.sleep(6)  # eight such writes take longer than the client's memory
+
+        assert sum(copies[4:]) == 8 + 1
 
 
 async def test_a_bft_client_switches_less_and_less_often_while_no_node_brings_an_outcome(
