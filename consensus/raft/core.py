@@ -74,7 +74,6 @@ from consensus.raft.reach import Reach
 from consensus.raft.reads import RequestedBarriers
 from consensus.raft.rehearsal import MESSAGE_BYTES
 from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
-from consensus.raft.timeouts import Timeouts
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
@@ -108,8 +107,8 @@ class RaftCore:
         self.timing = timing or Timing()
         self.deadline = NEVER
         self.state = PersistentState(node, read_texts(members))
-        self.timeouts = Timeouts(self.timing)
-        self.election = Election(node, self.state, self.timeouts, rng)
+        self.election = Election(node, self.state, self.timing, rng)
+        self.timeouts = self.election.timeouts
         self.leading: LeaderState | None = None
         self.reach = Reach(self.state, self.election, self.timeouts, self._domains)
         self.acknowledgements = Acknowledgements(self.state)

@@ -23,6 +23,7 @@ from consensus.raft.messages import PreVote, PreVoteReply, RequestVote, RequestV
 from consensus.raft.persistent import PersistentState
 from consensus.raft.rollback import Announcements
 from consensus.raft.timeouts import Timeouts
+from consensus.raft.timing import Timing
 
 FOLLOWER: Final = Role.FOLLOWER
 PRECANDIDATE: Final = Role.PRECANDIDATE
@@ -45,7 +46,6 @@ class Election:
         "_node",
         "_rng",
         "_state",
-        "_timeouts",
         "_timing",
         "_votes",
         "_yielded_term",
@@ -61,13 +61,14 @@ class Election:
         "role",
         "round_trip",
         "started_at",
+        "timeouts",
     )
 
-    def __init__(self, node: NodeId, state: PersistentState, timeouts: Timeouts, rng: random.Random) -> None:
+    def __init__(self, node: NodeId, state: PersistentState, timing: Timing, rng: random.Random) -> None:
         self._node = node
         self._state = state
-        self._timeouts = timeouts
-        self._timing = timeouts.timing
+        self._timing = timing
+        self.timeouts = timeouts = Timeouts(timing)
         self._rng = rng
         self._votes: dict[NodeId, bool] = {}  # voter -> granted, in the current pre-vote or election
         self._yielded_term = 0  # the latest term in which this server has let another one go first
@@ -135,7 +136,7 @@ class Election:
 
     def reset(self, now: int) -> None:
         """Restart the election timeout with a new random length."""
-        election = self._timeouts.election
+        election = self.timeouts.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
         self.deadline = now + election + int(self._rng.random() * election)
         if self.is_slow:
@@ -148,17 +149,17 @@ class Election:
 
     def _allow_for_writes(self) -> None:
         """Postpone the next `campaign` by the time that slow disks add to a vote. That is 0 in a quick cluster."""
-        self.deadline += self._timeouts.ballot - self._timeouts.election
+        self.deadline += self.timeouts.ballot - self.timeouts.election
 
     def _let_others_first(self) -> None:
         """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others ask for votes first."""
-        self.deadline += 2 * self._timeouts.election
+        self.deadline += 2 * self.timeouts.election
 
     def _retry_soon(self, now: int) -> None:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
         rival candidates. The random delay makes it unlikely that they collide again. An attempt that comes too early does no
         harm, because it begins with pre-votes, which do not disturb other servers."""
-        election = self._timeouts.election
+        election = self.timeouts.election
         spread = max(election, RETRY_ROUND_TRIPS * min(self.round_trip, election))
         self.deadline = now + self._timing.heartbeat + self._rng.randrange(spread)
 
@@ -186,7 +187,7 @@ class Election:
         self._retry_soon(now)
         # With a stalled disk this server could make neither votes nor entries durable. And while its last vote is not durable,
         # its vote requests have not been sent: a new term now would end that candidacy before any peer had heard of it.
-        if state.stalled(now, self._timeouts.stall):
+        if state.stalled(now, self.timeouts.stall):
             sometimes("no campaign: the disk has stalled")
             return
         if not state.vote_durable:
@@ -235,7 +236,7 @@ class Election:
     def can_succeed(self, now: int) -> bool:
         """Return whether this server may take over from a leader that has not failed."""
         state = self._state
-        able = not (self.resigned or state.full or state.stalled(now, self._timeouts.stall)) and state.vote_durable
+        able = not (self.resigned or state.full or state.stalled(now, self.timeouts.stall)) and state.vote_durable
         return able and state.priority > 0 and state.may_lead()
 
     def _request_votes(self, planned: bool, now: int, out: Out) -> None:
@@ -279,7 +280,7 @@ class Election:
             return True  # a leader that loses contact with the majority steps down by itself (`LeaderState.tick`)
         # One heartbeat interval less than the shortest election timeout. Otherwise the first server to time out could be
         # refused by a peer that received the last heartbeat a moment later.
-        timeout_us = self._timeouts.election - self._timing.heartbeat
+        timeout_us = self.timeouts.election - self._timing.heartbeat
         return self.leader is not None and now - self.heard_leader_at < timeout_us
 
     def _log_is_current(self, last_index: int, last_term: int) -> bool:
@@ -300,7 +301,7 @@ class Election:
             # Usually another server is elected soon. If not, the sender may be the only one that reaches a majority. A server
             # that has resigned, such as a witness, does not wait: it cannot be elected, and may be the only one with the latest
             # entries.
-            if self.resigned or now - max(self.heard_leader_at, self.started_at) > 3 * self._timeouts.ballot:
+            if self.resigned or now - max(self.heard_leader_at, self.started_at) > 3 * self.timeouts.ballot:
                 self.lender.offer(sender, message, now, out)
         elif self.announcements.against((message.last_term, message.last_index), now):
             sometimes("a pre-vote is refused: the log lacks an announced entry")
@@ -319,7 +320,7 @@ class Election:
     def _yield_to(self, rival: NodeId, message: PreVote, now: int, out: Out) -> None:
         """In a slow cluster, leave the next election to a server that has just got this one's pre-vote. Its vote request is a
         round trip and a sync away, and a second candidate in that time would split the votes."""
-        if self._timeouts.ballot == self._timing.election:
+        if self.timeouts.ballot == self._timing.election:
             return
         if message.term <= self._yielded_term:
             return  # a rival that reaches no majority must not keep this server from trying for ever

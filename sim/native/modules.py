@@ -50,7 +50,7 @@ _PACKAGES: Final = {
     "sim.virtual.oracles": (
         "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules bft_slow_members "
         "byzantine oracle raft raft_evidence raft_features "
-        "raft_quorums raft_rules ranking standard"
+        "raft_quorums raft_rules ranking slow_progress standard"
     ),
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())

@@ -13,7 +13,6 @@ from consensus.raft.election import Election
 from consensus.raft.membership import of_names
 from consensus.raft.messages import LentEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
 from consensus.raft.persistent import PersistentState
-from consensus.raft.timeouts import Timeouts
 
 ELECTION = Timing().election
 WITH_A_LEARNER = ("n1 learner", "n2", "n3")
@@ -26,7 +25,7 @@ def test_a_new_follower_restarts_its_timeout_and_only_a_former_leader_with_a_ful
     led: bool, full: bool, timeouts: int
 ) -> None:
     state, out = PersistentState("n1", of_names(THREE)), Out()
-    election = Election("n1", state, Timeouts(Timing()), random.Random(1))
+    election = Election("n1", state, Timing(), random.Random(1))
     if led:
         election.become_leader(out)
     if full:

@@ -115,7 +115,12 @@ def test_the_work_of_raft_for_one_update_for_many_and_for_reads(tmp_path: Path) 
         assert 2 * len(UPDATE) < one["bytes sent"] <= 720
         assert 3 * len(UPDATE) < one["bytes written"] <= 1_250
 
-        many = nodes.ask(leader, *(Submit(session, 2, list(range(first, first + 250)), [UPDATE] * 250) for first in (3, 253)))
+        def update_500_times(after: int) -> Counter[str]:
+            firsts = (after + 1, after + 251)
+            return nodes.ask(leader, *(Submit(session, after, list(range(one, one + 250)), [UPDATE] * 250) for one in firsts))
+
+        update_500_times(after=2)  # a new leader first finds out how much its links carry
+        many = update_500_times(after=502)
         assert sum(len(reply.seqs) for reply in nodes.replies) == 500
         assert (many["messages"], many["fsyncs"], many["wake-ups"]) == (4, 3, 8)
         assert many["bytes sent"] <= 2 * 500 * (len(UPDATE) + 7)

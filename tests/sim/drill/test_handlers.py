@@ -179,6 +179,7 @@ def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, w
 def test_messages_stay_in_order_and_their_backlog_ends_with_its_fault(virtual, worst, bulk):
     link, arrived = virtual.world.network.links["n1", "c1"], []
     link.deliver = lambda message: arrived.append(message.stamp)
+    link.deliver_part = lambda message: None
     plans = {"jitter": fault("delay", jitter_ms=50), "wide": fault("rate", kbytes_per_s=50), "worst": worst}
 
     async def script():
