@@ -122,7 +122,7 @@ def test_a_commit_rule_that_does_not_require_consecutive_rounds_is_found(monkeyp
     # Only one in thousands of scenarios reveals the bug. A search found this one: (sides, who gets votes, leader) of each round.
     rounds = [
         ("00001", "01000", 2), ("00000", "10001", 3), ("01101", "11011", 1),
-        ("01111", "10011", 3), ("00010", "00101", 2), ("00010", "10111", 3),
+        ("01111", "10010", 3), ("00010", "00101", 2), ("00111", "10111", 3),
     ]  # fmt: skip
     plans = [RoundPlan(tuple(map(int, sides)), tuple(bit == "1" for bit in hears), leader) for sides, hears, leader in rounds]
     assert Player(USUAL).run(0, tuple(plans)).oracle in ("agreement", TERMINATION, CRASH)
