@@ -232,6 +232,8 @@ class CoreView:
     is above the configured one while the cluster is slow. 0 if the core does not say."""
     sync_time: int = 0
     """How long the disks of the quickest quorum take for a write at present, in microseconds. 0 if that is not known."""
+    narrow_links: bool = False
+    """On a Raft follower: its leader's links are full, and its own would be too if it led."""
 
 
 class Out:

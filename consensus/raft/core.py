@@ -426,6 +426,7 @@ class RaftCore:
             round_trips=self.health.round_trips(),
             timeout=self.timeouts.election,
             sync_time=self.timeouts.sync_time,
+            narrow_links=self._now < self.health.narrow_until,
         )
 
     # ------------------------------------------------------------------------------------------------ roles

@@ -43,6 +43,8 @@ SECOND_CHOICE_PULSES: Final = 4
 """A follower that is slow itself, or in a domain that is or was sick, offers this much later than the others."""
 UNANSWERED_OFFERS: Final = 3
 """After this many offers, a follower no longer waits to be asked."""
+NARROW_PULSES: Final = 40
+"""A failed test of this server's links counts for this long, which spans the time to the next test."""
 PEERS_AT_FULL_RATE: Final = 8
 """With more peers, pulses become rarer, so that a server sends no more of them."""
 
@@ -86,6 +88,8 @@ class Health:
         self._ready_for = 0  # for how many pulses this server could have offered to take over
         self._offers = 0
         self.rehearsal = Rehearsal()
+        self.narrow_until = 0
+        """Until then, this server's links are known to be too narrow for the load, like those of its late leader."""
         self.busy, self.pace = 0, 1
         """See `consensus.core.WeighsLoad`."""
         self.slow: set[NodeId] = set()
@@ -243,6 +247,8 @@ class Health:
             peer.debt, peer.is_slow, rehearsal.leader = DEBT_LIMIT, True, ""
         if leader not in self._peers or self._peers[leader].is_slow or self._peers[leader].debt < DEBT_LIMIT:
             return b""
+        if rehearsal.leader == leader:  # the test before this one has failed
+            self.narrow_until = now + NARROW_PULSES * interval
         self._peers[leader].debt = 0  # so that a test which fails is not repeated at once
         return rehearsal.begin(leader, times[leader], pulses.values(), interval, now)
 

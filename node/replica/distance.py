@@ -64,7 +64,7 @@ def slowness_text(status: Mapping[str, Any]) -> str:
     parts = []
     if status.get("slow_disks") and status.get("sync_us"):
         parts.append(f"a write to disk takes {status['sync_us'] // 1000} ms")
-    if status.get("slow_links") and status.get("round_trip_us"):
+    if status.get("slow_links") and (status.get("round_trip_us") or 0) > NEAR_US:
         parts.append(f"a round trip takes {status['round_trip_us'] // 1000} ms")
     if status.get("timeout_us"):
         parts.append(f"the time-out for a leader is {status['timeout_us'] // 1000} ms")
@@ -85,6 +85,7 @@ class DistanceWatch:
         self._quorum_size = quorum_size
         self._round_trips: list[int] = []
         self._syncs: list[int] = []
+        self._narrow_looks = 0  # how many in a row have found the links full
         self.due = 0 if self._configured_us else NEVER
         """From when on `look` should be called."""
         self.round_trip_us: int | None = None
@@ -97,13 +98,19 @@ class DistanceWatch:
     @property
     def slow_links(self) -> bool | None:
         """Whether a quorum is farther from this node than `fresh_ms` provides for. So an operator who intends the distance, and
-        has followed the advice, is left in peace. None if there is no round trip."""
+        has followed the advice, is left in peace. Also true if all links are too narrow for the load. None if there is no
+        round trip."""
+        if self._narrow_looks >= LOOKS:
+            return True
         return None if self.round_trip_us is None else "fresh_ms" in self.advice
 
     def look(self, view: CoreView, is_slow: bool, now: int, effects: Effects) -> None:
         """Update the findings, and log the advice when it begins or rises."""
         self.due = now + LOOK_US
         self._look_at_disks(view)
+        # With Raft, only the leader's links queue, so a follower's round trip to a quorum does not show that links are narrow.
+        is_narrow = view.narrow_links and view.round_trips.get(view.leader or "", 0) > NEAR_US
+        self._narrow_looks = self._narrow_looks + 1 if is_narrow else 0
         self._round_trips.append(NEVER if is_slow else round_trip_to_quorum(view, self._quorum_size))
         del self._round_trips[:-LOOKS]
         shortest = min(self._round_trips)

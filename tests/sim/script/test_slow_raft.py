@@ -73,3 +73,18 @@ def test_a_failed_leader_is_replaced_as_soon_a_minute_after_a_slow_time_as_ever(
         getattr(cluster, fault)(cluster.leader())
 
         assert seconds_for_a_write(cluster, client) < limit_s
+
+
+@pytest.mark.parametrize(("narrow", "alarm"), [("all", "AllLinksSlow"), ("leader", "MemberSlow")])
+def test_links_that_the_load_fills_are_named_as_the_cause(narrow, alarm):
+    with new_cluster() as cluster, cluster.client() as client:
+        cluster.rate(cluster.leader() if narrow == "leader" else None, kbytes_per_s=250)
+
+        raised = set()
+        for _ in range(16):
+            for _ in range(10):
+                client.begin(put(b"key", bytes(30_000)))
+                cluster.sleep(0.1)
+            raised.update(cluster.status().alarms)
+
+        assert raised & {"AllLinksSlow", "MemberSlow"} == {alarm}
