@@ -6,6 +6,7 @@ The time-outs follow that of the quickest quorum (`waits`).
 
 H1  A member *suspects* a peer whose response time stays above twice the time in which a quorum responds, and at least
     `Timing.slow` above it. If everybody is slow, so is the quorum, and nobody is suspected. Probes name the suspects.
+    A delay that long batches would cause on anybody's links is excused (`trials`).
 H2  A member is *slow* when a quorum suspects it, and until those that still do so could all be faulty.
 
 Byzantine members cannot make a healthy member slow. Most members of a quorum are honest, and each of these has measured on its
@@ -172,7 +173,7 @@ class Health:
         for peer in self._peers.values():
             peer.padding = padding
             peer.forget_before(now - WINDOW * self._interval)
-        self._compare()
+        self._compare(now)
         self._measure_quorum(now)
         suspects = bytes([self._committee.members.index(name) for name, peer in self._peers.items() if peer.is_suspect])
 
@@ -189,10 +190,10 @@ class Health:
         out.now += [(name, probe) for name in self._peers]
 
     def _try_links(self, now: int, out: Out) -> None:
-        """Begin a trial if a reply was so late that the configured round would be too short for it."""
+        """Begin a trial if a reply was too late for the configured round, or if a peer is under suspicion."""
         measured = [peer.round_trips for peer in self._peers.values() if peer.round_trips]
         lateness = max([max(times) - min(times) for times in measured], default=0)
-        if RESPONSES_A_ROUND * lateness > self._timing.round:
+        if RESPONSES_A_ROUND * lateness > self._timing.round or any(peer.suspicion for peer in self._peers.values()):
             self._trials.begin(lateness, self.round_trips(), now, out)
 
     def _padding(self) -> bytes:
@@ -202,14 +203,15 @@ class Health:
         enough = PADDED_TURNS * len(self._committee.members)
         return bytes(len(block.encoded) * min(blocks, enough) // enough)
 
-    def _compare(self) -> None:
+    def _compare(self, now: int) -> None:
         measured = [peer for peer in self._peers.values() if len(peer.response_times) > OUTLIERS]
         # This node is part of the quorum. Outliers count here, so that nobody is suspected when everybody stalls at random.
         times = sorted([0] + [peer.mean_time() for peer in measured])
         quorum = self._committee.quorum
         quorum_time = times[quorum - 1] if len(times) >= quorum else NEVER
+        margin = max(self._timing.margin, self._trials.excused_delay(now))
         for peer in measured:
-            peer.compare(quorum_time, self._timing.margin)
+            peer.compare(quorum_time, margin)
 
     def _measure_quorum(self, now: int) -> None:
         """Tell `waits` what the quickest quorum needs. This node counts with its own disk, because a quorum may need it."""

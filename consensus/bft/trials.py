@@ -6,7 +6,7 @@ reply, a member sends each peer a fraction of that many bytes, followed by a pro
 *trial* shows that it would need as long itself to reach the quickest quorum.
 
 The trial begins after the late reply has arrived, so a single pause or partition cannot delay both. A cluster whose replies are
-all in time makes no trials.
+all in time makes no trials. The result also keeps a member from being called slow merely because the clients write to it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FRACTION: Final = 4
 INTERVAL_US: Final = MEMORY_US // 2
 """The shortest time between two trials. They renew a time-out before it is forgotten."""
 VALID_US: Final = 1_000_000
-"""For how long a result is reported. A time-out at most doubles with each probe, so it needs several of them to get there."""
+"""For how long a result stretches the time-outs. They at most double with each probe, so they need several."""
 
 
 class Trials:
@@ -43,7 +43,7 @@ class Trials:
         self._delays: list[int] = []
         """By how much the trial has delayed each answer. This node is part of the quorum, with no delay."""
         self._result = 0
-        self._valid_until = 0
+        self._ended_at = 0
 
     def saw_batch(self, size: int, now: int) -> None:
         """Note a valid batch of `size` bytes, which may be this node's own."""
@@ -75,9 +75,13 @@ class Trials:
             so_far = [now - sent_at - usual for usual in self._round_trips.values()]
             delay = sorted(self._delays + so_far)[self._quorum - 1]
             self._result = min(FRACTION * delay, self._lateness)
-            self._valid_until = now + VALID_US
+            self._ended_at = now
             self._round_trips = {}  # a late answer must not make the result valid again
 
     def transfer_time(self, now: int) -> int:
         """Return how long a batch holds up the links, if a trial has just shown that; otherwise 0."""
-        return self._result if now < self._valid_until else 0
+        return self._result if now < self._ended_at + VALID_US else 0
+
+    def excused_delay(self, now: int) -> int:
+        """Return by how much its own batches can delay the replies of a healthy peer: on average, by half the time of one."""
+        return self._result // 2 if now < self._ended_at + MEMORY_US else 0

@@ -261,6 +261,21 @@ def test_rare_long_batches_of_one_author_fail_no_round_on_narrow_links() -> None
     assert max(members.timeouts()) <= 3 * (LONG_BYTES + 1000) * SECOND // NARROW
 
 
+@pytest.mark.parametrize(("narrow", "stands_aside"), [(NAMES, False), (("n1",), True)])
+def test_a_busy_author_stands_aside_only_if_its_links_are_narrower_than_the_others(
+    narrow: tuple[str, ...], stands_aside: bool
+) -> None:
+    members = Members()
+    members.rates = dict.fromkeys(narrow, 10 * NARROW)  # too quick to endanger a round
+    members.wait(1)
+
+    for _ in range(40):
+        members.propose("n1", (int(EntryKind.BLOCK), (b"%d" % members.now).ljust(LONG_BYTES)))
+        members.wait(0.13)
+
+    assert members.cores["n1"].observe().stands_aside == stands_aside
+
+
 def test_a_liar_that_sends_long_batches_slowly_stretches_no_time_out() -> None:
     members = Members()
     members.rates = {"n4": NARROW}
