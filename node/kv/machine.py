@@ -148,7 +148,7 @@ def _value_at(data: bytes) -> int:
 class KvMachine:
     """The key-value store. Implements `node.machine.Machine`, `LargeMachine`, `HasSlowCommands` and `HasGradualDigest`."""
 
-    block_bytes = 64 << 10
+    block_bytes = 512 << 10
     """Maximum bytes of commands in a log entry."""
 
     def __init__(self) -> None:

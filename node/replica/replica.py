@@ -399,6 +399,7 @@ class Replica:
         Returns immediately if `idle_until` finds no work. So each new kind of work must be added there, or to `deadline` if it is
         due at a certain time. Snapshots and the search for idle sessions are checked here: they can wait until a turn happens
         anyway."""
+        self.writes.limit.follow(now)
         if self.idle_until(now) and now < self._idle.due and not self._snapshots.is_due(now, self._repair.reason):
             return _NOTHING
         core, queries = self.core, self.queries
@@ -756,6 +757,7 @@ class Replica:
             self._digest_schedule.note_entry(now)
             extra_before = state.extra_bytes_applied
             self._handle(state.apply(entry, backlog.note_next(entry)), now)
+            self.writes.limit.applied += len(entry)
             budget -= len(entry) + state.extra_bytes_applied - extra_before
         if budget <= 0 and queue:
             sometimes("more is committed than one turn applies")

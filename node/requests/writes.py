@@ -17,14 +17,15 @@ from node.effects import Connection
 from node.limits import Limits
 from node.machine import check_command
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
+from node.requests.block_limit import BlockLimit
 from node.requests.formats import LEAD_IN_GROUPS, FormatGate
 from node.state import blocks
 from node.state.blocks import Group
 from node.state.state import OpenedSession, ReplicatedState
 
-BLOCK_BYTES: Final = 64 << 10
+BLOCK_BYTES: Final = 512 << 10
 """Maximum bytes of commands in a block, if the state machine does not set its own limit
-(`node.machine.LargeMachine.block_bytes`). An entry travels in one piece, so a longer one would hold up a narrow link for long."""
+(`node.machine.LargeMachine.block_bytes`). Only a quick cluster reaches it (`node.requests.block_limit`)."""
 MAX_BLOCK_BYTES: Final = 2 << 20
 """The highest limit that a machine can set. Sizes are estimates, and the encoded block must still pass `Seat.check`."""
 OPENINGS_A_CLIENT: Final = 64
@@ -79,7 +80,7 @@ class WriteBatcher:
         self._check = state.callee.check
         self._max_command_bytes = max_command_bytes
         sized = state.abilities.block_size
-        self._block_bytes = BLOCK_BYTES if sized is None else min(sized.block_bytes, MAX_BLOCK_BYTES)
+        self.limit = BlockLimit(BLOCK_BYTES if sized is None else min(sized.block_bytes, MAX_BLOCK_BYTES))
         self._nonce = first_nonce
         self.term = 0
         """The current term of the protocol core."""
@@ -194,10 +195,10 @@ class WriteBatcher:
         (start, stop, size) of each part."""
         count = len(commands)
         size = sum(map(len, commands)) + _COMMAND_BYTES * count
-        is_uneven = size > self._block_bytes and max(map(len, commands)) * count > 2 * size
+        is_uneven = size > self.limit.bytes and max(map(len, commands)) * count > 2 * size
         if is_uneven or self._state.extra_bytes(commands):
             return self._split_by_size(commands)
-        part = count if size <= self._block_bytes else max(1, self._block_bytes * count // size)
+        part = count if size <= self.limit.bytes else max(1, self.limit.bytes * count // size)
         return [(start, start + part, size * part // count) for start in range(0, count, part)]
 
     def _split_by_size(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
@@ -207,7 +208,7 @@ class WriteBatcher:
         start = size = 0
         for place, command in enumerate(commands):
             more = len(command) + _COMMAND_BYTES + self._state.extra_bytes([command])
-            if size and size + more > self._block_bytes:
+            if size and size + more > self.limit.bytes:
                 parts.append((start, place, size))
                 start, size = place, 0
             size += more
@@ -272,12 +273,12 @@ class WriteBatcher:
         `finish_proposal`."""
         has_lead_in = self.formats.active
         most = blocks.MAX_GROUPS - LEAD_IN_GROUPS if has_lead_in else blocks.MAX_GROUPS
-        if self._bytes <= self._block_bytes and len(self.unproposed) <= most:
+        if self._bytes <= self.limit.bytes and len(self.unproposed) <= most:
             return [self._encode([pending.group for pending in self.unproposed], has_lead_in)] if self.unproposed else []
         parts: list[list[blocks.Group]] = [[]]
         size = 0
         for pending in self.unproposed:
-            if size and (size + pending.size > self._block_bytes or len(parts[-1]) >= most):
+            if size and (size + pending.size > self.limit.bytes or len(parts[-1]) >= most):
                 parts.append([])
                 size = 0
             parts[-1].append(pending.group)
@@ -292,6 +293,7 @@ class WriteBatcher:
         Returns refusals to send."""
         if refusal is not None:
             return self.refuse(CODES[refusal.code], refusal.reason, refusal.leader)
+        self.limit.proposed += self._bytes
         self.unproposed, self._bytes = [], 0
         return []
 

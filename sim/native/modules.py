@@ -37,7 +37,7 @@ _PACKAGES: Final = {
     "node.io.server": "lanes peers server",
     "node.kv": "machine",
     "node.replica": "backlog clients digests repair replica snapshots tunnels",
-    "node.requests": "formats pinned_queries queries replies signed writes",
+    "node.requests": "block_limit formats pinned_queries queries replies signed writes",
     "node.state": "blocks sessions signed_requests state",
     "node.storage": "compaction durability_gate journal segment snapshot space",
     "sim.check": "history",

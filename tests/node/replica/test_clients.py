@@ -455,3 +455,19 @@ def test_a_cluster_without_signed_requests_says_so_when_it_refuses_one() -> None
 
 def test_a_message_that_is_no_request_is_ignored() -> None:
     assert ask(Bench(requests=new_check()), Pong(1)) == []
+
+
+def test_blocks_are_long_only_while_the_cluster_commits_much() -> None:
+    bench = leading()
+    commands = [put(b"k", bytes(50_000))] * 8
+    entries = []
+    for request in range(12):
+        ask(bench, submit(*range(8 * request + 1, 8 * request + 9), commands=commands))
+        entries.append(len(bench.core.proposed))
+        commit_proposed(bench)
+        # Only the last request comes after a pause.
+        bench.now += 30_000 if request < 10 else 5_000_000
+        bench.turn()
+    assert entries[0] == 8
+    assert entries[10] == 1
+    assert entries[11] == 8

@@ -9,7 +9,8 @@ import pytest
 from consensus.core import EntryKind, encode_entry
 from node.kv import KvMachine, append
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
-from node.requests.writes import BLOCK_BYTES, WriteBatcher
+from node.requests.block_limit import SHORT_BYTES
+from node.requests.writes import WriteBatcher
 from node.state import blocks
 from node.state.blocks import PLACES, decode_block, encode_block, expire_group, open_group
 from node.state.state import OpenedSession, ReplicatedState
@@ -70,7 +71,7 @@ def test_only_a_node_that_applies_the_log_says_that_a_session_does_not_exist(wit
     assert submit(batcher, [1]) == codes
 
 
-@pytest.mark.parametrize(("sizes", "groups"), [([], []), ([BLOCK_BYTES + 1, 1], [1, 1]), ([BLOCK_BYTES - 1, 1, 1], [2, 1])])
+@pytest.mark.parametrize(("sizes", "groups"), [([], []), ([SHORT_BYTES + 1, 1], [1, 1]), ([SHORT_BYTES - 1, 1, 1], [2, 1])])
 def test_blocks_are_filled_up_to_exactly_the_limit_and_are_never_empty(sizes: list[int], groups: list[int]) -> None:
     batcher, _ = new_batcher()
     for size in sizes:

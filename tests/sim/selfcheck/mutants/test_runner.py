@@ -68,7 +68,7 @@ def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracl
         ("sessions-never-expire", "idle sessions", 19),
         ("expiry-of-a-session-that-is-gone", "fatal entry", 497),
         ("no-snapshot-is-taken", "journal length", 28),
-        ("late-queries-are-dropped", "queries in time", 6),
+        ("late-queries-are-dropped", "queries in time", 1),
     ],
 )
 def test_a_mutant_that_needs_more_seeds_is_caught_on_a_known_seed(name: str, oracle: str, seed: int) -> None:
