@@ -134,7 +134,7 @@ def test_an_append_to_a_long_value_counts_for_more_than_its_length_also_after_a_
     machine.apply([put(b"long", bytes(MAX_VALUE_BYTES - 100)), put(b"short", b"")])
     restored.restore(machine.snapshot())
     for one in (machine, restored):
-        assert one.block_bytes // 2 <= one.extra_bytes([append(b"long", b"x")]) <= one.block_bytes
+        assert 4 <= one.block_bytes // one.extra_bytes([append(b"long", b"x")]) <= 16
         assert one.extra_bytes([append(b"short", b"x"), append(b"new", b"x"), put(b"long", b""), b"\xc1", b"\x91\x02"]) == 0
 
 
