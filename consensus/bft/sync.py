@@ -80,6 +80,8 @@ class _MissingItem:
     """Peer -> the block for which it was asked. That is a descendant of the missing one if other peers have sent blocks since."""
     sent_at: dict[NodeId, int] = field(default_factory=dict)
     """Peer -> when it was last sent a request that is still unanswered."""
+    answered_tries: int = 0
+    """The value of `tries` when a peer last answered that it has deleted the item. Only later tries were in vain."""
 
 
 class Synchronizer:
@@ -321,7 +323,8 @@ class Synchronizer:
                 self._end_wait(want, now)
                 want.asked.clear()
                 want.sent_at.clear()
-                want.tries, want.ask_at = 0, now
+                want.tries = want.answered_tries = 0
+                want.ask_at = now
                 self.deadline = min(self.deadline, now)
 
     # -------------------------------------------------------------------------------------- missing batches
@@ -412,6 +415,15 @@ class Synchronizer:
                 self._journal.record(out, now, (records.CHECKPOINT, target))
                 self._transfer.recorded(self._journal.ticket)
                 self._fetch_batches_above(before or self._transfer.target, now)
+            if self._transfer.target:
+                self._keep_asking(sender)
+
+    def _keep_asking(self, sender: NodeId) -> None:
+        """Count a checkpoint as the answer to the requests for blocks, so that these do not become rarer. While this node fetches
+        a state, only such answers tell it of new checkpoints, and so of batches that the others are about to delete."""
+        for want in self._blocks.values():
+            if want.sent_at.pop(sender, None) is not None:
+                want.answered_tries = want.tries
 
     def _fetch_batches_above(self, above: int, now: int) -> None:
         """While a state is being fetched, request the missing batches of the pending blocks that end after entry `above`. Does
@@ -492,7 +504,7 @@ class Synchronizer:
     def _next_peer(self, want: _MissingItem, now: int) -> NodeId | None:
         """Return the peer to ask now, and set the time of the next request. Return None if there are no peers, or if the reply
         of the one whose turn it is may still be under way."""
-        laps = want.tries // max(len(want.sources), 1)
+        laps = (want.tries - want.answered_tries) // max(len(want.sources), 1)
         want.ask_at = now + (self._waits.resend << min(laps, MAX_DOUBLINGS))
         if not want.sources:
             return None
