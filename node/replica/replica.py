@@ -399,7 +399,8 @@ class Replica:
         Returns immediately if `idle_until` finds no work. So each new kind of work must be added there, or to `deadline` if it is
         due at a certain time. Snapshots and the search for idle sessions are checked here: they can wait until a turn happens
         anyway."""
-        self.writes.limit.follow(now)
+        if now >= self.writes.limit.due:
+            self.writes.limit.follow(now)
         if self.idle_until(now) and now < self._idle.due and not self._snapshots.is_due(now, self._repair.reason):
             return _NOTHING
         core, queries = self.core, self.queries

@@ -18,25 +18,24 @@ CARRIED_IN_US: Final = 50_000
 class BlockLimit:
     """The limit for the blocks of one node. Times are in microseconds."""
 
-    __slots__ = ("_most", "_since", "applied", "bytes", "proposed")
+    __slots__ = ("_most", "applied", "bytes", "due", "proposed")
 
     def __init__(self, most: int) -> None:
         """`most`: the limit that the state machine sets."""
         self._most = most
         self.bytes = min(SHORT_BYTES, most)
-        self._since = 0
+        self.due = PERIOD_US
+        """When the current period ends. Call `follow` from then on."""
         self.proposed = 0
         """Bytes that this node has proposed in the current period. The caller adds to it."""
         self.applied = 0
         """Bytes that this node has applied in the current period. The caller adds to it."""
 
     def follow(self, now: int) -> None:
-        """If a period has passed, set the limit from it, and begin the next one."""
-        elapsed = now - self._since
-        if elapsed < PERIOD_US:
-            return
+        """Set the limit from the period that has passed, and begin the next one."""
+        elapsed = PERIOD_US + now - self.due
         # Either number alone can be high on a narrow link: a backlog is proposed at once, and a restart applies the journal.
         carried = min(self.proposed, self.applied) * CARRIED_IN_US // elapsed
         self.bytes = min(max(carried, SHORT_BYTES), self._most)
-        self._since = now
+        self.due = now + PERIOD_US
         self.proposed = self.applied = 0

@@ -180,6 +180,8 @@ class ReplicatedState:
         self.digest_parts = 1 << 30
         """How many changed parts of the state machine `apply` and `continue_digest` hash for a digest, at first (`_GROWTH`)."""
         self._unfinished: _PartialDigest | None = None
+        self.digest_unfinished = False
+        """Whether `continue_digest` has more to do. It is no property, because the main loop asks several times in each turn."""
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
         """Apply the next encoded log entry. Returns the outcomes of its commands in order. At a DIGEST or CHECKPOINT entry, the
@@ -209,12 +211,8 @@ class ReplicatedState:
             sometimes("a digest mark is applied while the digest of an earlier one is unfinished")
             done += self.continue_digest()
         self._unfinished = _PartialDigest(index, chain, snapshot, self._digest_of_rest(), *gradual.begin_digest())
+        self.digest_unfinished = True
         return done + self.continue_digest()
-
-    @property
-    def digest_unfinished(self) -> bool:
-        """Whether `continue_digest` has more to do."""
-        return self._unfinished is not None
 
     def waits_for_digest(self, entry: bytes) -> bool:
         """Whether `entry` should not be applied yet, because it would complete the unfinished digest of a large state at once."""
@@ -235,6 +233,7 @@ class ReplicatedState:
         if found is None:
             return []
         self._unfinished = None
+        self.digest_unfinished = False
         return [DigestDue(due.index, sha256(found + due.rest).digest(), due.chain, due.snapshot, due.parts)]
 
     def _apply_block(self, index: int, chain: bytes, payload: bytes) -> list[Applied]:
@@ -384,6 +383,7 @@ class ReplicatedState:
         self.limits = prepared.limits
         self._limit_machine()
         self._unfinished = None
+        self.digest_unfinished = False
         self.applied_index, self.applied_term, self.chain = index, term, chain
 
     def prepare(self, chunks: Sequence[bytes], expected: tuple[int, bytes] | None = None) -> PreparedSnapshot:
