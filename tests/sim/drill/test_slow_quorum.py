@@ -50,7 +50,9 @@ def results(tmp_path, history, fault=SLOW_DISKS, for_s=60, more="", dark=()):
     ],
 )
 def test_a_slow_cluster_must_acknowledge_something(tmp_path, how):
-    assert decide(results(tmp_path, NOTHING, **how)).outcome == "failed"
+    (check,) = results(tmp_path, NOTHING, **how)
+    assert decide([check]).outcome == "failed"
+    assert len(check.delays) > check.tolerated
 
 
 @pytest.mark.parametrize(

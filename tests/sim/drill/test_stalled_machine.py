@@ -197,8 +197,8 @@ def test_a_check_of_time_that_fails_has_more_delays_than_it_tolerates(tmp_path: 
             assert check.passed or len(check.delays) > check.tolerated, (check, begins)
             assert check.name in OF_TIME or not check.delays
             have_failed |= set() if check.passed else {check.name}
-    # For these, see test_poison.py and test_service.py.
-    assert OF_TIME - have_failed == {"poison_alarm", "poison_gone", "quality_restored", "writes_in_time"}
+    # For these, see test_poison.py, test_service.py and test_slow_quorum.py.
+    assert OF_TIME - have_failed == {"poison_alarm", "poison_gone", "quality_restored", "writes_in_time", "progress_while_slow"}
 
 
 @pytest.mark.parametrize(("count", "share", "misses"), [(100, 0.07, 93), (100, 0.99, 1), (99, 0.99, 0), (5, 1.0, 0), (0, 0.5, 0)])
