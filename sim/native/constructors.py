@@ -149,9 +149,11 @@ def _field(statement: ast.AnnAssign, text: str) -> _Field | None:
     if "default" in arguments:
         return _Field(name, hint, default=ast.unparse(arguments["default"]))
     if "default_factory" in arguments:
-        if not _container(statement.annotation):
+        factory = ast.unparse(arguments["default_factory"])
+        is_own_class = hint == factory != "object"
+        if not is_own_class and not _container(statement.annotation):
             return None  # the added `__init__` uses None for "not given", so None must not be a valid value
-        return _Field(name, hint, factory=ast.unparse(arguments["default_factory"]))
+        return _Field(name, hint, factory=factory)
     return _Field(name, hint)
 
 
