@@ -6,8 +6,8 @@ nobody is late. To be fair, the voter imagines itself in the other's place: as f
 and with the other's work, because a leader is busier than its followers.
 
 A peer is judged by the time that it costs. It runs up a *debt* while it is late, and pays it off far more slowly while it is not.
-It is *slow* from when the debt reaches its limit until it is paid. So it makes no difference whether a node is late for two
-seconds on end, or for one second in every four. A follower calls its leader slow only after a test of its own links
+It is *slow* from when the debt reaches its limit until half of it is paid. So it makes no difference whether a node is late for
+two seconds on end, or for one second in every four. A follower calls its leader slow only after a test of its own links
 (`consensus.raft.rehearsal`).
 
 A follower that calls its leader slow *offers* to take over, and the leader hands over (`consensus.raft.handover`). But behind a
@@ -38,7 +38,7 @@ from consensus.raft.timing import SLOW_US, Timing
 LATE_COST: Final = 6
 """What a late pulse adds to a debt. Any other pays off 1, so the debt grows if a peer is late for over a seventh of the time."""
 DEBT_LIMIT: Final = 14 * LATE_COST
-"""With a node's default settings, this is run up in two seconds, and paid off in thirteen."""
+"""With a node's default settings, this is run up in two seconds, and half of it is paid off in seven."""
 SECOND_CHOICE_PULSES: Final = 4
 """A follower that is slow itself, or in a domain that is or was sick, offers this much later than the others."""
 UNANSWERED_OFFERS: Final = 3
@@ -228,7 +228,8 @@ class Health:
                 in_its_place = max(own_time, distance + self._state.sync_time(0, now)) + more_work
                 is_late = self._is_later(its_time, in_its_place)
         peer.debt = min(peer.debt + LATE_COST, DEBT_LIMIT) if is_late else max(peer.debt - 1, 0)
-        if peer.debt == 0:
+        # On links with jitter, a healthy peer is late now and then, so it could take very long to pay all of its debt.
+        if peer.debt <= DEBT_LIMIT // 2:
             peer.is_slow = False
         elif peer.debt == DEBT_LIMIT and name != self._last_leader:
             peer.is_slow = True

@@ -62,6 +62,7 @@ from sim.virtual.world import observed
 # that answers none, and asked it to take over, although it reached no quorum.
 # bft-copies-of-a-query-fill-the-queue: a false alarm. The network delivered queries twice, and each copy took a place in the
 # queue. The oracle counted both as one, which left with the first reply.
+# a-recovered-leader-on-links-with-jitter: n5 was called slow until all of its debt was paid, and the jitter kept adding to it.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
