@@ -25,7 +25,7 @@ from sim.check.records import TOOK_EFFECT, CutRecord, FaultRecord, nodes_of
 from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps, time_to_first
 from sim.check.run.progress import RESUME_US, Stretch, Window
 from sim.check.verdict import Requirements
-from sim.drill.slow_quorum import SlowTime
+from sim.drill.slow_quorum import SlowTime, only_slows
 from sim.faults.shapes import Pair, largest_clique
 from sim.scenario.tables import MEMBERS, ON_NODES, OUTSIDE, RESTARTING, Scenario, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
@@ -363,7 +363,7 @@ def _spans(facts: Happened, scenario: Scenario) -> Iterator[_Span]:
             cut=_links(fault["pairs"]) if kind == "partition" else (),
             slow_nodes=nodes if plan.slows_node else (),
             slow_links=_links(_slow_pairs(fault, facts["faults"], scenario)),
-            slowed_by=plan if plan.slows_node or kind in ("delay", "rate") else None,
+            slowed_by=plan if only_slows(plan) else None,
             exempt=not plan.progress,
             restarts=kind in RESTARTING,
             fault=fault,

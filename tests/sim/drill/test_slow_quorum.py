@@ -46,6 +46,7 @@ def results(tmp_path, history, fault=SLOW_DISKS, for_s=60, more="", dark=()):
         pytest.param({"fault": 'kind = "delay", delay_ms = 150'}, id="far links"),
         pytest.param({"fault": NARROW}, id="narrow links"),
         pytest.param({"fault": 'kind = "throttle", node = "all", share = 0.9'}, id="CPUs"),
+        pytest.param({"fault": 'kind = "loss", share = 0.01'}, id="links that lose a few packets"),
         pytest.param({"dark": ["n3"]}, id="beside a dark domain"),
     ],
 )
