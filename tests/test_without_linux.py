@@ -48,7 +48,7 @@ call("partition replay 1 --machine kv --nodes 3", 0, "PASSED")
 for line in ("cluster up", "drill run quick", "crash-test --system sqlite", "bench cluster"):
     call(line, 2, "needs Linux")
 assert not os.path.exists("cache")
-assert "node.ranking.linked" not in sys.modules
+assert "node.ranking.compiling.linked" not in sys.modules
 """
 
 

@@ -1,5 +1,24 @@
 """A recommender model as a replicated state machine: it learns from interactions of users with items, and ranks items for a user.
-Start with `machine.py`.
+
+Start with `machine.py`, which applies commands and answers queries. `costs.py` estimates how long a command takes it. Its clients
+need only these modules:
+
+    commands.py    what can be written to the log, and the results
+    queries.py     what can be asked, and the answers
+    settings.py    the limits of the tables, and the parameters of learning
+    ids.py         the ids of users and items
+    batches.py     divides many rows into commands
+    switching.py   how a cluster gets to a later model
+
+The packages do the machine's work. Each imports only packages below it:
+
+    learning/      how an interaction gets into the model
+    answering/     rankings, and rows for an export
+    removal/       how users and items are deleted or expire, and how their rows are used again
+    model/         the replicated state, its published versions, its snapshots and digests
+    tables/        containers that grow, and are frozen and hashed, in small steps
+    compiling/     turns the loops into machine code
+    arithmetic/    the loops over integers
 
 The modules `commands`, `queries` and `settings` do not import numpy, so that clients start fast. Accessing `RankingMachine` loads
 numpy, and making one loads the compiled arithmetic. This package may import `consensus` and all of `node` except `node.io`.
@@ -25,7 +44,7 @@ export_lazily(__name__)
 def warm(say: Callable[[str], None] | None = None) -> None:
     """Compile the model's arithmetic unless the cache folder has it, and load it. Compiling takes over 20 s, so call this before
     anything waits for a node. Its messages go to `say`, by default to standard error."""
-    from node.ranking import compiled, compiler
+    from node.ranking.compiling import compiled, compiler
 
     compiler.load(say or compiler.print_message)
     compiled.load()

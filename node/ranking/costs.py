@@ -10,10 +10,10 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final
 
+from node.ranking.arithmetic.layout import PAGE_ITEMS
 from node.ranking.commands import Kind, decode
-from node.ranking.layout import PAGE_ITEMS
+from node.ranking.model.state import State
 from node.ranking.settings import ModelSettings
-from node.ranking.state import State
 
 _ORDINARY: Final = frozenset(
     bytes((0x90 + elements, kind))
@@ -30,9 +30,9 @@ _ERASE: Final = 24
 _ERASED_A_UNIT: Final = 2
 """So many rows of one version, or pages of a list of seen items, are erased in a unit."""
 _LISTED_ID: Final = 8
-"""Work for entering an id in a list of `node.ranking.lists`, or removing it."""
+"""Work for entering an id in a list of `node.ranking.tables.lists`, or removing it."""
 _SWEPT_ID: Final = 2
-"""With the rules 3, the work of the sweep for each id that a command names (`node.ranking.turnover.ID_WORK`)."""
+"""With the rules 3, the work of the sweep for each id that a command names (`node.ranking.removal.turnover.ID_WORK`)."""
 _SMALL_MODEL: Final = 640
 """A model with lower limits than this makes room in so many portions that these take longer than the learning."""
 _VERSION: Final = 256

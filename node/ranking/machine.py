@@ -14,22 +14,12 @@ import msgpack
 import numpy as np
 
 from node.machine import LOCAL_ERRORS, QueryError, Usage, apply_each
-from node.ranking import (
-    compiled,
-    costs,
-    import_counts,
-    layout,
-    lists,
-    ranker,
-    recent,
-    regulars,
-    runs,
-    snapshots,
-    switching,
-    turnover,
-)
-from node.ranking.admission import Admission, unknown
-from node.ranking.columns import ITEMS, USERS, bytes_of_rows
+from node.ranking import costs, switching
+from node.ranking.answering import ranker
+from node.ranking.answering.fallback import Fallback
+from node.ranking.answering.rows import encode_rows
+from node.ranking.arithmetic import layout
+from node.ranking.arithmetic.layout import LEARNED, LIMIT, ONE, RECORDED
 from node.ranking.commands import (
     FIRST_RULES_KEY,
     FORMAT,
@@ -48,11 +38,16 @@ from node.ranking.commands import (
     encode_result,
     show,
 )
-from node.ranking.expiry import EXPIRED
-from node.ranking.fallback import Fallback
+from node.ranking.compiling import compiled
 from node.ranking.ids import Id
-from node.ranking.layout import LEARNED, LIMIT, ONE, RECORDED
-from node.ranking.learner import FADED_VOTES, VOTES, Learner, VoteCount
+from node.ranking.learning import runs
+from node.ranking.learning.admission import Admission, unknown
+from node.ranking.learning.learner import FADED_VOTES, VOTES, Learner, VoteCount
+from node.ranking.learning.surge import Surge
+from node.ranking.model import import_counts, recent, regulars, snapshots
+from node.ranking.model.columns import ITEMS, USERS, bytes_of_rows
+from node.ranking.model.state import VACANT, Image, State
+from node.ranking.model.versions import Version
 from node.ranking.queries import (
     LATER_RULES_KEY,
     ImportProgress,
@@ -64,12 +59,11 @@ from node.ranking.queries import (
     encode_ranking,
     rank,
 )
-from node.ranking.rows import encode_rows
+from node.ranking.removal import turnover
+from node.ranking.removal.expiry import EXPIRED
+from node.ranking.removal.turnover import Turnover
 from node.ranking.settings import FIXED, RankingSettings
-from node.ranking.state import VACANT, Image, State
-from node.ranking.surge import Surge
-from node.ranking.turnover import Turnover
-from node.ranking.versions import Version
+from node.ranking.tables import lists
 
 _ROW_BYTES: Final = 8
 """Bytes of an interaction with integer ids in a command."""
@@ -542,7 +536,7 @@ class RankingMachine:
         return PRODUCTS_A_TURN // (max(scored, 1) * max(state.settings.factors, 16))
 
     def surge_percent(self, now: int) -> int:
-        """Return the level of `node.ranking.surge` (`node.machine.WatchesSurges`)."""
+        """Return the level of `node.ranking.learning.surge` (`node.machine.WatchesSurges`)."""
         return self._surge.percent(now)
 
     def faded_votes(self) -> tuple[int, int]:
@@ -625,7 +619,7 @@ class RankingMachine:
         return parts, digest.advance
 
     def snapshot(self) -> list[bytes]:
-        """Return the state as chunks of at most 1 MiB (`node.ranking.snapshots`)."""
+        """Return the state as chunks of at most 1 MiB (`node.ranking.model.snapshots`)."""
         return self.freeze()()
 
     def freeze(self) -> Callable[[], list[bytes]]:

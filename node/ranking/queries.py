@@ -5,7 +5,7 @@ RANK   [1, user | nil, k, candidates | nil, exclude seen, version, strict] -> [s
        With ten fields, the last two are `exclude | nil` and `session | nil`.
 STATS  [2]                                                                 -> a map of counts
 IMPORTED  [3, source]                                                      -> how many rows of an import are recorded
-ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.rows`)
+ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.answering.rows`)
        With an optional fifth field `true`, the answer has more columns.
 SIMILAR  [5, item, k, candidates | nil, exclude | nil, version]            -> like RANK
 
@@ -177,7 +177,7 @@ def imported(source: str) -> bytes:
 
 def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = False) -> bytes:
     """Return a ROWS query: the rows of the table `users` or `items` in a version of the model, from row number `first` on. An
-    answer has as many rows as fit; ask again for the others. `node.ranking.rows.decode_rows` decodes it.
+    answer has as many rows as fit; ask again for the others. `node.ranking.answering.rows.decode_rows` decodes it.
 
     `details` adds the columns `recent` and `hidden`, and `next`, which is the `first` of the following query. Nodes whose
     statistics have no key `model` refuse that."""

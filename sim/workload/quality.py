@@ -26,8 +26,8 @@ from numpy.typing import NDArray
 from node import cache
 from node.machine import Machine
 from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.arithmetic.loops import mix
 from node.ranking.ids import Id
-from node.ranking.loops import mix
 from node.ranking.settings import MODEL
 from sim.workload.stream import DEPTH, MIN_ITEMS, DataError, Stream
 

@@ -28,7 +28,7 @@ from node.io.server import applied_log
 from node.kv import snapshots as kv_snapshots
 from node.methods import values as method_values
 from node.ranking import commands
-from node.ranking import snapshots as ranking_snapshots
+from node.ranking.model import snapshots as ranking_snapshots
 from node.replica import finality
 from node.state import state
 from node.storage import segment, snapshot

@@ -70,7 +70,7 @@ def test_every_module_is_imported_and_a_drill_passes(version: str, packages: str
     python, sources = find_python(version), copy_sources(tmp_path / "sources")
     programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
     shutil.rmtree(sources)
-    assert "node.ranking.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
+    assert "node.ranking.compiling.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
     # Before the drill, so that the other tests do not wait for the compiler.
     run(tmp_path, programs / "python", "-c", "import ridethrough.ranking; ridethrough.ranking.warm()")
     with cores.alone():

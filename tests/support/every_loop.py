@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from node.ranking import RankingMachine, RankingSettings, commands, queries
+from node.ranking.model.state import State
 from node.ranking.settings import ModelSettings
-from node.ranking.slots import IN_DICTIONARY
-from node.ranking.state import State
+from node.ranking.tables.slots import IN_DICTIONARY
 
 
 def use_every_loop() -> list[bytes]:
@@ -41,7 +41,7 @@ def use_every_loop() -> list[bytes]:
     found += _use_rows_again()
     with pytest.MonkeyPatch.context() as patch:
         for name, value in (("SKETCHED_ITEMS", 0), ("SPARE_BLOCKS", 0), ("MOST_LISTED", 64)):
-            patch.setattr(f"node.ranking.ranker.{name}", value)
+            patch.setattr(f"node.ranking.answering.ranker.{name}", value)
         for user, session in ((1, None), (1, None), (1, [20]), (None, [20])):
             found.append(machine.query(queries.rank(user, 1, session=session, version="live")))
     return found

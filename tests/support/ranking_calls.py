@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.answering.rows import decode_rows
 from node.ranking.batches import observe_batches
-from node.ranking.rows import decode_rows
 
 
 def model(rules: int = 3, **settings: int) -> RankingMachine:

@@ -39,7 +39,7 @@ def read(client, machine):
     if machine == "kv":
         values = [msgpack.unpackb(ask(kv.get(b"%d" % key)))[0] or b"" for key in range(KEYS)]
         return [int(number) for value in values for number in value.split()]
-    from node.ranking.rows import decode_rows
+    from node.ranking.rows import decode_rows  # the old path, because earlier releases run this program, too
 
     numbers, first, total = [], 0, 1
     while first < total:

@@ -18,8 +18,8 @@ from node.io.client.types import QueryResult
 from node.io.durable_file import new_files
 from node.protocol import Consistency
 from node.ranking import queries, switching
+from node.ranking.answering.rows import TABLES, TableRows, decode_rows
 from node.ranking.commands import LIVE, SERVING
-from node.ranking.rows import TABLES, TableRows, decode_rows
 from node.ranking.settings import ONE
 
 FORMAT: Final = 1

@@ -79,7 +79,7 @@ async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
         new, limit, first, total = len(ids), stats["settings"][f"max_{table}"], 0, stats[table]
         # Ids that the model has already need no room.
         while stats[table] + new > limit and first < total:
-            from node.ranking.rows import decode_rows  # imports numpy, which most imports do not need
+            from node.ranking.answering.rows import decode_rows  # imports numpy, which most imports do not need
 
             query = queries.rows(table, commands.LIVE, first, details=stats["model"] > 1)
             page = decode_rows((await _query(client, query)).result)

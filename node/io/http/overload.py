@@ -6,7 +6,8 @@ of requests in progress reaches a limit. The limit falls when new requests have 
 Refused clients retry, at this node or at another, so refusals would make the overload worse. That is why the node prefers popular
 items. It fetches their list from its replica once a second. Sending it takes as little time as refusing the request.
 
-Items that were hidden or deleted since then are left out, and so are those that the user dislikes (`node.ranking.fallback`).
+Items that were hidden or deleted since then are left out, and so are those that the user dislikes
+(`node.ranking.answering.fallback`).
 
 The HTTP server also follows these rules:
 
@@ -45,7 +46,7 @@ from node.ranking.queries import SPARE_ITEMS, Ranking
 from node.requests.queries import OWN
 
 if TYPE_CHECKING:
-    from node.ranking.fallback import Fallback
+    from node.ranking.answering.fallback import Fallback
 
 Places = tuple[int, ...]
 """Positions in the list of popular items."""

@@ -130,7 +130,7 @@ def declare(path: Path) -> None:
 
 def compile_model() -> None:
     """Put the model's machine code into the preferred cache folder, so that a node does not have to compile it when it starts."""
-    from node.ranking import compiler
+    from node.ranking.compiling import compiler
 
     folder = next(cache.folders(), None)
     if folder is None:

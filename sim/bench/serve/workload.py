@@ -9,8 +9,8 @@ from typing import Any, Final
 import numpy as np
 
 from node.ranking import commands
+from node.ranking.arithmetic.layout import Int64s
 from node.ranking.commands import MAX_ROWS, SERVING
-from node.ranking.layout import Int64s
 from node.ranking.machine import RankingMachine
 from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings

@@ -41,7 +41,7 @@ class _Loader(SourceLoader):
         super().exec_module(module)
 
     def get_data(self, path: str) -> bytes:
-        """The cache of the model's machine code is keyed by this (`node.ranking.compiler`)."""
+        """The cache of the model's machine code is keyed by this (`node.ranking.compiling.compiler`)."""
         return self._text.encode() if path == self.path else super().get_data(path)
 
 

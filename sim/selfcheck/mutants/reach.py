@@ -23,7 +23,7 @@ _LOOPS: Final = "loops.py"
 
 def has_run(files: Iterable[str]) -> bool:
     """Whether this process has run a change in these files. Machine code counts as run as soon as it is loaded."""
-    return flag[0] or ("node.ranking.linked" in sys.modules and any(file.endswith(_LOOPS) for file in files))
+    return flag[0] or ("node.ranking.compiling.linked" in sys.modules and any(file.endswith(_LOOPS) for file in files))
 
 
 def marked(file: str, original: str, changed: str) -> ast.Module:

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgpack
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
-from node.ranking.rows import decode_rows
+from node.ranking.answering.rows import decode_rows
 from sim.virtual.oracles.ranking_reference import LIKE_ITSELF, OK, UNKNOWN_SCORE, BrokenPromise, Id, Reference
 
 FLOODS: Final = "floods"

@@ -10,10 +10,10 @@ import pytest
 from work import lines_executed
 
 from node.ranking import RankingMachine, commands
+from node.ranking.arithmetic.layout import UNDO_COUNT
 from node.ranking.commands import decode_result
-from node.ranking.layout import UNDO_COUNT
 from node.ranking.settings import ModelSettings
-from node.ranking.store import MAX_DEPTH, FrozenColumn, Values
+from node.ranking.tables.store import MAX_DEPTH, FrozenColumn, Values
 
 SETTINGS = ModelSettings(factors=4, negatives=2, history=4, window=4, neighbours=4, max_versions=2)
 ROWS = 1000

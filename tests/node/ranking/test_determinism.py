@@ -15,8 +15,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.ranking import RankingMachine, RankingSettings, commands, compiled, layout, loops, queries
-from node.ranking.store import Table as StoredTable
+from node.ranking import RankingMachine, RankingSettings, commands, queries
+from node.ranking.arithmetic import layout, loops
+from node.ranking.compiling import compiled
+from node.ranking.tables.store import Table as StoredTable
 
 SMALL = RankingSettings(factors=4, negatives=3, history=6, window=4, rate=6554, max_users=40, max_items=300)
 
@@ -172,7 +174,8 @@ def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow(extreme: boo
     root = Path(__file__).resolve().parents[3]
     # The process treats warnings as errors. numpy warns when an integer overflows int64; compiled loops would not notice.
     code = (
-        f"import json, runpy; m = runpy.run_path({str(Path(__file__))!r}); from node.ranking import compiled, loops;"
+        f"import json, runpy; m = runpy.run_path({str(Path(__file__))!r});"
+        "from node.ranking.arithmetic import loops; from node.ranking.compiling import compiled;"
         f"assert compiled.observe is loops.observe; print(json.dumps(m['fingerprint']({extreme})))"
     )
     done = subprocess.run(
@@ -247,7 +250,7 @@ def test_the_counter_based_generator_is_evenly_distributed_and_reproducible() ->
 def test_an_address_that_the_uncompiled_loops_load_can_be_added_to_an_int32() -> None:
     """The test of the uncompiled loops shows this only with a Python whose heap lies above 2 GiB."""
     code = (
-        "import numpy as np; from node.ranking.store_loops import _load64;"
+        "import numpy as np; from node.ranking.arithmetic.store_loops import _load64;"
         "addresses = np.array([1 << 46], np.int64); print(_load64(addresses.ctypes.data, 0, 0) + np.int32(3) * 8)"
     )
     environment = {**os.environ, "NUMBA_DISABLE_JIT": "1", "PYTHONPATH": str(Path(__file__).resolve().parents[3])}

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from node.machine import QueryError
 from node.ranking import RankingMachine, RankingSettings, commands, queries
+from node.ranking.answering.rows import decode_rows
 from node.ranking.commands import Status, decode_result
 from node.ranking.ids import LARGEST_ID, Id, stored
 from node.ranking.queries import decode_ranking, decode_stats
-from node.ranking.rows import decode_rows
 
 SMALL = RankingSettings(factors=4, negatives=2, history=8, window=4, max_users=300, max_items=300)
 

@@ -12,11 +12,11 @@ import pytest
 
 from node.machine import QueryError
 from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.answering.ranker import Ranker
+from node.ranking.answering.rows import TableRows, decode_rows
 from node.ranking.batches import observe_batches
 from node.ranking.commands import MAX_VALUE, Result, Status, decode_result
 from node.ranking.ids import Id
-from node.ranking.ranker import Ranker
-from node.ranking.rows import TableRows, decode_rows
 from node.ranking.settings import ONE
 
 NEW_COMMANDS = [

@@ -15,7 +15,8 @@ import msgpack
 import numpy as np
 import pytest
 
-from node.ranking import ModelSettings, RankingMachine, RankingSettings, commands, layout, queries
+from node.ranking import ModelSettings, RankingMachine, RankingSettings, commands, queries
+from node.ranking.arithmetic import layout
 from node.ranking.commands import MAX_BIAS, MAX_VALUE, Status, decode_result
 from node.ranking.ids import Id
 
@@ -155,7 +156,8 @@ def at_the_bounds(model: int) -> list[str]:
 def test_the_uncompiled_loops_give_the_same_bits_and_never_overflow() -> None:
     # The process treats warnings as errors. numpy warns when an integer overflows; compiled loops would not notice.
     code = (
-        f"import json, runpy; m = runpy.run_path({str(Path(__file__))!r}); from node.ranking import blend_loops, compiled;"
+        f"import json, runpy; m = runpy.run_path({str(Path(__file__))!r});"
+        "from node.ranking.arithmetic import blend_loops; from node.ranking.compiling import compiled;"
         "assert compiled.learn is blend_loops.learn;"
         "print(json.dumps([[m['fingerprint'](model), m['at_the_bounds'](model)] for model in (2, 3)]))"
     )

@@ -10,9 +10,9 @@ import pytest
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking import machine as machine_module
+from node.ranking.answering.rows import decode_rows
 from node.ranking.commands import MAX_IMPORTS, Status
 from node.ranking.ids import Id
-from node.ranking.rows import decode_rows
 
 
 def new(model: int = 3, **settings: int) -> RankingMachine:
@@ -91,7 +91,7 @@ def test_hiding_more_unused_ids_than_the_limit_is_refused_until_some_are_gone(mo
 
 
 def test_the_latest_deleted_ids_are_remembered_and_no_id_of_a_user(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.ranking.state.MAX_DELETED_IDS", 3)
+    monkeypatch.setattr("node.ranking.model.state.MAX_DELETED_IDS", 3)
     machine = RankingMachine()
     do(machine, commands.configure(rules=2))
     do(machine, commands.observe([("Annabel", item) for item in range(5)]), commands.publish("v"))

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.answering.rows import decode_rows
 from node.ranking.batches import observe_batches
 from node.ranking.commands import decode_result
 from node.ranking.ids import Id
-from node.ranking.rows import decode_rows
 from node.ranking.settings import ONE
 
 NO_DECAY = 1 << 20

@@ -8,10 +8,12 @@ from typing import Any
 import msgpack
 import pytest
 
-from node.ranking import ModelSettings, RankingMachine, commands, queries, ranker, regulars, switching
+from node.ranking import ModelSettings, RankingMachine, commands, queries, switching
 from node.ranking import machine as machine_module
+from node.ranking.answering import ranker
 from node.ranking.batches import observe_batches
 from node.ranking.commands import Status, decode_result
+from node.ranking.model import regulars
 
 OTHER = ModelSettings(window=2, neighbour_weight=7, recent_weight=2000, half_life=100)
 

@@ -194,7 +194,8 @@ for group in sys.argv[1:]:
     sys.argv = ["ridethrough", *group.split(), "--help"]
     with contextlib.suppress(SystemExit):
         main()
-print(sorted({"numba", "numpy", "trio", "node.ranking.compiled", "sim.virtual.world"} & set(sys.modules)), file=sys.stderr)
+heavy = {"numba", "numpy", "trio", "node.ranking.compiling.compiled", "sim.virtual.world"}
+print(sorted(heavy & set(sys.modules)), file=sys.stderr)
 
 def load_all(group):
     for name in group.list_commands(None):
@@ -203,7 +204,7 @@ def load_all(group):
             load_all(command)
 
 load_all(ridethrough)
-print(sorted({"numba", "node.ranking.compiled"} & set(sys.modules)), file=sys.stderr)
+print(sorted({"numba", "node.ranking.compiling.compiled"} & set(sys.modules)), file=sys.stderr)
 """
 
 

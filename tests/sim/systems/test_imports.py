@@ -9,5 +9,7 @@ import pytest
 @pytest.mark.medium
 @pytest.mark.process
 def test_the_drill_and_the_crash_test_start_without_the_ranking_model() -> None:
-    program = "import sys, sim.cli.drill.run, sim.crash.run; print({'numba', 'node.ranking.compiled'} & set(sys.modules))"
+    program = (
+        "import sys, sim.cli.drill.run, sim.crash.run; print({'numba', 'node.ranking.compiling.compiled'} & set(sys.modules))"
+    )
     assert subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout == "set()\n"

@@ -13,8 +13,8 @@ from http_world import FakeNode, ask_for, request
 from node.io.http.api import App, Limits
 from node.protocol import Answer
 from node.ranking import ModelSettings, RankingMachine, commands, queries
+from node.ranking.answering.fallback import Fallback
 from node.ranking.commands import decode_result
-from node.ranking.fallback import Fallback
 
 ITEMS = 250
 

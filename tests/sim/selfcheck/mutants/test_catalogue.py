@@ -210,11 +210,11 @@ def test_the_import_hook_changes_only_the_modules_of_its_mutants() -> None:
 
 
 def test_a_mutant_of_the_models_loops_does_not_share_the_machine_code_of_the_original(monkeypatch: pytest.MonkeyPatch) -> None:
-    from node.ranking import compiler
+    from node.ranking.compiling import compiler
 
     original = compiler._cache_name()
-    file = "node/ranking/blend_loops.py"
-    monkeypatch.delitem(sys.modules, "node.ranking.blend_loops", raising=False)
+    file = "node/ranking/arithmetic/blend_loops.py"
+    monkeypatch.delitem(sys.modules, "node.ranking.arithmetic.blend_loops", raising=False)
     monkeypatch.setattr(sys, "meta_path", [Finder([], {file: (ROOT / file).read_text() + "\n"}), *sys.meta_path])
     assert compiler._cache_name() != original
 

@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 
-from node.ranking import RankingMachine, ranker, regulars, store
+from node.ranking import RankingMachine
+from node.ranking.answering import ranker
+from node.ranking.answering.fallback import Fallback
 from node.ranking.commands import Kind, decode_result
-from node.ranking.fallback import Fallback
+from node.ranking.model import regulars
+from node.ranking.model.state import State
 from node.ranking.queries import QueryKind
-from node.ranking.state import State
-from node.ranking.store import FrozenColumn
+from node.ranking.tables import store
+from node.ranking.tables.store import FrozenColumn
 from sim.explore import machines, worker
 from sim.explore.machines import MIXED, RANKING_WEIGHTS, family
 from sim.explore.request import Request

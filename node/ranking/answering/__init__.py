@@ -1,0 +1,5 @@
+"""How queries are answered. Nothing here changes the replicated state.
+
+Start with `ranker.py`. `sketch.py` lets it skip most of a large catalogue, and `fallback.py` has what an overloaded node answers
+instead. `rows.py` reads the model's tables page by page, for an export.
+"""

@@ -1,0 +1,48 @@
+"""Reads recent popularity, and derives its first values from plain counts. `node.ranking.arithmetic.blend_loops` describes how it
+is stored.
+
+A reader needs the *epoch* up to which amounts are faded, and a *scale* in Q16 by which they are then multiplied."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import numpy as np
+
+from node.ranking.arithmetic.layout import EPOCH_SHIFT, ONE, Int64s
+from node.ranking.model.versions import Version
+from node.ranking.settings import ModelSettings
+
+CLOCK: Final = "clock"
+"""The key of the clock in `State.extra`."""
+
+
+def clock(version: Version) -> int:
+    """Return the clock of a version. It is 0 if the version has no recent popularity."""
+    return version.extra[CLOCK] if version.extra else 0
+
+
+def in_votes(version: Version, settings: ModelSettings) -> tuple[int, int]:
+    """Return (epoch, scale) for recent popularity as a number of votes in Q16."""
+    now, scale = clock(version), _half_life(settings, version.catalogue_size) << 2
+    return now >> EPOCH_SHIFT, (scale << 16) // (ONE + ((now >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+
+
+def votes(version: Version, settings: ModelSettings, rows: Int64s) -> Int64s:
+    """Return the recent popularity of some items as a number of votes in Q16."""
+    epoch, scale = in_votes(version, settings)
+    packed = version.recent[rows]
+    found: Int64s = (((packed & 0xFFFFFFFF) >> np.minimum(epoch - (packed >> 32), 32)) * scale) >> 16
+    return found
+
+
+def from_counts(counts: Int64s, settings: ModelSettings) -> tuple[int, Int64s]:
+    """Return (clock, column) for recent popularity in proportion to `counts`, worth at most one half-life of votes."""
+    if not counts.any():
+        return 0, counts
+    counts = counts >> max(0, int(counts.max()).bit_length() - 30)  # so that nothing overflows
+    return 1, (counts << EPOCH_SHIFT) // max(int(counts.sum()), _half_life(settings, len(counts)))
+
+
+def _half_life(settings: ModelSettings, items: int) -> int:
+    return settings.half_life + (items >> 2)
