@@ -1,8 +1,8 @@
 """Runs protocol cores without replicas, on virtual time. It works with any `consensus.core.Core`.
 
-`Host` is one core with its disk. `Driver` gives hosts their inputs and carries out their `Out` in the order that `consensus.core`
-requires; a subclass supplies the network and the speed of the disks. `Cluster` is the driver for experiments. It is smaller and
-faster than `sim.virtual.world.World`, and an experiment decides the delay of every single message.
+`CoreHost` is one core with its disk. `Driver` gives hosts their inputs and carries out their `Out` in the order that
+`consensus.core` requires; a subclass supplies the network and the speed of the disks. `FaultlessDriver` is the driver for
+experiments. It is smaller and faster than `sim.virtual.world.World`, and an experiment decides the delay of every single message.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, Literal, TypeVar
 
 from consensus.core import NEVER, Core, NodeId, Out, Record, SnapshotMeta
-from sim.virtual.timeline import Timeline
+from sim.virtual.determinism.timeline import Timeline
 
 C = TypeVar("C", bound=Core)
-H = TypeVar("H", bound="Host[Any]")
+H = TypeVar("H", bound="CoreHost[Any]")
 
 Input = Literal[
     "start", "receive", "timeout", "propose", "read", "persisted", "applied", "snapshot_taken", "snapshot_installed", "resign",
@@ -38,7 +38,7 @@ class Write:
     """Whether they replace the journal, as the records of `Core.state_records` do."""
 
 
-class Host(Generic[C]):
+class CoreHost(Generic[C]):
     """A core, its disk, and the messages that wait for the disk. `core` is None while the host is down."""
 
     def __init__(self, name: NodeId) -> None:
@@ -182,7 +182,7 @@ class Driver(ABC, Generic[H]):
         return deadline
 
 
-class Cluster(Driver[Host[Core]]):
+class FaultlessDriver(Driver[CoreHost[Core]]):
     """Starts and runs cores that never crash. `sync_us`: how long a write to disk takes.
 
     `on_commit` is called with the node's name and each committed entry that the node's core hands out. `timeline`: the
@@ -197,7 +197,7 @@ class Cluster(Driver[Host[Core]]):
         on_commit: Callable[[NodeId, bytes], None] = lambda node, entry: None,
         timeline: Timeline | None = None,
     ) -> None:
-        super().__init__(map(Host, cores), timeline)
+        super().__init__(map(CoreHost, cores), timeline)
         self._route = route
         self._sync_us = sync_us
         self._on_commit = on_commit
@@ -228,13 +228,13 @@ class Cluster(Driver[Host[Core]]):
         """Deliver a message in `delay` microseconds, whatever the network does."""
         self.timeline.after(delay, self._deliver, (sender, self.hosts[receiver], message))
 
-    def _deliver(self, event: tuple[NodeId, Host[Core], Any]) -> None:
+    def _deliver(self, event: tuple[NodeId, CoreHost[Core], Any]) -> None:
         sender, host, message = event
         self.give(host, "receive", sender, message)
 
     def write_us(self) -> int:
         return self._sync_us
 
-    def serve(self, host: Host[Core]) -> None:
+    def serve(self, host: CoreHost[Core]) -> None:
         for entry in host.out.committed:
             self._on_commit(host.name, entry)

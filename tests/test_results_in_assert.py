@@ -34,8 +34,8 @@ from sim.explore.exhaust.search import Exploration
 from sim.explore.lockstep.lockstep import LockstepResult
 from sim.grid.results import GridRun
 from sim.incidents.compare import Outcome as IncidentOutcome
-from sim.virtual.caveats import NOTICED_LOSS, UNNOTICED_LOSS
-from sim.virtual.result import RunResult
+from sim.virtual.records.caveats import NOTICED_LOSS, UNNOTICED_LOSS
+from sim.virtual.records.result import RunResult
 
 
 def make(kind: type, **given: Any) -> Any:

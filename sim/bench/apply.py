@@ -11,7 +11,7 @@ from typing import Any, Final, TypedDict
 from node import ranking
 from node.kv import KvMachine, put
 from node.ranking import ModelSettings, RankingSettings, commands, queries
-from sim.bench.machine import Environment, environment
+from sim.bench.machine import HostDescription, environment
 from sim.bench.systems.system import key, keys_for
 from sim.workload.stream import Stream
 from sim.workload.synthetic import synthetic
@@ -136,7 +136,7 @@ def _digest_ms(machine: ranking.RankingMachine, encoded: list[bytes], batch: int
 
 
 class ApplyResult(TypedDict):
-    environment: Environment
+    environment: HostDescription
     apply: list[dict[str, Any]]
     """The fields of an `ApplyFigures` for each batch size."""
 

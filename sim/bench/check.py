@@ -25,7 +25,7 @@ from node import kv
 from node.kv import KvMachine
 from node.state.blocks import commands_group, encode_block, open_group
 from sim import native
-from sim.bench.machine import Environment, environment
+from sim.bench.machine import HostDescription, environment
 from sim.check.formats import convert
 from sim.check.general import Outcome, check_history
 from sim.check.general.simulate import KV, Shape, mutate, simulate
@@ -235,7 +235,7 @@ class Agreement(TypedDict):
 
 
 class CheckResult(TypedDict):
-    environment: Environment
+    environment: HostDescription
     seed: int
     by_index: ByIndex
     general: list[dict[str, Any]]

@@ -18,7 +18,7 @@ from node.io.security import keys
 from sim.native import node_program
 
 
-class Environment(TypedDict):
+class HostDescription(TypedDict):
     """A machine, as results describe it in JSON. Each benchmark adds the keys that matter for its figures."""
 
     cpu: str
@@ -42,7 +42,7 @@ class Environment(TypedDict):
     date: NotRequired[str]
 
 
-def environment() -> Environment:
+def environment() -> HostDescription:
     """Returns the processor, the operating system, and the versions of Python and of the libraries."""
     return {
         "cpu": _cpu(),
@@ -66,7 +66,7 @@ def _cpu() -> str:
     return platform.processor() or platform.machine()
 
 
-def describe_machine(folder: Path | None) -> Environment:
+def describe_machine(folder: Path | None) -> HostDescription:
     """Returns the machine, the versions, the processor load before the measurement, and how long a write to disk takes in
     `folder` (None: the temp folder)."""
     return {

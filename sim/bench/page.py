@@ -14,7 +14,7 @@ from urllib.parse import quote
 from node import escape
 from sim.bench import batches
 from sim.bench.loads import LATENCY
-from sim.bench.machine import Environment
+from sim.bench.machine import HostDescription
 from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
 from sim.bench.statistics import Interval
 from sim.bench.targets import TARGETS, BftCost, LoadRatios, beside_competitors, bft_costs, ratio_text
@@ -141,7 +141,7 @@ def change_rows(changes: Sequence[Change]) -> list[tuple[str, ...]]:
     ]  # fmt: skip
 
 
-def limits(runs: Sequence[Run], machine: Environment) -> list[str]:
+def limits(runs: Sequence[Run], machine: HostDescription) -> list[str]:
     """Returns one line for each missed target: what limits the figure. `machine`: see `sim.bench.machine.describe_machine`."""
     return [f"{target.text}: {limit}" for target in TARGETS if (limit := target.limit(runs, machine["cores"]))]
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Final, NotRequired, TypedDict
 
 from sim.bench.loads import Load, why_void
-from sim.bench.machine import Environment
+from sim.bench.machine import HostDescription
 from sim.bench.statistics import Interval, mean_interval, percentile, ratio
 from sim.bench.systems.system import BenchError, LoadResults
 
@@ -92,9 +92,9 @@ class BenchResult(TypedDict):
     format: int
     latency: str
     """The definition of latency."""
-    environment: Environment
+    environment: HostDescription
     """The first of `machines`."""
-    machines: dict[str, Environment]
+    machines: dict[str, HostDescription]
     settings: dict[str, object]
     runs: list[dict[str, Any]]
     """The fields of each `Run`."""

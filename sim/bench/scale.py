@@ -18,7 +18,7 @@ from consensus.raft.core import RaftCore
 from consensus.raft.timing import Timing
 from node.io.config.config import RAFT
 from sim.bench import plugins
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 
 MESSAGE_US: Final = 1_000
 SYNC_US: Final = 200
@@ -67,7 +67,7 @@ def measure_scale(nodes: int, entries: int = 100, seed: int = 1, protocol: str =
     def on_commit(node: NodeId, entry: bytes) -> None:
         committed[node] += entry_kind(entry) == EntryKind.BLOCK
 
-    cluster = Cluster(cores, route, SYNC_US, on_commit)
+    cluster = FaultlessDriver(cores, route, SYNC_US, on_commit)
     leader = names[0] if cluster.is_leaderless() else cluster.leader()
     while leader is None and cluster.now < LIMIT_US:
         cluster.timeline.run(cluster.now + LOOK_US)

@@ -139,7 +139,9 @@ def run(seconds: float, every_s: float, folder: Path | None, say: Callable[[str]
             supervisor.down()
 
 
-async def _soak(made: layout.Cluster, supervisor: Control, seconds: float, every_s: float, say: Callable[[str], None]) -> Soak:
+async def _soak(
+    made: layout.LocalClusterFolder, supervisor: Control, seconds: float, every_s: float, say: Callable[[str], None]
+) -> Soak:
     value = os.urandom(VALUE_BYTES)
     commands = [put(key(number), value) for number in range(keys_for(VALUE_BYTES))]
     soak = Soak(seconds=seconds)
@@ -202,7 +204,7 @@ async def _compare_nodes(client: Client, nodes: Sequence[str]) -> str:
 
 
 async def _sample(
-    made: layout.Cluster, supervisor: Control, recorder: LoadRecorder, soak: Soak, say: Callable[[str], None]
+    made: layout.LocalClusterFolder, supervisor: Control, recorder: LoadRecorder, soak: Soak, say: Callable[[str], None]
 ) -> None:
     """Record what the processes use, and report progress every minute. Raises BenchError if a node has ended by itself."""
     began = trio.current_time()

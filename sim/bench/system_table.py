@@ -10,7 +10,7 @@ from typing import Final
 
 from node.admin.errors import ClusterError
 from sim.bench import page
-from sim.bench.machine import Environment
+from sim.bench.machine import HostDescription
 from sim.check.catalogue import FAILED_OVER, LINEARIZABLE, UNFLUSHED, UNSYNCED
 from sim.check.reasons import because
 from sim.check.run.decision import decision_of
@@ -207,7 +207,7 @@ def notes(rows: Sequence[Row]) -> list[str]:
     return lines + [f"{row.system} has broken its promise in {finding}" for row in rows for finding in row.broken]
 
 
-def render(rows: Sequence[Row], machine: Environment, date: str) -> str:
+def render(rows: Sequence[Row], machine: HostDescription, date: str) -> str:
     """Return the section of a Markdown page."""
     promises = [(row.system, row.settings, row.promise) for row in rows if not row.not_run]
     parts = (

@@ -12,7 +12,7 @@ from typing import Final
 
 from sim.bench.batches import BATCHED
 from sim.bench.loads import READ, Load
-from sim.bench.machine import Environment
+from sim.bench.machine import HostDescription
 from sim.bench.results import Group, Run, figures
 from sim.bench.statistics import Interval, paired_ratio
 
@@ -200,7 +200,7 @@ def needed_verifications(nodes: int, load: Load, updates_per_signature: float) -
     return (nodes - load.dark) * (1 / updates_per_signature + 2 * (quorum - 1) / load.in_flight)
 
 
-def bft_costs(runs: Sequence[Run], machines: Mapping[str, Environment]) -> Iterator[BftCost]:
+def bft_costs(runs: Sequence[Run], machines: Mapping[str, HostDescription]) -> Iterator[BftCost]:
     """Compare the figures of BFT under the loads `SIGNED`. `machines`: `Run.machine` -> its description."""
     loads = {str(load): load for load in SIGNED}
     for figure in figures(runs):

@@ -19,7 +19,7 @@ from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
 from sim.bench.batches import BATCHED, Trial, can_be_batched, try_sizes
 from sim.bench.loads import Load
-from sim.bench.machine import Environment, describe_machine
+from sim.bench.machine import HostDescription, describe_machine
 from sim.bench.plugins import tolerates_byzantine
 from sim.bench.results import Run, Setting, summarise
 from sim.bench.systems import cluster, etcd, nats, pysyncobj
@@ -61,7 +61,7 @@ class Results:
     problems: list[str] = field(default_factory=list)
     missing: dict[str, str] = field(default_factory=dict)
     """Competitor that is not installed, or what one does not offer -> a text that says so."""
-    machines: dict[str, Environment] = field(default_factory=dict)
+    machines: dict[str, HostDescription] = field(default_factory=dict)
     """Name of a machine that has measured -> its description (`describe_machine`)."""
     stopped: dict[tuple[str, int, int, str], str] = field(default_factory=dict)
     """`Run.group` -> the node that was stopped during its latest repetition; empty if none was."""

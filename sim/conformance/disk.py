@@ -20,7 +20,7 @@ from node.disk import Append, Create, DiskError, Op, Reload, Remove, Rename, Syn
 from sim.conformance.disk_bench import Bench
 from sim.conformance.disk_operations import OPERATIONS, DurabilityModel, possible
 from sim.conformance.options import chosen
-from sim.virtual.disk.unsynced_bytes import PowerLoss
+from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

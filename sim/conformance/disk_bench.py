@@ -15,9 +15,9 @@ import pytest
 from node.disk import Disk
 from node.io.disk.file_disk import FileDisk
 from sim.local.power_loss import cut_power
-from sim.virtual.disk.faults import FullDisk
-from sim.virtual.disk.memory_disk import MemoryDisk
-from sim.virtual.disk.unsynced_bytes import PowerLoss
+from sim.virtual.hosts.disk.faults import FullDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
 BUILT_IN = {"memory": MemoryDisk, "files": FileDisk, "platter": FileDisk}
 """`platter`: real files, with a record of what is durable, so that a power cut can be simulated."""
@@ -28,7 +28,7 @@ class Bench:
 
     - It is called with the path of its own folder, or without arguments if it takes none.
     - For a new process, `disk.close()` is called, and then `disk.restart()`. Without that method, the class is called again.
-    - `disk.cut(rng)` cuts the power and returns a `sim.virtual.disk.unsynced_bytes.PowerLoss`. All random choices come from
+    - `disk.cut(rng)` cuts the power and returns a `sim.virtual.hosts.disk.unsynced_bytes.PowerLoss`. All random choices come from
       `rng`, a `random.Random`. Without that method, the tests with power cuts are skipped."""
 
     def __init__(self, kind: str, home: Path, made_by: Any = None) -> None:

@@ -2,7 +2,7 @@
 seeded network and disks that lose unsynced records, and it checks the rules of `consensus.core` after every input. An
 AssertionError names the violated rule, the node and the input.
 
-Some of the rules are in `faulty_cluster`. The bench uses only
+Some of the rules are in `faulty_driver`. The bench uses only
 the public interface of a core: `Out`, `deadline`, `observe()` and `state_records()`.
 """
 
@@ -18,7 +18,7 @@ from consensus import wire
 from consensus.core import Core, CoreAbilities, CoreView, EntryKind, NodeId, Out, Record, Refusal, SnapshotMeta, entry_position
 from consensus.sendable import Unsendable, check_message
 from node.replica.output_check import ProtocolError, check_pairs, check_records
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_driver import FaultyDriver, FaultyHost
 from sim.cores import Input
 
 Make = Callable[[NodeId, Sequence[NodeId], Random], Core]
@@ -91,7 +91,7 @@ def check_early_timeout(node: Node, now: int) -> None:
     assert (after, core.state_records()) == (seen, state), early
 
 
-class Bench(FaultyCluster[Node]):
+class Bench(FaultyDriver[Node]):
     """The simulated cluster. Tests control it with `run`, `crash`, `boot`, `propose`, `read` and so on."""
 
     def __init__(self, make: Make, size: int = 3, seed: int = 0, loss: float = 0.0) -> None:

@@ -32,7 +32,7 @@ from sim.dashboard.recording import Follower, nodes_of
 from sim.json_lines import NewLines
 from sim.local import access
 from sim.local.folder import layout
-from sim.local.folder.layout import RELAY, Cluster, Place, running_drill
+from sim.local.folder.layout import RELAY, LocalClusterFolder, LocalNode, running_drill
 from sim.local.folder.ports import HOST
 from sim.local.process import now_us
 from sim.local.supervisor.control import Control
@@ -149,7 +149,7 @@ class LiveCluster:
 
     # Any other cluster
 
-    async def _observe(self, cluster: Cluster) -> None:
+    async def _observe(self, cluster: LocalClusterFolder) -> None:
         """Poll the supervisor and the nodes until the cluster stops, a node is added or removed, or a drill begins. Raises
         ClusterError if the cluster is not running."""
         counts = RequestCounts()
@@ -197,7 +197,7 @@ class LiveCluster:
         self._tell()
         return True
 
-    async def _poll(self, client: Client, place: Place | Member, counts: RequestCounts) -> None:
+    async def _poll(self, client: Client, place: LocalNode | Member, counts: RequestCounts) -> None:
         """Poll the status of one node until cancelled."""
         while True:
             began = trio.current_time()

@@ -10,17 +10,17 @@ from consensus import marks
 from sim.check.history import Operation
 from sim.report import lanes
 from sim.report.facts import RunFacts, Violation
-from sim.virtual.cluster import VirtualDrillCluster
-from sim.virtual.result import OK, VIOLATION
+from sim.virtual.drills.drill_world import VirtualDrillWorld
+from sim.virtual.records.result import OK, VIOLATION
 
 
 def draw_messages(
-    path: Path, cluster: VirtualDrillCluster, history: Sequence[Operation], command: str, options: Mapping[str, Any]
+    path: Path, cluster: VirtualDrillWorld, history: Sequence[Operation], command: str, options: Mapping[str, Any]
 ) -> Path:
     """Write the page for a cluster that has a trace, and return its path. `command`: what repeats the run. `options`: shown as
     names and values. Raises OSError."""
     assert cluster.trace is not None
-    world = cluster.world
+    world = cluster.simulation
     violation = None
     if cluster.violation:
         name, _, text = cluster.violation.partition(": ")

@@ -12,7 +12,7 @@ import trio
 from sim.check.history import Operation
 from sim.check.records import FailoverRecord
 from sim.drill.live import Live
-from sim.drill.world import World
+from sim.drill.world import DrillWorld
 from sim.faults.shapes import Pair, reach
 from sim.scenario.scenario import ClusterShape, PowerCut, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
@@ -57,7 +57,7 @@ class Disturbance:
 class Failovers(ABC):
     """A subclass says what a failover looks like from outside."""
 
-    def __init__(self, world: World, live: Live) -> None:
+    def __init__(self, world: DrillWorld, live: Live) -> None:
         self.records: list[FailoverRecord] = []
         """One for each cut or fault that has taken the leader away, or was meant to."""
         self._now = world.now
@@ -177,7 +177,7 @@ class Failovers(ABC):
 class OwnFailovers(Failovers):
     """Those of Ridethrough's nodes, which acknowledge no write without a quorum. So no write can be the old leader's."""
 
-    def __init__(self, world: World, live: Live, shape: ClusterShape, leader: Callable[[], str | None]) -> None:
+    def __init__(self, world: DrillWorld, live: Live, shape: ClusterShape, leader: Callable[[], str | None]) -> None:
         """`leader` returns the leader that a client knows."""
         super().__init__(world, live)
         self._shape = shape

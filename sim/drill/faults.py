@@ -26,7 +26,7 @@ from sim.drill.outages import honest_nodes
 from sim.drill.poison import Poisoner
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
-from sim.drill.world import Attacks, DiskDamage, FileDamage, SlowProcesses, Upgrades, World, require
+from sim.drill.world import Attacks, DiskDamage, DrillWorld, FileDamage, SlowProcesses, Upgrades, require
 from sim.faults.node_faults import NoProcess
 from sim.faults.shapes import Pair
 from sim.scenario import targets
@@ -68,7 +68,7 @@ class Faults:
     def __init__(
         self,
         *,
-        world: World,
+        world: DrillWorld,
         view: NodeView,
         live: Live,
         seed: int,

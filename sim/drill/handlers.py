@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from sim.drill.world import HangingDisks, LossyLinks, SlowDisks, SlowLinks, SlowProcesses, World, require
+from sim.drill.world import DrillWorld, HangingDisks, LossyLinks, SlowDisks, SlowLinks, SlowProcesses, require
 from sim.faults.shapes import Pair
 from sim.scenario.tables import ScenarioError, ScenarioFault
 
@@ -24,7 +24,7 @@ class NodeOperations:
     end: NodeOperation
 
 
-async def lay_on_links(world: World, fault: ScenarioFault, label: str, pairs: Sequence[Pair], seed: int) -> int:
+async def lay_on_links(world: DrillWorld, fault: ScenarioFault, label: str, pairs: Sequence[Pair], seed: int) -> int:
     """Begin a partition, delay, rate limit or loss in the directions (sender, receiver), and return the time.
     `world.heal(label)` ends it. Raises ClusterError, or ScenarioError if the world cannot have this fault."""
     match fault.kind:
@@ -40,7 +40,7 @@ async def lay_on_links(world: World, fault: ScenarioFault, label: str, pairs: Se
     raise ScenarioError(f"{fault.kind} is not a fault of links")
 
 
-def node_operations(world: World, fault: ScenarioFault) -> NodeOperations:
+def node_operations(world: DrillWorld, fault: ScenarioFault) -> NodeOperations:
     """Return the operations of a kill, pause, throttle, hang or slow disk. Raises ScenarioError if the world cannot have it."""
     if fault.slows_disk:
         slow_disks, delay_us = require(world, SlowDisks), max(1, int(fault.delay_ms * 1000))

@@ -23,7 +23,7 @@ from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.check.history import HistoryWriter, Operation
 from sim.check.records import LoadRecord
-from sim.drill.world import Cluster, Oracles, World
+from sim.drill.world import DrillWorld, Oracles, RidethroughWorld
 from sim.scenario.scenario import Ranking, Scenario, Workload, WriteLoad
 from sim.virtual import subjects
 from sim.workload import client_operations
@@ -44,7 +44,7 @@ CONNECT_S: Final = 20.0
 class OperationRecorder:
     """Writes each operation to the history when it has its outcome. Also reports its start and end to the world's oracles."""
 
-    def __init__(self, world: World, history: HistoryWriter) -> None:
+    def __init__(self, world: DrillWorld, history: HistoryWriter) -> None:
         self._oracles = world if isinstance(world, Oracles) else None
         self._history = history
         self.now = world.now
@@ -348,7 +348,9 @@ class PluginMix:
 class KvLoad:
     """Sends reads and writes from several clients. Implements `Load`."""
 
-    def __init__(self, scenario: Scenario, cluster: Cluster, recorder: OperationRecorder, seed: int, events: EventHook) -> None:
+    def __init__(
+        self, scenario: Scenario, cluster: RidethroughWorld, recorder: OperationRecorder, seed: int, events: EventHook
+    ) -> None:
         self._plan: Workload = scenario.workload
         self._cluster = cluster
         self._recorder = recorder

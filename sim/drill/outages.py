@@ -16,7 +16,7 @@ from sim.drill.failovers import Disturbance
 from sim.drill.live import Live
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
-from sim.drill.world import Batteries, NetworkOutages, World, require
+from sim.drill.world import Batteries, DrillWorld, NetworkOutages, require
 from sim.faults.effects import CutEffects
 from sim.scenario import targets
 from sim.scenario.scenario import ALL, PowerCut
@@ -28,7 +28,7 @@ LEADER_ATTEMPTS: Final = 200
 """Maximum number of attempts to find a leader whose domain has no Byzantine node."""
 
 
-def honest_nodes(world: World, live: Live) -> list[str]:
+def honest_nodes(world: DrillWorld, live: Live) -> list[str]:
     """Return the nodes whose recovery a cut or fault may wait for."""
     return [node.id for node in world.nodes if not node.lies and not live.is_gone(node.id)]
 
@@ -36,7 +36,9 @@ def honest_nodes(world: World, live: Live) -> list[str]:
 class Outages:
     """Cuts and restores the power of domains as the scenario plans it. `records` contains what happened."""
 
-    def __init__(self, world: World, view: NodeView, live: Live, rng: random.Random, timetable: Timetable | None = None) -> None:
+    def __init__(
+        self, world: DrillWorld, view: NodeView, live: Live, rng: random.Random, timetable: Timetable | None = None
+    ) -> None:
         self.records: list[CutRecord] = []
         self._world = world
         self._domains = {node.id: node.domain for node in world.nodes}

@@ -32,7 +32,7 @@ from sim.drill.poison import Poisoner
 from sim.drill.quorum import Quorum
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
-from sim.drill.world import DrillNode, RealProcesses, World
+from sim.drill.world import DrillNode, DrillWorld, RealProcesses
 from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
 from sim.report.run_folder import sample
@@ -56,7 +56,7 @@ CHECK_S: Final = 0.1
 MIN_ANSWERS: Final = 5
 """If fewer requests than this ended within a time window, the threshold counts as missed."""
 
-AnyWorld = TypeVar("AnyWorld", bound=World)
+AnyWorld = TypeVar("AnyWorld", bound=DrillWorld)
 
 
 class Guard:
@@ -145,7 +145,7 @@ class Drill(ABC, Generic[AnyWorld]):
     `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run). With real processes,
     it also writes `stalls.jsonl` (when they could not run).
 
-    A subclass adds what depends on the program that the nodes run: `ClusterDrill` and `SystemDrill`."""
+    A subclass adds what depends on the program that the nodes run: `RidethroughDrill` and `SystemDrill`."""
 
     def __init__(self, cluster: AnyWorld, order: DrillOrder) -> None:
         scenario, stream = order.scenario, order.stream
@@ -172,7 +172,7 @@ class Drill(ABC, Generic[AnyWorld]):
         """When the load began and ended (us)."""
         self._not_caught_up = ["the run was stopped before the end"]
         """Descriptions of the honest nodes that were behind others at the end. The initial text stays if the run was stopped."""
-        world: World = cluster  # mypy does not narrow a type variable to a protocol
+        world: DrillWorld = cluster  # mypy does not narrow a type variable to a protocol
         self._stall_meter = StallMeter(world.parent_pids) if isinstance(world, RealProcesses) else None
 
     def run(self) -> None:

@@ -23,20 +23,20 @@ from sim import invocation
 from sim.check.assertable import Assertable
 from sim.check.run.stalls import stalls_before_abort
 from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
-from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.drawing import draw_messages
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
 from sim.drill.program import AnyWorld, Drill, DrillOrder
+from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.settings import check_settings
 from sim.drill.system_drill import SystemDrill
 from sim.drill.systems.judge import judge as judge_system
 from sim.drill.systems.plan import Subject, fit, subject_of
-from sim.drill.systems.world import SystemWorld
+from sim.drill.systems.world import SystemDrillWorld
 from sim.exception_groups import leaves
 from sim.foreign.isolation import in_isolation
 from sim.linux import require_linux
-from sim.local.cluster import attached, started
+from sim.local.drill_world import attached, started
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
 from sim.local.folder.layout import load as load_cluster
 from sim.local.network import namespaces
@@ -52,7 +52,7 @@ from sim.scenario.targets import NoTarget
 from sim.scenario.writing import to_toml
 from sim.systems.system import System
 from sim.values import plain
-from sim.virtual.cluster import VirtualDrillCluster
+from sim.virtual.drills.drill_world import VirtualDrillWorld
 from sim.workload import movielens
 from sim.workload.stream import MIN_ITEMS, Stream
 from sim.workload.synthetic import synthetic
@@ -105,15 +105,15 @@ def run(
         ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
     order = DrillOrder(scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
     if subject is not None:
-        run_program(SystemDrill, SystemWorld(subject, scenario, folder), order)
+        run_program(SystemDrill, SystemDrillWorld(subject, scenario, folder), order)
         return judge_system(folder, scenario, say)
     if world == VIRTUAL:
-        made = VirtualDrillCluster(scenario, seed, folder, trace_messages=stream is None)
-        run_program(ClusterDrill, made, order)
+        made = VirtualDrillWorld(scenario, seed, folder, trace_messages=stream is None)
+        run_program(RidethroughDrill, made, order)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
     running = started(scenario, folder, links, before) if against is None else attached(against, folder)
-    run_program(ClusterDrill, running, order)
+    run_program(RidethroughDrill, running, order)
     return judge(folder, scenario, stream, say)
 
 
@@ -139,13 +139,13 @@ def run_program(kind: type[Drill[AnyWorld]], running: AbstractContextManager[Any
         raise ClusterError(f"the run was not possible: {message}") from None
 
 
-def draw(cluster: VirtualDrillCluster, scenario: Scenario, seed: int, command: str, folder: Path) -> None:
+def draw(cluster: VirtualDrillWorld, scenario: Scenario, seed: int, command: str, folder: Path) -> None:
     """Write a page with every message of a simulated drill to the run's folder, if the cluster has recorded them."""
     if cluster.trace is None:
         return
     shape = scenario.cluster
     options = {"scenario": scenario.name, "nodes": shape.nodes, "domains": shape.domains, "workload": asdict(scenario.workload)}
-    draw_messages(folder / LANES, cluster, cluster.world.history, command, options)
+    draw_messages(folder / LANES, cluster, cluster.simulation.history, command, options)
 
 
 # From what a user asks for to a drill with its report. `run_drill` and `ridethrough drill run` both go this way.

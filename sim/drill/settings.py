@@ -8,7 +8,7 @@ from consensus.raft import Timing as RaftTiming
 from node.io.config.config import RAFT, Storage, Timing
 from node.io.config.file import commit_domain_problems, timing_problems
 from sim.scenario.scenario import Scenario, ScenarioError
-from sim.virtual.scenario_plan import plan_of
+from sim.virtual.drills.scenario_plan import plan_of
 
 
 def check_settings(scenario: Scenario, where: str, *, virtual: bool) -> list[str]:

@@ -16,12 +16,12 @@ from sim.drill.systems.failovers import LeaderlessFailovers, SystemFailovers
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.plan import knows_leader
-from sim.drill.systems.world import SystemWorld
+from sim.drill.systems.world import SystemDrillWorld
 from sim.drill.view import NodeView, ObserverView
 from sim.drill.world import DrillNode
 
 
-class SystemDrill(Drill[SystemWorld]):
+class SystemDrill(Drill[SystemDrillWorld]):
     """A drill of another program. All that it knows about the nodes comes from the program's adapter."""
 
     _observer: Observer

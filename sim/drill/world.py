@@ -1,12 +1,12 @@
 """What a drill may ask of the world in which it runs.
 
-`World` is what every world has, whatever program its nodes run: power, processes, links and events. The protocols after it are
-abilities that a world may have. It declares one by having its methods, and a drill asks for it with `require`. `Cluster` is a
-world of Ridethrough's own nodes; `sim.local.cluster` and `sim.virtual.cluster` implement it.
-`sim.drill.systems.world` is a world of another program's nodes.
+`DrillWorld` is what every world has, whatever program its nodes run: power, processes, links and events. The protocols after it
+are abilities that a world may have. It declares one by having its methods, and a drill asks for it with `require`.
+`RidethroughWorld` is a world of Ridethrough's own nodes; `sim.local.drill_world` and `sim.virtual.drills.drill_world` implement
+it. `sim.drill.systems.world` is a world of another program's nodes.
 
-Times are microseconds on the clock of `World.now`. An operation that returns an `int` returns the time at which it took effect.
-Operations raise ClusterError if they fail, and `sim.scenario.targets.NoTarget` if they have no possible target.
+Times are microseconds on the clock of `DrillWorld.now`. An operation that returns an `int` returns the time at which it took
+effect. Operations raise ClusterError if they fail, and `sim.scenario.targets.NoTarget` if they have no possible target.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class DrillNode(Protocol):
         """How a Byzantine node misbehaves (a strategy of `sim.faults.byzantine`); empty for an honest one."""
 
 
-class World(Protocol):
+class DrillWorld(Protocol):
     """Running nodes with their power and their network."""
 
     links: str
@@ -129,7 +129,7 @@ class NetworkOutages(Protocol):
 
 @runtime_checkable
 class SlowLinks(Protocol):
-    """Links can be slowed down. `World.heal` ends these faults."""
+    """Links can be slowed down. `DrillWorld.heal` ends these faults."""
 
     async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
         """Delay everything sent in these directions by `delay_us` plus at most `jitter_us`. The delay grows evenly from 0
@@ -141,7 +141,7 @@ class SlowLinks(Protocol):
 
 @runtime_checkable
 class LossyLinks(Protocol):
-    """Links can lose packets. `World.heal` ends this fault."""
+    """Links can lose packets. `DrillWorld.heal` ends this fault."""
 
     async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
         """Lose this share of the packets in these directions. TCP sends them again, so the data is only late."""
@@ -198,7 +198,7 @@ class DiskDamage(Protocol):
 
 
 @runtime_checkable
-class FileDamage(World, Protocol):
+class FileDamage(DrillWorld, Protocol):
     """The files of another program can be damaged while it does not run."""
 
     async def damage_file(self, node: str, pattern: str, truncate: bool, rng: Random) -> str:
@@ -249,8 +249,8 @@ class RealProcesses(Protocol):
         """Return the ids of the processes whose descendants are the nodes."""
 
 
-class Cluster(
-    World,
+class RidethroughWorld(
+    DrillWorld,
     Batteries,
     NetworkOutages,
     SlowLinks,
@@ -273,7 +273,7 @@ class Cluster(
         """Return whether nodes take time to start and to apply entries, so that a load has to wait for the slowest."""
 
 
-def require(world: World, ability: Callable[..., Ability]) -> Ability:
+def require(world: DrillWorld, ability: Callable[..., Ability]) -> Ability:
     """Return the world as one that has this ability. Raises ScenarioError if it lacks it: a fault must never be skipped."""
     protocol = cast("type", ability)  # mypy takes no protocol for `type[Ability]`
     if not isinstance(world, protocol):

@@ -27,10 +27,10 @@ from sim.explore.swarm import Options, usual_nodes
 from sim.explore.worker import Batch, run_batch
 from sim.faults.fault import FaultError
 from sim.values import listed_seeds, name_in_this_process, plain, plugin_name, whole_number
-from sim.virtual.caveats import loss_clause
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import MAX_CLIENTS, MAX_NODES, MAX_SEED, Plan
-from sim.virtual.result import RunResult
+from sim.virtual.records.caveats import loss_clause
+from sim.virtual.records.result import RunResult
 
 BATCH: Final = 25
 """Seeds per batch of a large campaign."""

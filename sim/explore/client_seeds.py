@@ -1,4 +1,4 @@
-"""Which seeds of a campaign run the project's own client (`sim.virtual.project_clients`), and the plans of such runs."""
+"""Which seeds of a campaign run the project's own client (`sim.virtual.phases.project_clients`), and the plans of such runs."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from sim.explore.swarm import CALM_US, SPAN_US, Options, draw
 from sim.faults.byzantine.general import LiesToClients
 from sim.faults.catalogue import REACHES
 from sim.faults.fault import Fault, Params
+from sim.virtual.determinism.streams import Streams
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.plan import UNSUITED, Plan, with_project_client
-from sim.virtual.streams import Streams
 
 EVERY: Final = 50
 """One seed in this many has the project's client. They are evenly spaced, so that no campaign of this length lacks one."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from sim.virtual.result import AIMED_RESTARTS, FORGERIES, NEAR_FORK, RunResult
+from sim.virtual.records.result import AIMED_RESTARTS, FORGERIES, NEAR_FORK, RunResult
 
 _DANGERS: Final = {
     NEAR_FORK: ("near_fork", "one correct member decided, while a quorum went on to a later round without that decision"),

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeVar
 
-from sim.virtual.result import CRASH, LIVENESS, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, LIVENESS, VIOLATION, RunResult
 
 GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
 """The outcomes of failed runs, the worst first."""

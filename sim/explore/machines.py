@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Final
 
 from sim.virtual import subjects
+from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import Plan
-from sim.virtual.streams import Streams
 
 MIXED: Final = "mixed"
 """As the machine of a campaign: `RANKING_SHARE` of the seeds run the ranking machine, and the others the key-value store."""

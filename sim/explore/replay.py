@@ -20,11 +20,11 @@ from sim.faults.fault import Fault
 from sim.report import lanes, perfetto, terminal
 from sim.report.facts import RunFacts, Violation
 from sim.virtual import plan as plans
-from sim.virtual.caveats import CAVEATS
 from sim.virtual.faults import catalogue
 from sim.virtual.plan import Plan, unusual
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
-from sim.virtual.trace import Trace
+from sim.virtual.records.caveats import CAVEATS
+from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.records.trace import Trace
 from sim.virtual.world import World
 
 SEEDS_FOLDER: Final = "partition-seeds-"

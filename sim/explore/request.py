@@ -8,21 +8,22 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from node.io.config import plugins
+from sim.explore import hidden_forks
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
 from sim.explore.machines import usual_machine
 from sim.explore.slow_seeds import draw_slow_world, is_slow_world, suits_slow_worlds
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
 from sim.faults.fault import FaultError
 from sim.faults.slowdown import SLOWDOWN
-from sim.virtual import hidden_forks, subjects
+from sim.virtual import subjects
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.faults import catalogue
 from sim.virtual.faults.kind import Kind
 from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.plan import UNSUITED, Plan, with_project_client
-from sim.virtual.result import CRASH, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, VIOLATION, RunResult
+from sim.virtual.records.trace import Trace
 from sim.virtual.subjects import SubjectError
-from sim.virtual.timeline import Timeline
-from sim.virtual.trace import Trace
 from sim.virtual.world import World, observed
 
 HARNESS: Final = "harness"

@@ -10,7 +10,7 @@ from typing import Final
 
 from node.admin.tables.table_files import TableError, TableWriter
 from sim.explore.coverage import without_direction
-from sim.virtual.result import RunResult
+from sim.virtual.records.result import RunResult
 
 NAME: Final = "seeds"
 """Name of the files, without their endings."""

@@ -22,11 +22,11 @@ from sim.faults.aimed.drawing import until_leader
 from sim.faults.fault import Fault
 from sim.report.divergence import Divergence, divergence
 from sim.virtual import subjects
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.faults.catalogue import KINDS, fitted
 from sim.virtual.plan import Plan, unusual
-from sim.virtual.result import CRASH, OK, RunResult
-from sim.virtual.timeline import Timeline
-from sim.virtual.trace import Trace
+from sim.virtual.records.result import CRASH, OK, RunResult
+from sim.virtual.records.trace import Trace
 
 OTHER_SEEDS: Final = (4, 25, 150)
 """How many other seeds are tried with each larger reduction. Shrinking begins with the first number. It goes on to the next if no

@@ -16,12 +16,12 @@ from sim.faults.fault import Fault, Topology
 from sim.faults.slowdown import SLOWDOWN, Slowness
 from sim.scenario.scenario import from_values
 from sim.virtual import subjects
+from sim.virtual.determinism.streams import Streams
+from sim.virtual.determinism.timeline import MILLION
+from sim.virtual.drills.scenario_plan import NodeTables, plan_with
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.oracles.slow_progress import SHRINKING_US, STEPS, Bounds
 from sim.virtual.plan import Load, Plan
-from sim.virtual.scenario_plan import NodeTables, plan_with
-from sim.virtual.streams import Streams
-from sim.virtual.timeline import MILLION
 
 EVERY: Final = 100
 FIRST: Final = 71

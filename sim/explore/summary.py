@@ -24,10 +24,11 @@ from sim.explore.machines import family
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
-from sim.virtual import sick_rounds, subjects
+from sim.virtual import subjects
 from sim.virtual.oracles import slow_progress
+from sim.virtual.phases import sick_rounds
 from sim.virtual.plan import Plan
-from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.records.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 EXIT_OK, EXIT_VIOLATION, EXIT_BAD_INPUT, EXIT_LIVENESS, EXIT_VOID, EXIT_CRASH = 0, 1, 2, 3, 4, 5
 EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141

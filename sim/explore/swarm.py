@@ -21,6 +21,7 @@ from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.slowdown import SLOWDOWN
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
+from sim.virtual.determinism.streams import Streams
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.leadership import MOVE_LEADER
 from sim.virtual.faults.links import LIMP
@@ -30,7 +31,6 @@ from sim.virtual.faults.out_of_reach import OUT_OF_REACH
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
 from sim.virtual.plan import SICK_ROUNDS, LinkProperties, Load, Plan
 from sim.virtual.power import PowerTree
-from sim.virtual.streams import Streams
 
 CALM_US: Final = 500_000
 """Microseconds without faults at the beginning of a run."""
@@ -54,13 +54,13 @@ WITNESSES_SHARE: Final = 0.05
 COMBINED_FEATURES_SHARE: Final = 0.15
 """Share of the runs that have each of these with a probability of one half: changes of the members with learners, witnesses,
 commits in several power domains, a node with several votes, and priorities. With the shares above alone, three of them would
-hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.lasting_rounds`)."""
+hardly ever meet. These runs also have `ROUNDS` further rounds with lasting faults (`sim.virtual.phases.lasting_rounds`)."""
 ROUNDS: Final = 4
 PULSES_SHARE: Final = 0.1
 """Share of Raft's runs in which a slow leader is detected and replaced. The messages that measure it (pulses) make a run take up
 to twice as long."""
 SICK_ROUNDS_SHARE: Final = 0.4
-"""Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.sick_rounds`)."""
+"""Of these runs, the share that also has two rounds with slow nodes (`sim.virtual.phases.sick_rounds`)."""
 AIMED_SHARE: Final = 0.05
 """Share of the runs whose schedule is the fault `aimed`, with up to `AIMED_ATTACKS` attacks."""
 AIMED_SHARE_OF_BYZANTINE_PLUGINS: Final = 0.25

@@ -20,10 +20,10 @@ from sim.engine.sources import OtherSources, fingerprint
 from sim.explore import machines
 from sim.explore.request import Request, check, play, prepare
 from sim.explore.time_limit import Hung, limited
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, RunResult
-from sim.virtual.timeline import Timeline
-from sim.virtual.trace import Trace
+from sim.virtual.records.result import CRASH, RunResult
+from sim.virtual.records.trace import Trace
 from sim.virtual.world import World
 
 LIMIT_S: Final = 30

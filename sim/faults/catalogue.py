@@ -102,7 +102,7 @@ ROTTING: Final = (
     "segment header", "segment state", "batch header", "batch records", "older segment", "snapshot head", "manifest",
     "chunk length", "chunk", "older snapshot",
 )  # fmt: skip
-"""The parts of `sim.virtual.disk.rot.PARTS` that a starting node reads."""
+"""The parts of `sim.virtual.hosts.disk.rot.PARTS` that a starting node reads."""
 REACHES: Final = ("both", "requests", "replies")
 LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")

@@ -13,7 +13,7 @@ from sim.drill.run import VIRTUAL, PreparedDrill
 from sim.scenario import targets
 from sim.scenario.scenario import ON_LINKS, PowerCut, Scenario, ScenarioFault
 from sim.systems.system import offers
-from sim.virtual.scenario_plan import plan_of
+from sim.virtual.drills.scenario_plan import plan_of
 
 OF_VERDICT: Final = ("name", "title", "hypothesis", "evaluate_last", "compare_with_reference", "require", "steady")
 """Keys and tables that describe or judge a run, and do not change it."""

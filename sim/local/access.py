@@ -8,7 +8,7 @@ from pathlib import Path
 from node.admin.access import Access, of_deployed
 from node.io.client.file import ClusterAddress
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor.control import Control
 
 
@@ -21,7 +21,7 @@ def load(folder: Path) -> Access:
     return of_deployed(folder)
 
 
-def of_local(cluster: Cluster) -> Access:
+def of_local(cluster: LocalClusterFolder) -> Access:
     """Like `load`, for a local cluster whose folder has been read."""
     address = ClusterAddress(cluster.cluster, cluster.members(), cluster.client_tls())
     if (signing := cluster.signing) is not None:

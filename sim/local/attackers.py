@@ -21,7 +21,7 @@ from node.io.security.credentials import Credentials
 from node.ranking import commands, queries
 from sim.faults.effects import AttackEffects
 from sim.installation import module_command
-from sim.local.folder.layout import Cluster, load
+from sim.local.folder.layout import LocalClusterFolder, load
 from sim.workload.hostile import KV_COMMAND, Attacker
 
 NAME: Final = "mallory"
@@ -33,7 +33,7 @@ PAUSE_S: Final = 0.02
 class Attackers:
     """Starts and stops the attacking process. There is at most one at a time."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: LocalClusterFolder) -> None:
         self._cluster = cluster
         self._process: trio.Process | None = None
 
@@ -74,7 +74,7 @@ class Attackers:
             self._process.kill()
 
 
-async def _attack(cluster: Cluster, drill: int, seed: int, counts: dict[str, int]) -> None:
+async def _attack(cluster: LocalClusterFolder, drill: int, seed: int, counts: dict[str, int]) -> None:
     credentials = Credentials(cluster.client_tls(NAME))
 
     async def dial(member: Member) -> FrameStream:

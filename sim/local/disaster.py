@@ -18,7 +18,7 @@ from node.admin.progress import Watch
 from node.io.config.abilities import abilities_of
 from node.state.state import GENESIS
 from sim.local.folder import layout
-from sim.local.folder.layout import RELAY, Cluster, Origin
+from sim.local.folder.layout import RELAY, LocalClusterFolder, Origin
 from sim.local.supervisor.control import Control
 
 
@@ -62,7 +62,7 @@ def load(folder: Path) -> Source:
     )
 
 
-def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
+def recover(found: Survey, target: Path, nodes: int, domains: int) -> LocalClusterFolder:
     """Create a new local cluster in the folder `target`, whose nodes begin with the surveyed state. Its settings are those of
     `recovery.settings_for`. Raises ClusterError."""
     return layout.create(
@@ -76,7 +76,7 @@ def recover(found: Survey, target: Path, nodes: int, domains: int) -> Cluster:
     )
 
 
-def add_state(found: Survey, cluster: Cluster) -> Origin:
+def add_state(found: Survey, cluster: LocalClusterFolder) -> Origin:
     """Write the surveyed state into the folders of a new local cluster's nodes. Raises ClusterError."""
     if found.committee is not None:
         recovery.add_first_state(found, cluster)

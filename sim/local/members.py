@@ -23,7 +23,7 @@ from node.io.config.addresses import contact
 from node.io.config.plugins import is_plugin
 from sim.local import access, rejoining
 from sim.local.folder import layout, renewing
-from sim.local.folder.layout import RELAY, Cluster
+from sim.local.folder.layout import RELAY, LocalClusterFolder
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 
@@ -109,7 +109,7 @@ def hand_out_again(folder: Path) -> str:
     return changes.advice_to_copy([CLIENT_FILE, *(str(path.relative_to(folder.resolve())) for path in paths)])
 
 
-def _load(folder: Path) -> Cluster:
+def _load(folder: Path) -> LocalClusterFolder:
     if deployment.load(folder) is not None:
         raise ClusterError(f"{folder}: the nodes of this cluster run on other machines; say where with --host ADDRESS=DOMAIN")
     cluster = layout.load(folder)
@@ -179,7 +179,7 @@ def _join(folder: Path, request: Joining, wait: float, progress: Progress) -> di
     return {"node": name, **result}
 
 
-def _add_to_folder(cluster: Cluster, request: Joining) -> tuple[Cluster, Joining]:
+def _add_to_folder(cluster: LocalClusterFolder, request: Joining) -> tuple[LocalClusterFolder, Joining]:
     """Write the files of a new node. Returns the changed cluster, and the request with the node's name and domain."""
     domain = request.domain
     if not domain:

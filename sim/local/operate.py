@@ -35,7 +35,7 @@ from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import access
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.network.links import OUTSIDE
 from sim.local.results import ClusterStatus, NodeStatus, ReplicaStatus
 from sim.local.supervisor import control
@@ -52,12 +52,12 @@ STATUS_SECONDS: Final = 0.7
 _FIRST_COMMAND_SECONDS: Final = 2.0
 
 
-def connected(cluster: Cluster) -> AbstractAsyncContextManager[Client]:
+def connected(cluster: LocalClusterFolder) -> AbstractAsyncContextManager[Client]:
     """Open a client of a running local cluster (`node.admin.connection.connected`)."""
     return connection.connected(access.of_local(cluster))
 
 
-def address_of(cluster: Cluster) -> ClusterAddress:
+def address_of(cluster: LocalClusterFolder) -> ClusterAddress:
     """Return what a client needs to know about a cluster."""
     return access.of_local(cluster).address
 
@@ -110,7 +110,7 @@ def up(
     }
 
 
-async def _voter_warnings(cluster: Cluster) -> list[str]:
+async def _voter_warnings(cluster: LocalClusterFolder) -> list[str]:
     """Return the warnings about the voters of a cluster whose members have changed, so that only the log says who votes."""
     async with connected(cluster) as client:
         with contextlib.suppress(NodeUnavailable):
@@ -119,7 +119,7 @@ async def _voter_warnings(cluster: Cluster) -> list[str]:
     return []
 
 
-def _may_elect(cluster: Cluster, gone: Collection[str]) -> bool:
+def _may_elect(cluster: LocalClusterFolder, gone: Collection[str]) -> bool:
     """Return whether a leader can be elected while the nodes `gone` do not run. True if that is not certain."""
     names = [place.id for place in cluster.nodes]
     if cluster.has_committee:
@@ -143,7 +143,7 @@ def _describe_gone(gone: Mapping[str, str]) -> list[str]:
     return [f"node {name} {how}" for name, how in gone.items()]
 
 
-async def _await_leader(cluster: Cluster, seconds: float) -> tuple[dict[str, str], list[str]]:
+async def _await_leader(cluster: LocalClusterFolder, seconds: float) -> tuple[dict[str, str], list[str]]:
     """Wait until there is a leader and all running nodes serve. After `seconds`, a leader is enough. Returns node -> how it
     ended, for the nodes that no longer run, and the names of those that do not serve yet."""
     supervisor = Control(cluster.folder)
@@ -227,7 +227,7 @@ def with_conclusions(status: ClusterStatus, protocol: str, stop: int, *, in_turn
     )
 
 
-def _around_faults(cluster: Cluster, state: ClusterStatus) -> Cluster:
+def _around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClusterFolder:
     """Return the cluster with direct addresses for the nodes whose links to clients have a fault. Whoever has caused the fault
     wants to see what those nodes do meanwhile. A silenced domain stays out of reach."""
     disturbed = {end for fault in state.faults.values() for pair in fault.pairs if OUTSIDE in pair for end in pair}

@@ -1,8 +1,8 @@
 """Simulates a power loss on a real folder: removes data that was not covered by an fsync.
 
 Runs after the processes that wrote the folder have ended. A node records in its marks folder which data is synced; these
-records are called marks (`node.io.disk.durability_marks`). `sim.virtual.disk.unsynced_bytes` defines what can happen to unsynced
-data. The trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
+records are called marks (`node.io.disk.durability_marks`). `sim.virtual.hosts.disk.unsynced_bytes` defines what can happen to
+unsynced data. The trap makes a node wait between a write and its fsync, so that the power can be cut exactly there.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from node.io.disk.durability_marks import (
 from node.io.disk.file_disk import FileDisk
 from node.storage import forgetting
 from sim.faults.journal_damage import place_to_damage
-from sim.virtual.disk.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
+from sim.virtual.hosts.disk.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
 
 _ZEROS: Final = bytes(1 << 18)
 

@@ -20,7 +20,7 @@ from node.io.config.abilities import abilities_of
 from node.replica.status import is_rejoining
 from sim.local import operate
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 
@@ -68,13 +68,13 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     return blocking.run(_await_rejoined, cluster, name, wait, progress)
 
 
-async def _check_others(cluster: Cluster, name: str) -> None:
+async def _check_others(cluster: LocalClusterFolder, name: str) -> None:
     async with operate.connected(cluster) as client:
         others = await ask_members(client, [place.id for place in cluster.nodes if place.id != name])
     require_quorum(name, others, cluster.committee().quorum)
 
 
-async def _await_rejoined(cluster: Cluster, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+async def _await_rejoined(cluster: LocalClusterFolder, name: str, wait: float, progress: Progress) -> dict[str, Any]:
     control = Control(cluster.folder)
     state = "does not answer yet"
     async with operate.connected(cluster) as client:

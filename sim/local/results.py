@@ -20,7 +20,7 @@ from node.admin.results import ModelUsage
 from node.replica.status import StatusFields, is_rejoining
 from sim.faults.effects import DirectionCounts
 from sim.local.process import ended
-from sim.virtual.disk.unsynced_bytes import PowerLoss
+from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
 Power = Literal["lit", "dark"]
 

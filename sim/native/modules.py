@@ -43,23 +43,27 @@ _PACKAGES: Final = {
     "sim.check": "history",
     "sim.check.run": "acknowledged_writes claims linear replicated",
     "sim.faults.byzantine": "keys",
-    "sim.virtual": "base_world environment healing host network observers power result streams timeline trace world",
+    "sim.virtual": "base_world context power world",
     "sim.virtual.clients": "bft_client client connection tunnel",
-    "sim.virtual.disk": "memory_disk rot",
-    "sim.virtual.host_parts": "base describe disk_lanes lies recovery sender turn_queue",
+    "sim.virtual.determinism": "streams timeline",
+    "sim.virtual.hosts": "base describe disk_lanes host lies recovery sender turn_queue",
+    "sim.virtual.hosts.disk": "memory_disk rot",
+    "sim.virtual.net": "network",
     "sim.virtual.oracles": (
         "bft bft_catching_up bft_chain bft_reader bft_rejoining bft_rules bft_slow_members "
         "byzantine oracle raft raft_evidence raft_features "
         "raft_quorums raft_rules ranking slow_progress standard"
     ),
+    "sim.virtual.phases": "healing",
+    "sim.virtual.records": "observers result trace",
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())
 """The modules to compile. They include the checks that compare the client history of a finished run with its log. The general
-linearizability checker and `sim.virtual.final_checks` stay interpreted. Compiled modules must not depend on the identity of a
-tuple, nor use a slice object stored in a variable: mypyc preserves neither. They must not refer to instances of compiled classes
-weakly. If an attribute was just compared with None and a method may have changed it since, compare it again in another method:
-mypyc relies on the first comparison. In a node, nested functions must not refer to each other, because mypyc makes a reference
-cycle of them."""
+linearizability checker and `sim.virtual.phases.final_checks` stay interpreted. Compiled modules must not depend on the identity
+of a tuple, nor use a slice object stored in a variable: mypyc preserves neither. They must not refer to instances of compiled
+classes weakly. If an attribute was just compared with None and a method may have changed it since, compare it again in another
+method: mypyc relies on the first comparison. In a node, nested functions must not refer to each other, because mypyc makes a
+reference cycle of them."""
 
 WATCHED: Final = ("consensus", "node", "sim/check", "sim/faults", "sim/native", "sim/virtual")
 """Folders whose modules, at any depth, determine the key. Modules that are not compiled count, too: the compiler copies constants

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sim.report.facts import describe_moment, seconds
-from sim.virtual.trace import Moment, Trace
+from sim.virtual.records.trace import Moment, Trace
 
 SCHEDULE_KINDS: Final = ("fault", "calm", "bite", "phase", "mark")
-"""Kinds of moments (`sim.virtual.trace.KINDS`) that describe the faults, the phases and the code coverage of a run, not the
-behaviour of its nodes. Runs with different faults always differ in these."""
+"""Kinds of moments (`sim.virtual.records.trace.KINDS`) that describe the faults, the phases and the code coverage of a run, not
+the behaviour of its nodes. Runs with different faults always differ in these."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from node import escape
-from sim.virtual.trace import Moment
+from sim.virtual.records.trace import Moment
 
 MAX_TEXT_CHARS: Final = 400
 """Maximum number of characters that a report shows of one text. Longer texts end in an ellipsis."""

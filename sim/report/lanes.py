@@ -23,7 +23,7 @@ from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, clean, natural, shown_in_page
 from sim.report.overview import overview, pack
 from sim.report.story import Story, build_story
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 MAX_PAGE_BYTES: Final = 4_800_000
 """Maximum size of a page in bytes."""

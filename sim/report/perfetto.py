@@ -24,7 +24,7 @@ from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, clean, natural
 from sim.report.overview import pack
 from sim.report.story import Span, Story, build_story
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 _WORLD: Final = 1
 """Process number of the `world`."""

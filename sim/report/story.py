@@ -16,7 +16,7 @@ from typing import Any, Final
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, Violation, clean, details
-from sim.virtual.trace import Moment, Trace
+from sim.virtual.records.trace import Moment, Trace
 
 _NAME: Final = 60
 """Maximum number of characters of a name: a message type, a role, or the reason for a drop."""
@@ -80,9 +80,9 @@ class DiskWork:
 
 @dataclass(slots=True)
 class Point:
-    """An event at one time. `kind`: the kind of the moment (`sim.virtual.trace.KINDS`), such as `boot`, `event`, `mark` (a rarely
-    taken branch of the code was taken), `bite` (a fault has an effect) or `violation`. `fault`: the number of the fault that has
-    an effect."""
+    """An event at one time. `kind`: the kind of the moment (`sim.virtual.records.trace.KINDS`), such as `boot`, `event`, `mark`
+    (a rarely taken branch of the code was taken), `bite` (a fault has an effect) or `violation`. `fault`: the number of the fault
+    that has an effect."""
 
     at: int
     kind: str

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from typing import Any, Final
 
 from sim.report.facts import RunFacts, clean, describe_moment, seconds
-from sim.virtual.trace import KINDS, Moment, Trace
+from sim.virtual.records.trace import KINDS, Moment, Trace
 
 GLYPHS: Final = {
     "send": ">",

@@ -14,7 +14,7 @@ from consensus.raft.membership import read_texts
 from node.admin.errors import FAILED, ClusterError
 from sim.check.history import Operation
 from sim.drill import handlers
-from sim.drill.world import World
+from sim.drill.world import DrillWorld
 from sim.faults.shapes import Pair
 from sim.local import results
 from sim.local.results import ClusterStatus
@@ -79,7 +79,7 @@ class ScriptedCluster(ABC):
         """Return the processes and the active faults, without asking any node."""
 
     @abstractmethod
-    def _act(self, action: Callable[[World], Awaitable[T]]) -> T:
+    def _act(self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
         """Do something to the world in which the nodes run."""
 
     @abstractmethod
@@ -158,7 +158,7 @@ class ScriptedCluster(ABC):
     def _afflict(self, fault: ScenarioFault, group: Group) -> results.NodesAffected:
         nodes = targets.nodes_in(self.domains, group)
 
-        async def begin_on_all_or_none(world: World) -> int:
+        async def begin_on_all_or_none(world: DrillWorld) -> int:
             operations = handlers.node_operations(world, fault)
             begun: dict[str, int] = {}
             try:
@@ -194,7 +194,7 @@ class ScriptedCluster(ABC):
         return [self._lift(label) for label, fault in self._state().faults.items() if fault.kind == "partition"]
 
     def _lift(self, label: str) -> results.HealedFault:
-        async def lift(world: World) -> results.HealedFault:
+        async def lift(world: DrillWorld) -> results.HealedFault:
             healed_at = await world.heal(label)
             counts = dict((await world.effects(label)).counts)
             return results.HealedFault(label, healed_at, counts.get("dropped_bytes", 0), counts)

@@ -31,13 +31,13 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import config
 from node.io.config.config import BFT, RAFT
-from sim.drill.world import World
+from sim.drill.world import DrillWorld
 from sim.foreign import janitor
 from sim.linux import require_linux
 from sim.local import access, members, operate, results
-from sim.local.cluster import DrillCluster
+from sim.local.drill_world import LocalDrillWorld
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.process import now_us
 from sim.local.results import ClusterStatus
 from sim.local.supervisor.control import CALL_SECONDS, Answer, Arguments, Control, Operation
@@ -186,7 +186,7 @@ class LocalCluster(ScriptedCluster):
             if str(failure) != str(error):
                 error.add_note(str(failure))
 
-    def init(self) -> Cluster:
+    def init(self) -> LocalClusterFolder:
         """Create the cluster's files without starting it, and return what they describe. `up` does this if necessary."""
         if not self.exists:
             self._recording.clear()  # what this object has recorded so far belongs to another cluster
@@ -235,7 +235,7 @@ class LocalCluster(ScriptedCluster):
         nodes = [results.NodeAddress(**node) for node in found["nodes"]]
         return results.ClusterStarted(**{**found, "made": made, "folder": cluster.folder, "nodes": nodes})
 
-    def _prepare_existing(self) -> Cluster:
+    def _prepare_existing(self) -> LocalClusterFolder:
         cluster = self._load()
         self._options.check_existing(cluster)
         layout.check_names(cluster.protocol, cluster.machine, len(cluster.nodes))
@@ -318,10 +318,10 @@ class LocalCluster(ScriptedCluster):
         """Return the base URL of a node's HTTP interface, such as `http://127.0.0.1:23226`."""
         return self._load().http_url(node)
 
-    def _load(self) -> Cluster:
+    def _load(self) -> LocalClusterFolder:
         return layout.load(self.folder)
 
-    def _require_running(self) -> Cluster:
+    def _require_running(self) -> LocalClusterFolder:
         cluster = self._load()
         if not self.running:
             raise Control(cluster.folder).not_running()
@@ -367,7 +367,7 @@ class LocalCluster(ScriptedCluster):
         return self._open_recorded(self._require_running(), name, settings)
 
     @contextlib.asynccontextmanager
-    async def _open_recorded(self, cluster: Cluster, name: str, settings: Settings | None) -> AsyncIterator[Client]:
+    async def _open_recorded(self, cluster: LocalClusterFolder, name: str, settings: Settings | None) -> AsyncIterator[Client]:
         to = operate.address_of(cluster)
         async with open_client(to.members, to.tls, cluster=to.cluster, name=name, settings=settings, signing=to.signing) as made:
             self._recording.attach(made, self._recording.unique_name(name), cluster.machine)
@@ -418,8 +418,8 @@ class LocalCluster(ScriptedCluster):
     def _state(self) -> ClusterStatus:
         return self._ask(Supervisor.status)
 
-    def _act(self, action: Callable[[World], Awaitable[T]]) -> T:
-        world = DrillCluster(self._load(), now_us(), self.folder, attached=True)
+    def _act(self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
+        world = LocalDrillWorld(self._load(), now_us(), self.folder, attached=True)
 
         async def act() -> T:
             with trio.move_on_after(CALL_SECONDS):
@@ -560,13 +560,13 @@ async def _as_feed(opened: AbstractAsyncContextManager[Client], read_own_writes:
         yield Feed(client, read_own_writes=read_own_writes)
 
 
-def _seen_from(cluster: Cluster, node: str) -> Cluster:
+def _seen_from(cluster: LocalClusterFolder, node: str) -> LocalClusterFolder:
     """Return the cluster with the ports of a node's own links in place of those for clients."""
     ports = {node: cluster.node(node).listen} | {receiver: port for sender, receiver, port in cluster.links if sender == node}
     return replace(cluster, nodes=tuple(replace(place, client_port=ports[place.id]) for place in cluster.nodes))
 
 
-def _lacks_a_port(cluster: Cluster) -> bool:
+def _lacks_a_port(cluster: LocalClusterFolder) -> bool:
     with contextlib.suppress(ClusterError):
         layout.check_ports(cluster)
         return False

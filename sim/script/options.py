@@ -19,7 +19,7 @@ from node.ranking.commands import RULES_KEY
 from node.ranking.switching import MODEL_KEY
 from sim.faults.byzantine import naming
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.scenario.scenario import MAX_NODES
 from sim.scenario.tables import read_placement
 from sim.values import plain, plugin_name
@@ -174,7 +174,7 @@ class ClusterOptions:
             raise ClusterError(f"--leaders needs --protocol bft; {protocol} chooses its leaders itself, so leave it out")
         with_model(self.settings or {}, machine)
 
-    def create(self, folder: Path) -> Cluster:
+    def create(self, folder: Path) -> LocalClusterFolder:
         """Create such a cluster. Raises ClusterError."""
         nodes, domains, machine, protocol = self.with_defaults()
         return layout.create(
@@ -183,7 +183,7 @@ class ClusterOptions:
             leaders=self.leaders or BY_DOMAINS, placement=self.placement,
         )  # fmt: skip
 
-    def check_existing(self, cluster: Cluster) -> None:
+    def check_existing(self, cluster: LocalClusterFolder) -> None:
         """Raises ClusterError if a cluster was made with other options. Its members and ports may have changed since."""
         found: dict[str, object] = {name: getattr(cluster, name) for name in ("protocol", "machine", "stop", "lie", "leaders")}
         found["nodes"] = len(cluster.founders or cluster.nodes)

@@ -20,8 +20,8 @@ from node.admin.blocking import result_of
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io import fork
 from sim.exception_groups import first
-from sim.virtual.clients.trio_clock import TaskOrder, WorldClock
-from sim.virtual.environment import Verdict
+from sim.virtual.context import Verdict
+from sim.virtual.determinism.trio_clock import TaskOrder, TimelineClock
 
 T = TypeVar("T")
 
@@ -51,7 +51,7 @@ class _Call:
 class Stepper:
     """A trio loop on virtual time that runs only during `call`. Calls from several threads run one after the other."""
 
-    def __init__(self, clock: WorldClock, seed: int) -> None:
+    def __init__(self, clock: TimelineClock, seed: int) -> None:
         self._clock = clock
         self._order = TaskOrder(seed)
         self._process = fork.this_process()

@@ -28,7 +28,7 @@ from sim.check.run.all_checks import check_audit, check_digests, check_of
 from sim.check.run.replicated import NodeState
 from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import check_without_log
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.results import ClusterStatus
 
 WRITES: Final = "writes_in_log"
@@ -122,7 +122,7 @@ def verify(evidence: Evidence) -> Verification:
     )
 
 
-def first_state_of(cluster: Cluster) -> list[bytes] | None:
+def first_state_of(cluster: LocalClusterFolder) -> list[bytes] | None:
     """Return the state with which a recovered BFT cluster began; None for any other cluster. Raises ClusterError."""
     described = cluster.settings.get("first_state")
     if described is None:

@@ -13,7 +13,7 @@ from node.io.client.client import Client
 from node.io.client.sync import SyncClient
 from node.io.client.types import ClientError, NodeUnavailable
 from sim.script.stepping import Stepper
-from sim.virtual.clients.trio_clock import WorldClock
+from sim.virtual.determinism.trio_clock import TimelineClock
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ CONNECT_SECONDS: Final = 0.01
 class VirtualClient(SyncClient):
     """A `SyncClient` whose calls run in the loop of a `VirtualCluster`, instead of a thread of its own."""
 
-    def __init__(self, stepper: Stepper, clock: WorldClock, opened: AbstractAsyncContextManager[Client]) -> None:
+    def __init__(self, stepper: Stepper, clock: TimelineClock, opened: AbstractAsyncContextManager[Client]) -> None:
         self._stepper = stepper
         self._closed = False
         self._scope = trio.CancelScope()

@@ -38,9 +38,9 @@ from sim.script.stepping import Stepper
 from sim.script.verification import Evidence, Verification
 from sim.script.virtual_client import VirtualClient
 from sim.script.virtual_members import MemberChange
-from sim.script.virtual_world import FIRST_PID, Blueprint, ScriptWorld
-from sim.virtual.host import CLUSTER
-from sim.virtual.result import trace_hash
+from sim.script.virtual_world import FIRST_PID, Blueprint, VirtualScriptWorld
+from sim.virtual.hosts.host import CLUSTER
+from sim.virtual.records.result import trace_hash
 
 T = TypeVar("T")
 
@@ -118,7 +118,7 @@ class VirtualCluster(ScriptedCluster):
         self._start_afresh()
 
     def _start_afresh(self) -> None:
-        self._world = ScriptWorld(self._blueprint, self._given or Path())
+        self._world = VirtualScriptWorld(self._blueprint, self._given or Path())
         self._recording.clear()
         self._recording.oracles = self._world
         self._stepper: Stepper | None = None
@@ -163,7 +163,7 @@ class VirtualCluster(ScriptedCluster):
         self._stepper = self._stepper or Stepper(self._world.clock, self.seed)
         self._running = True
 
-        async def start(world: ScriptWorld) -> None:
+        async def start(world: VirtualScriptWorld) -> None:
             if is_new:
                 world.begin()
                 return
@@ -199,7 +199,7 @@ class VirtualCluster(ScriptedCluster):
                 self.unsilence(domain)
         pids = self._world.pids(self.nodes)
 
-        async def stop_all(world: ScriptWorld) -> None:
+        async def stop_all(world: VirtualScriptWorld) -> None:
             async with trio.open_nursery() as nursery:
                 for node in pids:
                     nursery.start_soon(world.stop, node)
@@ -225,7 +225,7 @@ class VirtualCluster(ScriptedCluster):
             raise ClusterError("this VirtualCluster is not running; use it in a `with` block, or call up()", NOT_RUNNING)
         return self._stepper
 
-    def _act(self, action: Callable[[ScriptWorld], Awaitable[T]]) -> T:
+    def _act(self, action: Callable[[VirtualScriptWorld], Awaitable[T]]) -> T:
         return self._require_running().call(lambda: action(self._world))
 
     def _state(self) -> ClusterStatus:
@@ -274,7 +274,7 @@ class VirtualCluster(ScriptedCluster):
 
     def _ended(self, nodes: Sequence[str]) -> dict[str, str]:
         """Return node -> why, for those that have refused to start."""
-        hosts = self._world.world.hosts
+        hosts = self._world.simulation.hosts
         return {node: f"refuses to start: {hosts[node].lost or hosts[node].crashed}" for node in nodes if not hosts[node].running}
 
     # Clients
@@ -328,7 +328,7 @@ class VirtualCluster(ScriptedCluster):
         if not dark:
             raise ClusterError(f"{'every domain' if domain == ALL else f'domain {domain}'} has power; nothing to restore")
 
-        async def restore(world: ScriptWorld) -> int:
+        async def restore(world: VirtualScriptWorld) -> int:
             for name in dark:
                 await world.restore(name)
             return world.now()
@@ -422,7 +422,7 @@ class VirtualCluster(ScriptedCluster):
     @property
     def trace_hash(self) -> str:
         """A hash of the times of all messages, and of all recorded operations. Runs that have the same one went the same way."""
-        return trace_hash(self._world.world.ledger, self.history)
+        return trace_hash(self._world.simulation.ledger, self.history)
 
     def draw(self, path: str | os.PathLike[str] = PICTURE) -> Path:
         """Write a web page with the messages, faults and operations of the run so far, and return its path. Of a long run, only
@@ -447,7 +447,7 @@ class VirtualCluster(ScriptedCluster):
             folders = {node.id: Path(temporary, node.id) for node in world.nodes if not node.lies}
             for node, folder in folders.items():
                 world.write_disk(node, folder)
-            steps = world.world.turns
+            steps = world.simulation.turns
             evidence = Evidence(
                 log=ArchivedLog(folders, source_of(self._protocol), len(world.nodes)),
                 operations=self.history,

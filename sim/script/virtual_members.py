@@ -19,13 +19,13 @@ from node.io.config.addresses import contact
 from node.io.config.plugins import is_plugin
 from node.replica.status import is_rejoining
 from sim.scenario.scenario import ScenarioError, read_as
-from sim.script.virtual_world import ScriptWorld
+from sim.script.virtual_world import VirtualScriptWorld
 from sim.virtual.clients.dialling import ADDRESS
 
 _POLL_SECONDS = 0.01
 
 
-async def show(world: ScriptWorld) -> dict[str, Any]:
+async def show(world: VirtualScriptWorld) -> dict[str, Any]:
     """See `LocalCluster.members`."""
     if is_plugin(world.shape.protocol):
         raise ClusterError(f"members() is for the built-in protocols, and this cluster has {world.shape.protocol}; use status()")
@@ -38,7 +38,7 @@ async def show(world: ScriptWorld) -> dict[str, Any]:
 class MemberChange:
     """One change. Its methods are those of `LocalCluster`, which explains the arguments."""
 
-    def __init__(self, world: ScriptWorld, wait: float, progress: Progress) -> None:
+    def __init__(self, world: VirtualScriptWorld, wait: float, progress: Progress) -> None:
         self._world = world
         self._wait = wait
         self._progress = progress
@@ -81,14 +81,14 @@ class MemberChange:
             raise ClusterError(f"{node} is no longer a member; use remove({node!r})")
         domain = domain or world.state().nodes[node].domain
         # The old node stays until the new one has applied the log.
-        name = (await self.add(domain, learner=True, witness=node in world.world.witnesses, votes=old.votes))["node"]
+        name = (await self.add(domain, learner=True, witness=node in world.simulation.witnesses, votes=old.votes))["node"]
         new = Member(name, LEARNER if old.stage == LEARNER else VOTER, votes=old.votes)
         result = await self._change(lambda members: [*_without(members, node, name), new])
         await world.drop_node(node)
         return result | {"node": name, "removed": node}
 
     async def _rejoin(self, node: str) -> dict[str, Any]:
-        world, quorum = self._world, self._world.world.quorum
+        world, quorum = self._world, self._world.simulation.quorum
         nodes = world.status().nodes
         if nodes[node].power == "dark":
             raise ClusterError(f"{node} is unchanged: domain {nodes[node].domain} has no power; restore it first", FAILED)
@@ -126,7 +126,7 @@ class MemberChange:
 
     async def _change(self, wanted: Wanted) -> dict[str, Any]:
         world = self._world
-        return await member_changes.change(world.open_operator(), world.world.witnesses, wanted, self._wait, self._progress)
+        return await member_changes.change(world.open_operator(), world.simulation.witnesses, wanted, self._wait, self._progress)
 
     async def _catch_up(self, node: str) -> None:
         await member_changes.catch_up(self._world.open_operator(), node, self._wait, self._progress)

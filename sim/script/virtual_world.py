@@ -30,12 +30,12 @@ from sim.scenario.scenario import read_as
 from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scenario, ScenarioError, Workload, WriteLoad
 from sim.script.options import ClusterOptions
 from sim.virtual.clients.dialling import Dialler
-from sim.virtual.cluster import Machine, PairFault, VirtualDrillCluster, silence_label
-from sim.virtual.environment import ActiveFault
-from sim.virtual.host import CLUSTER, Host
-from sim.virtual.network import Link
+from sim.virtual.context import ActiveFault
+from sim.virtual.drills.drill_world import PairFault, VirtualDrillWorld, VirtualNode, silence_label
+from sim.virtual.drills.scenario_plan import NodeTables, plan_with
+from sim.virtual.hosts.host import CLUSTER, Host
+from sim.virtual.net.network import Link
 from sim.virtual.plan import MAX_NODES, Plan
-from sim.virtual.scenario_plan import NodeTables, plan_with
 
 ENDPOINTS: Final = 8
 """So many clients have links of their own, and a lane of their own in the picture. Further ones share those."""
@@ -110,7 +110,7 @@ def _plan(options: ClusterOptions, scenario: Scenario, tables: NodeTables, seed:
     return replace(plan, nodes=MAX_NODES, founders=shape.nodes, witnesses=0, domains=tuple(places))
 
 
-class ScriptWorld(VirtualDrillCluster):
+class VirtualScriptWorld(VirtualDrillWorld):
     """The world of a `VirtualCluster`. Its nodes start with `begin`."""
 
     def __init__(self, blueprint: Blueprint, folder: Path) -> None:
@@ -120,7 +120,7 @@ class ScriptWorld(VirtualDrillCluster):
             super().__init__(blueprint.scenario, blueprint.plan.seed, folder, trace_messages=True, plan=blueprint.plan)
         except (ScenarioError, PluginError) as error:
             raise ClusterError(str(error)) from None
-        world = self.world
+        world = self.simulation
         world.on_crash = "stop"  # the script then gets the exception, instead of a time-out
         world.power.paths = {node: f"site/{domain}/{node}" for node, domain in self._domains.items()}
         world.witnesses = self.shape.node_names[self.shape.nodes - self.shape.witnesses :]
@@ -158,19 +158,19 @@ class ScriptWorld(VirtualDrillCluster):
 
     def open_script_client(self, name: str, settings: Settings | None, at: str | None) -> AbstractAsyncContextManager[Client]:
         """Open a client, perhaps beside a node. No other may have had its name, because with BFT its key follows from that."""
-        endpoint = f"c{len(self.endpoints) % ENDPOINTS + 1}" if at is None else self.world.network.beside[at]
+        endpoint = f"c{len(self.endpoints) % ENDPOINTS + 1}" if at is None else self.simulation.network.beside[at]
         self.endpoints[name] = endpoint
         return self._diallers[endpoint].open_client(name, self._seed, settings=settings)
 
     def _add_endpoint_beside(self, node: str) -> None:
         """It exists before any client uses it, so that it has all faults that began earlier."""
-        endpoint = self.world.network.beside[node] = f"at {node}"
-        self.world.connect(endpoint)
-        self._diallers[endpoint] = Dialler(self.world, endpoint)
+        endpoint = self.simulation.network.beside[node] = f"at {node}"
+        self.simulation.connect(endpoint)
+        self._diallers[endpoint] = Dialler(self.simulation, endpoint)
         self._diallers[endpoint].clock = self.clock
 
     def _links_of_clients_in(self, domain: str) -> list[Link]:
-        network = self.world.network
+        network = self.simulation.network
         endpoints = [network.beside[node] for node in self.domains[domain]]
         return [network.links[pair] for one in endpoints for node in network.nodes for pair in ((one, node), (node, one))]
 
@@ -179,7 +179,7 @@ class ScriptWorld(VirtualDrillCluster):
         effects = await super().cut(domain, trap, seed)
         for name in self.domains if domain == ALL else [domain]:
             self.cuts.update(self.domains[name])
-            self._dark_links[name] = ActiveFault(self.world, self._under_way[name])
+            self._dark_links[name] = ActiveFault(self.simulation, self._under_way[name])
             for link in self._links_of_clients_in(name):
                 link.cut(self._dark_links[name])
         return effects
@@ -191,7 +191,7 @@ class ScriptWorld(VirtualDrillCluster):
 
     def open_operator(self) -> AbstractAsyncContextManager[Client]:
         """Open a client that may change the members."""
-        return self._diallers[self.world.settings.operator].open_client("operator", self._seed)
+        return self._diallers[self.simulation.settings.operator].open_client("operator", self._seed)
 
     # Nodes that come and go
 
@@ -199,14 +199,14 @@ class ScriptWorld(VirtualDrillCluster):
         """Start a new node, which is not a member yet, and return its name. Raises ClusterError."""
         if not self._unused:
             raise ClusterError(f"a VirtualCluster can have {MAX_NODES} nodes, including those that were removed")
-        world, name = self.world, self._unused.pop(0)
+        world, name = self.simulation, self._unused.pop(0)
         places = world.plan.power_paths | {name: f"{domain}/{name}"}
         world.plan = replace(world.plan, domains=tuple(places.values()))
         world.power.paths[name] = f"site/{domain}/{name}"
         self._domains[name] = domain
         self._node_faults[name] = {}
         self._add_endpoint_beside(name)
-        self.nodes.append(Machine(name, domain))
+        self.nodes.append(VirtualNode(name, domain))
         if witness:
             world.witnesses.append(name)
         for other, state in self.state().domains.items():
@@ -220,13 +220,13 @@ class ScriptWorld(VirtualDrillCluster):
     def _extend_silence(self, domain: str, silenced: Sequence[str], new: str) -> None:
         fault, pair_faults = self._link_faults[silence_label(domain)]
         for pair in (pair for node in silenced for pair in ((node, new), (new, node))):
-            pair_faults[pair] = PairFault(self.world, fault, pair)
-            for link in self.world.network.between(*pair):
+            pair_faults[pair] = PairFault(self.simulation, fault, pair)
+            for link in self.simulation.network.between(*pair):
                 link.cut(pair_faults[pair])
 
     async def drop_node(self, name: str) -> None:
         """End a node that is not a member, for good."""
-        host = self.world.hosts[name]
+        host = self.simulation.hosts[name]
         self._end_process(host)
         host.lost = _NOT_ADDED
         domain = self._domains[name]
@@ -236,7 +236,7 @@ class ScriptWorld(VirtualDrillCluster):
                 await self.restore(domain)
             if state.silenced:
                 await self.unsilence(domain)
-        del self._domains[name], self.world.power.paths[name]
+        del self._domains[name], self.simulation.power.paths[name]
         self.nodes = [node for node in self.nodes if node.id != name]
 
     # What the cluster looks like now
@@ -251,30 +251,30 @@ class ScriptWorld(VirtualDrillCluster):
 
     def has_model(self) -> bool:
         """Return whether all honest nodes that run have applied the command with which the log begins, if there is one."""
-        hosts = [host for host in self.world.hosts.values() if not host.lied and not host.settings.witness]
+        hosts = [host for host in self.simulation.hosts.values() if not host.lied and not host.settings.witness]
         return not any(host.replica.writes.formats.founding for host in hosts if host.replica is not None)
 
     def digests(self) -> dict[str, tuple[int, bytes]]:
         """Return honest node -> (applied index, digest of its state). A copy is hashed, because a node remembers what it has
         hashed, and its later turns would change."""
         found = {}
-        for name, host in self.world.hosts.items():
+        for name, host in self.simulation.hosts.items():
             if host.replica is not None and not host.lied and not host.settings.witness:
-                copy = ReplicatedState(self.world.machine.make(), self.world.first_limits)
+                copy = ReplicatedState(self.simulation.machine.make(), self.simulation.first_limits)
                 copy.restore(host.replica.state.snapshot())
                 found[name] = host.replica.state.applied_index, copy.digest()
         return found
 
     def pids(self, nodes: Sequence[str]) -> dict[str, int]:
         """Return node -> the id of its process, for those of the nodes that run."""
-        return {node: self._processes[node][0] for node in nodes if self.world.hosts[node].running}
+        return {node: self._processes[node][0] for node in nodes if self.simulation.hosts[node].running}
 
     def state(self) -> ClusterStatus:
         """Return what `Supervisor.status` does for real processes."""
         silences = [silence_label(domain) for domain in self.domains]
         return ClusterStatus(
             cluster=CLUSTER,
-            machine=self.world.plan.machine,
+            machine=self.simulation.plan.machine,
             started_at=self.begin_us,
             now=self.now(),
             domains={domain: self._domain_state(domain) for domain in self.domains},
@@ -295,8 +295,8 @@ class ScriptWorld(VirtualDrillCluster):
         fault, pair_faults = self._link_faults[label]
         return LinkFault(kind=fault.kind, pairs=list(pair_faults))
 
-    def _process_state(self, node: Machine) -> NodeStatus:
-        host, faults = self.world.hosts[node.id], self.node_faults(node.id)
+    def _process_state(self, node: VirtualNode) -> NodeStatus:
+        host, faults = self.simulation.hosts[node.id], self.node_faults(node.id)
         pid, started_at = self._processes[node.id] if host.running else (None, None)
         last_exit = self.exits.get(node.id)
         if node.domain in self._under_way:
@@ -326,10 +326,12 @@ class ScriptWorld(VirtualDrillCluster):
         state = dataclasses.replace(
             state, nodes={node.id: self._node_report(node, state) for node in self.nodes}, folder=self._folder
         )
-        return operate.with_conclusions(state, self.shape.protocol, self.world.budget, in_turn=self.world.protocol.byzantine)
+        return operate.with_conclusions(
+            state, self.shape.protocol, self.simulation.budget, in_turn=self.simulation.protocol.byzantine
+        )
 
-    def _node_report(self, node: Machine, state: ClusterStatus) -> NodeStatus:
-        host, process = self.world.hosts[node.id], state.nodes[node.id]
+    def _node_report(self, node: VirtualNode, state: ClusterStatus) -> NodeStatus:
+        host, process = self.simulation.hosts[node.id], state.nodes[node.id]
         # A real node could not answer in these cases.
         is_mute = process.phase == Phase.PAUSED or state.domains[node.domain].silenced
         answer = None if host.replica is None or is_mute else host.replica.status(host.clock.read(self.now()))
@@ -366,4 +368,4 @@ class ScriptWorld(VirtualDrillCluster):
             last_roles = {moment.node: moment for moment in old if moment.kind == "role"}
             lasting = ("fault", "calm", "boot", "down")
             moments[:-KEPT_MOMENTS] = [one for one in old if one.kind in lasting or one is last_roles.get(one.node)]
-        self.world.timeline.after(_TRIM_EVERY_US, self._trim_trace)
+        self.simulation.timeline.after(_TRIM_EVERY_US, self._trim_trace)

@@ -31,11 +31,11 @@ from typing import TYPE_CHECKING
 from consensus.lazy_exports import export_lazily
 
 if TYPE_CHECKING:
-    from sim.virtual.environment import ActiveFault, Course
-    from sim.virtual.environment import ActiveFault as Running  # the name in earlier releases
+    from sim.virtual.context import ActiveFault, Course
+    from sim.virtual.context import ActiveFault as Running  # the name in earlier releases
     from sim.virtual.faults.kind import UNTIL_THE_END, Kind
-    from sim.virtual.host import TURN_US, Host
-    from sim.virtual.host import TURN_US as TURN  # the name in earlier releases
+    from sim.virtual.hosts.host import TURN_US, Host
+    from sim.virtual.hosts.host import TURN_US as TURN  # the name in earlier releases
     from sim.virtual.oracles.oracle import Oracle
     from sim.virtual.plan import Plan
     from sim.virtual.subjects import MachineSubject, ProtocolSubject

@@ -10,8 +10,8 @@ from typing import Any
 from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client, ClientWorld
-from sim.virtual.environment import ActiveFault, Course
-from sim.virtual.host_parts.describe import describe_host
+from sim.virtual.context import ActiveFault, Course
+from sim.virtual.hosts.describe import describe_host
 
 
 class BaseWorld(ClientWorld):

@@ -35,7 +35,7 @@ MAX_BYTES: Final = 1 << 40
 SICK_ROUNDS: Final = (
     "leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader", "on and off", "restarts",
 )  # fmt: skip
-"""The kinds of rounds in `sim.virtual.sick_rounds`."""
+"""The kinds of rounds in `sim.virtual.phases.sick_rounds`."""
 UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "hostile client")
 """Kinds of faults that a run with the project's client cannot have. The first four affect single messages, but a connection of
 that client delivers every message once and in order, or breaks. The other kinds are written for simulated clients."""
@@ -238,12 +238,12 @@ class Plan:
     priorities: tuple[Annotated[int, Whole(1, 100)], ...] = ()
     """The priorities of the first nodes as leaders (Raft only, `node.settings.Settings.priority`)."""
     rounds: Annotated[int, Whole(0, 1_000)] = 0
-    """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.lasting_rounds`)."""
+    """Number of further rounds with lasting faults after the second part (Raft only, `sim.virtual.phases.lasting_rounds`)."""
     sick_rounds: tuple[Annotated[str, one_of(*SICK_ROUNDS)], ...] = ()
-    """The rounds with slow nodes that follow (Raft only, `sim.virtual.sick_rounds`). They need a `pulse` in `timing`."""
+    """The rounds with slow nodes that follow (Raft only, `sim.virtual.phases.sick_rounds`). They need a `pulse` in `timing`."""
     project_client: bool = False
-    """Whether the clients are the project's own instead of simulated ones (`sim.virtual.project_clients`). Such a run has no
-    second part and no further rounds. It needs ordered links without loss, and no fault of `UNSUITED`."""
+    """Whether the clients are the project's own instead of simulated ones (`sim.virtual.phases.project_clients`). Such a run has
+    no second part and no further rounds. It needs ordered links without loss, and no fault of `UNSUITED`."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)

@@ -17,9 +17,9 @@ from node.kv import KvMachine, append, cas, get, put
 from node.state.signed_requests import RequestCheck
 from sim.faults.fault import Topology
 from sim.faults.themes import Draw, Theme, Themes
-from sim.virtual.observers import Observer
+from sim.virtual.determinism.streams import below
 from sim.virtual.plan import Plan
-from sim.virtual.streams import below
+from sim.virtual.records.observers import Observer
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance

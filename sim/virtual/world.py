@@ -3,15 +3,16 @@
 `World(plan, oracles).run()` depends only on the plan and the code: the same plan gives the same `RunResult.trace_hash` in any
 process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
 nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
-state. (`sim.virtual.healing` has the last two parts. Between them, a plan may have `sim.virtual.lasting_rounds` and
-`sim.virtual.sick_rounds`, and after them a `sim.virtual.forwarding_round`.)
+state. (`sim.virtual.phases.healing` has the last two parts. Between them, a plan may have `sim.virtual.phases.lasting_rounds` and
+`sim.virtual.phases.sick_rounds`, and after them a `sim.virtual.phases.forwarding_round`.)
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
+from typing import Any
 
 from consensus import marks
 from consensus.seat import ForkError
@@ -19,24 +20,24 @@ from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.fault import Fault
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault, CoreFailed, Course
+from sim.virtual.context import ActiveFault, CoreFailed, Course
+from sim.virtual.determinism.timeline import Clock, Timeline
 from sim.virtual.faults import catalogue
-from sim.virtual.final_checks import check_run, check_stalled_run, check_state_records
-from sim.virtual.forwarding_round import ForwardingRound
-from sim.virtual.healing import Healing, Stuck
-from sim.virtual.host import Host
-from sim.virtual.lasting_rounds import LastingRounds
-from sim.virtual.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
-from sim.virtual.network import Network
-from sim.virtual.observers import Observer, Observers
+from sim.virtual.hosts.host import Host
+from sim.virtual.net.network import Network
 from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
+from sim.virtual.phases.final_checks import check_run, check_stalled_run, check_state_records
+from sim.virtual.phases.forwarding_round import ForwardingRound
+from sim.virtual.phases.healing import Healing, Stuck
+from sim.virtual.phases.lasting_rounds import LastingRounds
+from sim.virtual.phases.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
+from sim.virtual.phases.sick_rounds import SickRounds
 from sim.virtual.plan import SICK_ROUNDS, Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
-from sim.virtual.sick_rounds import SickRounds
-from sim.virtual.timeline import Clock, Timeline
-from sim.virtual.trace import Trace
+from sim.virtual.records.observers import Observer, Observers
+from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
+from sim.virtual.records.trace import Trace
 
 
 class World(BaseWorld):
@@ -55,12 +56,13 @@ class World(BaseWorld):
 
     def __init__(
         self, plan: Plan, oracles: Sequence[type[Observer]], trace: Trace | None = None, on_crash: str = "stop",
-        timeline: Timeline | None = None,
+        timeline: Timeline | None = None, make_client: Callable[[Any, str], Any] | None = None,
     ) -> None:  # fmt: skip
         """`oracles` check the run; `oracles_of` chooses those that a plan asks for. `trace`: records every event.
         `on_crash`: what happens if a core, replica or state machine raises an exception. With `stop` the run ends. With `go_on`
         only that node's process ends, as on a real node, and the run may still find a violation. `timeline`: runs the events;
-        None for a new one. A debugger passes its own.
+        None for a new one. A debugger passes its own. `make_client`: makes each client of the plan from this world and a name;
+        None for the clients that the plan asks for.
 
         Raises SubjectError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
@@ -78,8 +80,10 @@ class World(BaseWorld):
         self.hosts = {name: Host(self, name, _clock(rng, plan.drift)) for name in self.names}
         for host in self.hosts.values():
             host.listen(self.network)
-        if plan.project_client:
-            from sim.virtual.project_clients import endpoints  # other runs need not load trio and the client
+        if make_client is not None:
+            self.clients = [make_client(self, name) for name in clients]
+        elif plan.project_client:
+            from sim.virtual.phases.project_clients import endpoints  # other runs need not load trio and the client
 
             self.clients = endpoints(self, clients)
         else:
@@ -129,7 +133,7 @@ class World(BaseWorld):
         nodes have detected a diverged state that has spread. The history may then rightly differ from the log."""
         self.begin()
         if self.plan.project_client:
-            from sim.virtual.project_clients import play
+            from sim.virtual.phases.project_clients import play
 
             if play(self, result):
                 self._check_run()

@@ -16,7 +16,7 @@ from real_node import wait_until
 from node.admin.errors import ClusterError
 from node.io.client import BadCommand
 from sim.local import LocalCluster
-from sim.local.cluster import create_journals
+from sim.local.drill_world import create_journals
 from sim.script.leaders import switch_leaders
 
 ROOT = Path(__file__).parents[2]

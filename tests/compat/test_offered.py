@@ -19,8 +19,8 @@ from node.kv import KvMachine, put
 from node.protocol import Code, Submit
 from node.requests.writes import WriteBatcher
 from node.state.state import ReplicatedState
-from sim.virtual.disk.faults import FOREVER, Latency, SlowDisk, Stall
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.faults import FOREVER, Latency, SlowDisk, Stall
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ROOT = Path(__file__).parents[2]
 NEVER_OFFERED = {("consensus.raft.electing.Electing", "members"), ("consensus.core.CoreView", "vouched_snapshot")}

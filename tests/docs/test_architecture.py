@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sim.virtual.plan import Plan
-from sim.virtual.trace import Moment, Trace
+from sim.virtual.records.trace import Moment, Trace
 from sim.virtual.world import observed
 
 PAGE = Path(__file__).parents[2] / "docs/explanation/architecture.md"

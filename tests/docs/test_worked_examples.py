@@ -19,7 +19,7 @@ from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual.faults import catalogue
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, VIOLATION
+from sim.virtual.records.result import OK, VIOLATION
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation

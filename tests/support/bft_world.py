@@ -1,7 +1,7 @@
 """A simulated cluster of BFT cores without replicas: a seeded network, journals of which a power cut keeps a prefix, snapshots at
 checkpoints, state transfer, partitions, repeated messages, and messages that arrive after the receiver has restarted.
 
-Besides the rules of `faulty_cluster`, it checks that cores hand out only entries that are durable on their node, and that what
+Besides the rules of `faulty_driver`, it checks that cores hand out only entries that are durable on their node, and that what
 nodes sign follows the rules of `signed_statements`.
 """
 
@@ -20,7 +20,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Refusal, SnapshotMeta, entry_position
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_driver import FaultyDriver, FaultyHost
 from sim.faults.byzantine.keys import Notary
 
 QUICK = Timing(
@@ -44,7 +44,7 @@ class Host(FaultyHost[BftCore]):
         self.installing = 0
 
 
-class BftWorld(FaultyCluster[Host]):
+class BftWorld(FaultyDriver[Host]):
     """`make`: creates the cores."""
 
     def __init__(

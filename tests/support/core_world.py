@@ -2,7 +2,7 @@
 of all shapes, stalled disks, paused nodes, and messages that arrive after the receiver has restarted.
 
 After every step it checks the five safety properties of the Raft paper (`raft_properties`), besides the rules of
-`faulty_cluster`. It counts how often each fault had an effect.
+`faulty_driver`. It counts how often each fault had an effect.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from consensus.raft import RaftCore, Timing, records
 from consensus.raft.membership import of_names
 from consensus.raft.messages import RequestVoteReply
 from consensus.raft.records import replay
-from sim.conformance.faulty_cluster import FaultyCluster, FaultyHost
+from sim.conformance.faulty_driver import FaultyDriver, FaultyHost
 from sim.cores import Write
 
 
@@ -59,7 +59,7 @@ class Host(FaultyHost[RaftCore]):
         return LogView(self.name, log.base_index, log.slice(log.base_index + 1, log.last_index))
 
 
-class CoreWorld(FaultyCluster[Host]):
+class CoreWorld(FaultyDriver[Host]):
     """`spares`: this many more nodes are not members at first. `domains`: a letter for each member."""
 
     def __init__(

@@ -21,7 +21,7 @@ from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.journal import Journal, RecoveredJournal
 from node.storage.segment import Identity
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 MEMBERS = ("n1", "n2", "n3")
 QUIET = Settings(barrier=NEVER, digest=NEVER)

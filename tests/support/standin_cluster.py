@@ -10,7 +10,7 @@ from pathlib import Path
 import trio
 
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.folder.ports import HOST
 from sim.local.supervisor import daemon
 from sim.local.supervisor.daemon import RealDisks
@@ -20,13 +20,13 @@ STANDIN = [sys.executable, str(Path(__file__).parents[1] / "sim" / "local" / "st
 SMALL = {"storage": {"reserve_bytes": 0}}
 
 
-def make(folder: Path, nodes: int = 3, domains: int = 2) -> Cluster:
+def make(folder: Path, nodes: int = 3, domains: int = 2) -> LocalClusterFolder:
     """Create a cluster, by default with n1 and n2 in domain A, and n3 in domain B."""
     return layout.create(folder, nodes, domains, settings=SMALL)
 
 
 @contextlib.asynccontextmanager
-async def running(cluster: Cluster, disks: RealDisks | None = None, ready: bool = True) -> AsyncIterator[Supervisor]:
+async def running(cluster: LocalClusterFolder, disks: RealDisks | None = None, ready: bool = True) -> AsyncIterator[Supervisor]:
     """Run a cluster under a supervisor. `ready`: wait until all nodes serve."""
     command = daemon.node_command(STANDIN, cluster.folder)
     supervisor = Supervisor(cluster, command, disks or RealDisks())

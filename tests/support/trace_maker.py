@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, Violation
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 DOMAINS = {"n1": "east", "n2": "east", "n3": "west", "n4": "west", "n5": "harbour"}
 NODES = list(DOMAINS)

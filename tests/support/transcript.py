@@ -41,7 +41,7 @@ from consensus.bft.timing import Timing as BftTiming
 from consensus.core import Core, EntryKind, SnapshotMeta, entry_payload, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import RequestVote
-from sim.cores import Host, Input
+from sim.cores import CoreHost, Input
 from sim.faults.byzantine.keys import Notary
 
 Sent = tuple[str, str, Any]
@@ -49,7 +49,7 @@ STEPS = 100
 """The most rounds that `settle` and `timeout` try."""
 
 
-class Server(Host[Core]):
+class Server(CoreHost[Core]):
     def __init__(self, name: str) -> None:
         super().__init__(name)
         self.committed = 0

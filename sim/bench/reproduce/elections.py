@@ -21,7 +21,7 @@ from consensus.raft import RaftCore, Timing, records
 from consensus.raft.messages import AppendEntries, RequestVoteReply
 from sim.bench.reproduce.comparison import Reproduction, Tolerance, near
 from sim.bench.reproduce.plain_raft import intercept
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 from sim.report import plots
 
 NAME: Final = "elections"
@@ -116,7 +116,7 @@ def run_trial(setup: Setup, seed: int) -> Trial:
 
     # In the paper, a candidate requests votes without waiting for its own disk. This project's cores wait. So for plain Raft,
     # writes to disk take no time here, and `route` adds the time of the voter's write to the delay of its reply.
-    cluster = Cluster(cores, route, 0 if setup.plain else sync_us)
+    cluster = FaultlessDriver(cores, route, 0 if setup.plain else sync_us)
     for name in FOLLOWERS:
         cluster.send(CRASHED, name, AppendEntries(1, 1, 1, 1, 0, []))
     crash = rng.randrange(timing.heartbeat)

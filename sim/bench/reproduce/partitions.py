@@ -21,7 +21,7 @@ from consensus.raft import RaftCore
 from consensus.raft.messages import LentEntries
 from sim.bench.reproduce.comparison import Reproduction, Tolerance
 from sim.bench.reproduce.plain_raft import intercept
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 
 NAME: Final = "partitions"
 MESSAGE_US: Final = 500
@@ -97,7 +97,7 @@ class Experiment:
         self.commits: list[int] = []
         """When each client entry was committed."""
         self._committed = 0
-        self.cluster = Cluster(self.cores, self._route, SYNC_US, self._on_commit)
+        self.cluster = FaultlessDriver(self.cores, self._route, SYNC_US, self._on_commit)
 
     def _route(self, sender: NodeId, receiver: NodeId, message: Any) -> int | None:
         if type(message) is LentEntries and not self.case.lending:

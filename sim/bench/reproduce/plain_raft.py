@@ -11,10 +11,10 @@ from typing import Any
 from consensus.core import NodeId
 from consensus.raft import RaftCore
 from consensus.raft.messages import PreVote, PreVoteReply, RequestVoteReply
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 
 
-def intercept(cluster: Cluster, cores: Mapping[NodeId, RaftCore], sender: NodeId, receiver: NodeId, message: Any) -> bool:
+def intercept(cluster: FaultlessDriver, cores: Mapping[NodeId, RaftCore], sender: NodeId, receiver: NodeId, message: Any) -> bool:
     """Returns whether the network must drop this message, because the paper's Raft would not send or use it.
 
     Each pre-vote is granted at once, so a server whose timeout expires is a candidate at the same moment. A refused vote of the

@@ -26,7 +26,7 @@ from consensus.core import EntryKind, NodeId, entry_position
 from node.wording import counted
 from sim.bench.reproduce.comparison import Reproduction, near
 from sim.bench.reproduce.geography import Latency
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 from sim.faults.byzantine.keys import Notary
 
 NAME: Final = "regions"
@@ -107,7 +107,7 @@ class Experiment:
         """Round -> when its proposal was sent."""
         self.committed: dict[tuple[NodeId, int], int] = {}
         """(member, round) -> when the member committed the block of that round."""
-        self.cluster = Cluster(self.cores, self._route, STEP_US, self._on_commit)
+        self.cluster = FaultlessDriver(self.cores, self._route, STEP_US, self._on_commit)
 
     def _route(self, sender: NodeId, receiver: NodeId, message: Any) -> int | None:
         core = self.cores[sender]

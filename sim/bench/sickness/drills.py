@@ -21,24 +21,24 @@ from sim.bench.sickness.cases import BFT_DOMAIN, DEAD, ETCD, WRITES_PER_S, Case
 from sim.bench.sickness.figures import GRACE_S, Writes
 from sim.check.history import WRITER, iterate_history
 from sim.check.records import TOOK_EFFECT
-from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.live import Live
 from sim.drill.load import Load, OperationRecorder
 from sim.drill.program import UNDER_LOAD, AnyWorld, Drill, DrillOrder
+from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.run import VIRTUAL, DrillOptions, PreparedDrill, prepare, run_program
 from sim.drill.system_drill import SystemDrill
 from sim.drill.systems.connection import NodeConnection
 from sim.drill.systems.load import SystemLoad
-from sim.drill.systems.world import SystemWorld
+from sim.drill.systems.world import SystemDrillWorld
 from sim.drill.view import ObserverView
-from sim.drill.world import Cluster
+from sim.drill.world import RidethroughWorld
 from sim.foreign.isolation import Isolation, in_isolation
-from sim.local.cluster import started
+from sim.local.drill_world import started
 from sim.local.folder.layout import NAMESPACES, RELAY
 from sim.report.run_folder import iterate_metrics, read_facts
 from sim.scenario.tables import nodes_named
 from sim.systems.etcd import Etcd
-from sim.virtual.cluster import VirtualDrillCluster
+from sim.virtual.drills.drill_world import VirtualDrillWorld
 
 ATTEMPTS: Final = 10
 SEED_STEP: Final = 10_000
@@ -76,7 +76,7 @@ class _MeasuringDrill(Drill[AnyWorld]):
         return ["a benchmark does not wait for the nodes"]
 
 
-class _OwnDrill(_MeasuringDrill[Cluster], ClusterDrill):
+class _OwnDrill(_MeasuringDrill[RidethroughWorld], RidethroughDrill):
     """A drill of Raft or BFT."""
 
 
@@ -109,7 +109,7 @@ class _OpenLoop(SystemLoad):
             connection.close()
 
 
-class _EtcdDrill(_MeasuringDrill[SystemWorld], SystemDrill):
+class _EtcdDrill(_MeasuringDrill[SystemDrillWorld], SystemDrill):
     async def _new_load(self, recorder: OperationRecorder, events: EventHook) -> Load:
         await self._observer.prepare()
         if await ObserverView(self._observer).find_leader() is None:
@@ -159,9 +159,9 @@ def _run(case: Case, drill: PreparedDrill) -> None:
         scenario=scenario, stream=drill.stream, folder=folder, seed=drill.seed, command=drill.command, watcher=check_first_leader
     )
     if drill.subject is not None:
-        run_program(_EtcdDrill, SystemWorld(drill.subject, scenario, folder), order)
+        run_program(_EtcdDrill, SystemDrillWorld(drill.subject, scenario, folder), order)
     elif drill.options.world == VIRTUAL:
-        run_program(_OwnDrill, VirtualDrillCluster(scenario, drill.seed, folder, trace_messages=False), order)
+        run_program(_OwnDrill, VirtualDrillWorld(scenario, drill.seed, folder, trace_messages=False), order)
     else:
         run_program(_OwnDrill, started(scenario, folder, drill.options.links, None), order)
     shutil.rmtree(folder / "cluster", ignore_errors=True)  # nobody reads the disks, and there may be hundreds of runs

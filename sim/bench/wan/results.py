@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from node.io.config.plugins import is_plugin
 from node.version import VERSION
-from sim.bench.machine import Environment, environment
+from sim.bench.machine import HostDescription, environment
 from sim.bench.page import shown
 from sim.bench.statistics import Interval, mean_interval, percentile
 from sim.bench.systems.system import BenchError
@@ -49,7 +49,7 @@ class Repetition:
     """The results of one seed, with the name and the description of the machine that simulated it."""
 
     machine: str
-    environment: Environment
+    environment: HostDescription
     runs: list[WanRun] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 

@@ -25,9 +25,9 @@ from node.io.config.config import BFT, RAFT
 from sim.bench import plugins
 from sim.bench.systems.system import BenchError
 from sim.bench.wan.network import Conditions, Network
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 from sim.faults.byzantine.keys import Notary
-from sim.virtual.timeline import Timeline
+from sim.virtual.determinism.timeline import Timeline
 
 CLIENT: Final = "client"
 WARM_UP_US: Final = 2_000_000
@@ -82,7 +82,7 @@ class Simulation:
         self._acknowledged: dict[int, int] = {}
         """Number of an update -> when it was acknowledged."""
         self._timeline = Timeline()
-        self._cluster = Cluster(cores, self._route, setup.sync_us, self._on_commit, self._timeline)
+        self._cluster = FaultlessDriver(cores, self._route, setup.sync_us, self._on_commit, self._timeline)
         self._leaderless = self._cluster.is_leaderless()
 
     def _raft_cores(self) -> dict[NodeId, Core]:

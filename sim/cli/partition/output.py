@@ -23,8 +23,8 @@ from sim.explore.coverage import all_places
 from sim.explore.failure_kinds import GRAVEST_FIRST, examples
 from sim.explore.replay import FAILURES, describe_failure, found_by, seconds
 from sim.explore.summary import EXIT_BAD_INPUT, Summary
-from sim.virtual.caveats import CAVEATS, loss_clause
-from sim.virtual.result import ANSWERS_JUDGED, CONFLICTS, OK, SIGNATURES_SEEN, VIOLATION, RunResult
+from sim.virtual.records.caveats import CAVEATS, loss_clause
+from sim.virtual.records.result import ANSWERS_JUDGED, CONFLICTS, OK, SIGNATURES_SEEN, VIOLATION, RunResult
 
 
 def fail(text: str, as_json: bool, code: int = EXIT_BAD_INPUT) -> NoReturn:

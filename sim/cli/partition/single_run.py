@@ -40,7 +40,7 @@ from sim.report import terminal
 from sim.report.divergence import lines as divergence_lines
 from sim.virtual import plan as plans
 from sim.virtual.plan import MAX_SEED, Plan
-from sim.virtual.result import RunResult
+from sim.virtual.records.result import RunResult
 from sim.virtual.subjects import SubjectError
 
 

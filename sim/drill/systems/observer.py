@@ -11,7 +11,7 @@ import trio
 from node.admin.errors import ClusterError
 from sim.drill.systems.adapter_errors import AdapterErrors
 from sim.drill.systems.connection import LONG_S, CallFailed, NodeConnection
-from sim.drill.systems.world import SystemWorld
+from sim.drill.systems.world import SystemDrillWorld
 from sim.systems.system import Node, offers
 
 POLL_S: Final = 0.2
@@ -28,7 +28,7 @@ FIRST_WRITE_US: Final = 5_000_000
 class Observer:
     """Tells a drill about a system what Ridethrough's client tells it about Ridethrough."""
 
-    def __init__(self, world: SystemWorld) -> None:
+    def __init__(self, world: SystemDrillWorld) -> None:
         self.world = world
         self.errors: dict[str, str] = {}
         """Node -> why it was last found not ready."""

@@ -56,9 +56,9 @@ class SystemMember:
     lies: str = ""
 
 
-class SystemWorld:
-    """Implements `sim.drill.world.World` and some of the abilities there. It runs within a `with` block, which leaves nothing
-    behind but the nodes' logs in the run's folder. Entering raises ClusterError, LinksError or OSError."""
+class SystemDrillWorld:
+    """Implements `sim.drill.world.DrillWorld` and some of the abilities there. It runs within a `with` block, which leaves
+    nothing behind but the nodes' logs in the run's folder. Entering raises ClusterError, LinksError or OSError."""
 
     def __init__(self, subject: Subject, scenario: Scenario, folder: Path) -> None:
         self.subject = subject
@@ -92,7 +92,7 @@ class SystemWorld:
         self._prepared = False
         self._events, self._received = trio.open_memory_channel[dict[str, Any]](math.inf)
 
-    def __enter__(self) -> SystemWorld:
+    def __enter__(self) -> SystemDrillWorld:
         system = self.subject.system
         self._version = str(self._ask("version", system.version))
         self._logs.mkdir()

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from node.io.schema import shown, suggest
-from sim.virtual.trace import KINDS
+from sim.virtual.records.trace import KINDS
 
 LEADER: Final = "leader"
 """The condition that a node becomes the leader."""
@@ -65,8 +65,8 @@ class FieldCondition:
 @dataclass(slots=True, frozen=True)
 class Occurrence:
     """A condition such as `leader n3` or `drop n2 AppendEntries`: an event of this kind happens. `kind`: `LEADER`, or one of
-    `sim.virtual.trace.KINDS`. `party`: a node or client that takes part in the event, for example as the sender or receiver of a
-    message; empty for any. `text`: a part of the event's description."""
+    `sim.virtual.records.trace.KINDS`. `party`: a node or client that takes part in the event, for example as the sender or
+    receiver of a message; empty for any. `text`: a part of the event's description."""
 
     kind: str
     party: str = ""

@@ -13,10 +13,10 @@ from typing import Any
 
 from sim.explore.request import Request, create_world, harness_failed
 from sim.explore.worker import HANGS
+from sim.virtual.determinism.timeline import Action, Timeline
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, RunResult
-from sim.virtual.timeline import Action, Timeline
-from sim.virtual.trace import Moment, Trace
+from sim.virtual.records.result import CRASH, RunResult
+from sim.virtual.records.trace import Moment, Trace
 
 
 class Abandoned(BaseException):

@@ -17,7 +17,7 @@ from sim.explore.replay import verdict_lines
 from sim.explore.request import Request
 from sim.report.facts import describe_moment, seconds
 from sim.virtual.plan import Plan
-from sim.virtual.trace import Moment
+from sim.virtual.records.trace import Moment
 
 ENTRIES: Final = 8
 """How many log entries `show NODE` lists."""

@@ -11,11 +11,11 @@ from consensus.core import EntryKind, Record, entry_position
 from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
-from sim.virtual.host import Host
-from sim.virtual.host_parts.describe import describe_host, leader_in, obstacles
-from sim.virtual.host_parts.disk_lanes import DiskLanes
-from sim.virtual.network import Link
-from sim.virtual.trace import Moment, note_of
+from sim.virtual.hosts.describe import describe_host, leader_in, obstacles
+from sim.virtual.hosts.disk_lanes import DiskLanes
+from sim.virtual.hosts.host import Host
+from sim.virtual.net.network import Link
+from sim.virtual.records.trace import Moment, note_of
 
 # ---------------------------------------------------------------------------------------------------- the cluster at one moment
 

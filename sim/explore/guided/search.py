@@ -15,9 +15,9 @@ from typing import Final
 
 from sim.explore.guided.changes import CHANGES, BusyPlans, sizes
 from sim.explore.request import Request
+from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import Plan
-from sim.virtual.result import RunResult
-from sim.virtual.streams import Streams
+from sim.virtual.records.result import RunResult
 
 ORDINARY: Final = 0.1
 """Share of the plans that are ordinary random ones. Some bugs show only in long runs with few faults at a time."""

@@ -26,7 +26,7 @@ from sim.explore.request import Request, play
 from sim.explore.swarm import Options
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, RunResult
+from sim.virtual.records.result import OK, RunResult
 
 FILE: Final = Path(__file__).with_name("starters.jsonl")
 """One plan in each line."""

@@ -22,7 +22,7 @@ from sim.explore.lockstep.lockstep import CRASH, TERMINATION, LockstepResult
 from sim.explore.lockstep.scenarios import Order, Space
 from sim.explore.lockstep.simulated_twins import AIMED_SCENARIOS, SimulatedPlayer, aimed_numbers
 from sim.explore.summary import EXIT_CRASH, EXIT_INTERRUPTED, EXIT_LIVENESS, EXIT_OK, EXIT_VIOLATION, EXIT_VOID
-from sim.virtual.result import LIVENESS, VIOLATION
+from sim.virtual.records.result import LIVENESS, VIOLATION
 
 BATCH: Final = 50
 """Tests per batch. A worker process returns its results after each batch."""

@@ -24,9 +24,9 @@ from sim.faults import twins
 from sim.faults.aimed import attacks
 from sim.faults.aimed.drawing import PATIENCE_US, draw_attack
 from sim.faults.fault import Fault
-from sim.virtual import result as outcomes
+from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import MAX_SEED, Load, Plan
-from sim.virtual.streams import Streams
+from sim.virtual.records import result as outcomes
 
 CALM_US: Final = 100_000
 """Time in which the clients open their sessions, before the first partition."""

@@ -18,7 +18,7 @@ from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
-from sim.virtual.result import OK, RunResult
+from sim.virtual.records.result import OK, RunResult
 from sim.virtual.world import observed
 
 STEP_US: Final = 50_000

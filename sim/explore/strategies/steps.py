@@ -12,7 +12,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initial
 from sim.explore.strategies.draws import faults
 from sim.faults import shapes
 from sim.faults.fault import Fault
-from sim.virtual.environment import ActiveFault, CoreFailed
+from sim.virtual.context import ActiveFault, CoreFailed
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, observed

@@ -88,7 +88,7 @@ Port = Annotated[int, Whole(LEAST_PORT, LAST_PORT)]
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
-class Place:
+class LocalNode:
     """A node, its power domain and its ports."""
 
     id: Name
@@ -120,13 +120,13 @@ class Origin:
 
 
 @dataclass(slots=True, frozen=True)
-class Cluster(ClusterFolder):
+class LocalClusterFolder(ClusterFolder):
     """The contents of cluster.toml."""
 
     machine: MachineName
     """Replicated state machine: `ranking`, `kv`, or a plugin (`node.io.config.plugins`)."""
     base_port: Port
-    nodes: tuple[Place, ...]
+    nodes: tuple[LocalNode, ...]
     links: tuple[tuple[str, str, int], ...]
     """(from, to, the relay's port) for each ordered pair of nodes."""
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -172,14 +172,14 @@ class Cluster(ClusterFolder):
         """Names of the power domains, in order of their first node."""
         return tuple(dict.fromkeys(place.domain for place in self.nodes))
 
-    def node(self, name: str) -> Place:
+    def node(self, name: str) -> LocalNode:
         """Return a node by name. Raises ClusterError that lists the nodes."""
         for place in self.nodes:
             if place.id == name:
                 return place
         raise ClusterError(f"there is no node {name!r}; there are: {', '.join(p.id for p in self.nodes)}")
 
-    def of_domain(self, domain: str) -> tuple[Place, ...]:
+    def of_domain(self, domain: str) -> tuple[LocalNode, ...]:
         """Return the nodes of a power domain. Raises ClusterError that lists the domains."""
         found = tuple(place for place in self.nodes if place.domain == domain)
         if not found:
@@ -252,7 +252,7 @@ def refuse_deployed(folder: Path) -> None:
         raise NotLocal(folder, client) from None
 
 
-def load(folder: Path, file: str = CLUSTER_FILE) -> Cluster:
+def load(folder: Path, file: str = CLUSTER_FILE) -> LocalClusterFolder:
     """Read the folder of a cluster. With `file=CHANGED_FILE`, returns the cluster that a killed `write_configs` was writing.
 
     Raises ClusterError if it does not exist, is not a cluster's folder, has another version or is damaged. If it is
@@ -285,7 +285,7 @@ class _LinkTable:
     port: Port
 
 
-def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> Cluster:
+def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> LocalClusterFolder:
     """Convert the values of the file. If `reader` finds problems, the result must not be used."""
     if "links" not in values:
         reader.problem("links", "is missing")
@@ -295,7 +295,7 @@ def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> Cluster:
         "links": tuple((link.from_, link.to, link.port) for link in links),
         "settings": {name: reader.value(dict[str, Any], values[name], name) for name in SETTINGS if name in values},
     }
-    cluster = reader.read(Cluster, values, given=given, apart=("version", "links", *SETTINGS))
+    cluster = reader.read(LocalClusterFolder, values, given=given, apart=("version", "links", *SETTINGS))
     if cluster.nodes == ():
         reader.problem("nodes", must_be("one or more tables [[nodes]]", []))
     elif reader.valid("nodes"):
@@ -304,7 +304,7 @@ def _cluster(folder: Path, values: dict[str, Any], reader: Reader) -> Cluster:
     return cluster
 
 
-def _contradictions(cluster: Cluster) -> list[str]:
+def _contradictions(cluster: LocalClusterFolder) -> list[str]:
     """Describe the contradictions between values that are valid on their own."""
     names = [place.id for place in cluster.nodes]
     if duplicates := sorted({name for name in names if names.count(name) > 1}):
@@ -352,9 +352,9 @@ def create(
     founders: int = 0,
     witnesses: int = 0,
     leaders: str = config.BY_DOMAINS,
-    add_state: Callable[[Cluster], Origin] | None = None,
+    add_state: Callable[[LocalClusterFolder], Origin] | None = None,
     placement: Sequence[int] = (),
-) -> Cluster:
+) -> LocalClusterFolder:
     """Create a cluster's folder. The nodes n1, n2... are distributed over the power domains A, B....
     Of 5 nodes in 3 domains, which is the default, n1 and n2 are in A, n3 and n4 in B, and n5 in C. `placement`: the number of
     nodes in each domain instead; `nodes` and `domains` then follow from it.
@@ -404,7 +404,7 @@ def create(
         if abilities.byzantine:
             places = tuple(dataclasses.replace(place, key=files.create_signing_key(place.id)) for place in places)
         names = tuple(place.id for place in places[:founders])
-        cluster = Cluster(
+        cluster = LocalClusterFolder(
             folder=unfinished,
             cluster=files.cluster,
             machine=machine,
@@ -454,14 +454,16 @@ def require_unused(folder: Path) -> None:
     require_empty(folder)
 
 
-def _create_journal(cluster: Cluster, node: str, home: Path) -> None:
+def _create_journal(cluster: LocalClusterFolder, node: str, home: Path) -> None:
     record = home / "platter"
     record.mkdir()
     reserve_bytes = cluster.settings.get("storage", {}).get("reserve_bytes", config.Storage().reserve_bytes)
     cluster.create_journal(node, reserve_bytes, record, home)
 
 
-def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 1) -> tuple[Cluster, Place]:
+def add_node(
+    cluster: LocalClusterFolder, domain: str, witness: bool = False, votes: int = 1
+) -> tuple[LocalClusterFolder, LocalNode]:
     """Add a node to the folder of a cluster, before it joins the running cluster. Returns the changed cluster and the node.
     Raises ClusterError. `witness`: the node votes and stores the log, but does not apply it. `votes`: how many votes it has."""
     if len(cluster.nodes) >= MAX_NODES:
@@ -471,7 +473,7 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     # The ports of a node that is down look free, but it needs them again.
     first = find_ports(4 + 2 * count, reserved=set(_ports_of(cluster)))
     listen, http, client_port, http_port, *between = range(first, first + 4 + 2 * count)
-    place = Place(
+    place = LocalNode(
         id=name,
         domain=domain,
         listen=listen,
@@ -497,7 +499,7 @@ def add_node(cluster: Cluster, domain: str, witness: bool = False, votes: int = 
     return load(cluster.folder), place
 
 
-def recover_added_node(folder: Path, name: str) -> Cluster:
+def recover_added_node(folder: Path, name: str) -> LocalClusterFolder:
     """Mend an `add_node` of the node `name` that may have been killed, and return the cluster. If the node is not in it, no files
     are left of it, unless it has run. Raises ClusterError."""
     if (folder / CHANGED_FILE).exists():
@@ -511,7 +513,7 @@ def recover_added_node(folder: Path, name: str) -> Cluster:
     return cluster
 
 
-def drop_node(cluster: Cluster, name: str) -> Cluster:
+def drop_node(cluster: LocalClusterFolder, name: str) -> LocalClusterFolder:
     """Remove a node from the configuration of a cluster. Its folder stays. Returns the changed cluster."""
     founders = cluster.founders or tuple(place.id for place in cluster.nodes)
     nodes = tuple(place for place in cluster.nodes if place.id != name)
@@ -520,7 +522,7 @@ def drop_node(cluster: Cluster, name: str) -> Cluster:
     return load(cluster.folder)
 
 
-def move_ports(folder: Path, base_port: int | None = None) -> Cluster:
+def move_ports(folder: Path, base_port: int | None = None) -> LocalClusterFolder:
     """Assign new ports to a stopped cluster and return it. Its data is kept. Raises ClusterError."""
     old = load(folder)
     base = _choose_ports(len(old.nodes), base_port)
@@ -533,7 +535,7 @@ def move_ports(folder: Path, base_port: int | None = None) -> Cluster:
     return load(folder)
 
 
-def set_byzantine(folder: Path, byzantine: Mapping[str, str]) -> Cluster:
+def set_byzantine(folder: Path, byzantine: Mapping[str, str]) -> LocalClusterFolder:
     """Make these nodes of a stopped cluster Byzantine, with the given strategies, and all others honest. Returns the cluster.
     Raises ClusterError."""
     cluster = load(folder)
@@ -551,12 +553,14 @@ def _check_byzantine(byzantine: Mapping[str, str], nodes: list[str], lie: int, p
         raise ClusterError(str(error)) from None
 
 
-def _with_byzantine(places: tuple[Place, ...], byzantine: Mapping[str, str], lie: int, protocol: str) -> tuple[Place, ...]:
+def _with_byzantine(
+    places: tuple[LocalNode, ...], byzantine: Mapping[str, str], lie: int, protocol: str
+) -> tuple[LocalNode, ...]:
     _check_byzantine(byzantine, [place.id for place in places], lie, protocol)
     return tuple(dataclasses.replace(place, lies=byzantine.get(place.id, "")) for place in places)
 
 
-def write_configs(cluster: Cluster) -> None:
+def write_configs(cluster: LocalClusterFolder) -> None:
     """Write cluster.toml, client.toml and every node's config.toml. Raises ClusterError if a node would reject its file."""
     with exclusive(cluster.folder / "nodes"):
         _write_configs(cluster)
@@ -573,8 +577,8 @@ def undo_unfinished_change(folder: Path) -> None:
             _write_configs(load(folder))
 
 
-def _write_configs(cluster: Cluster) -> None:
-    defaults = {item.name: item.default for item in dataclasses.fields(Place)}
+def _write_configs(cluster: LocalClusterFolder) -> None:
+    defaults = {item.name: item.default for item in dataclasses.fields(LocalNode)}
     top: dict[str, Any] = {
         "version": VERSION,
         "cluster": cluster.cluster,
@@ -600,7 +604,7 @@ def _write_configs(cluster: Cluster) -> None:
     move(changed, cluster.folder / CLUSTER_FILE)
 
 
-def write_client_file(cluster: Cluster) -> None:
+def write_client_file(cluster: LocalClusterFolder) -> None:
     """Write client.toml, for clients that know nothing of local clusters (`node.io.client.file`). Also updates those that
     a user has put into `clients/`."""
     for path in client_files.of_cluster(cluster):
@@ -620,7 +624,7 @@ def write_client_file(cluster: Cluster) -> None:
     replace(cluster.folder / CLIENT_FILE, documents.dump(values).encode())
 
 
-def warnings(cluster: Cluster) -> list[str]:
+def warnings(cluster: LocalClusterFolder) -> list[str]:
     """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
     or data that is kept in memory only. Once the members have changed, those about voters come from `voter_warnings`
     instead. Raises ClusterError if the configuration is invalid."""
@@ -632,7 +636,7 @@ def warnings(cluster: Cluster) -> list[str]:
     return found + (data_warnings(cluster.folder) or in_memory if in_memory else [])
 
 
-def voter_warnings(cluster: Cluster, members: Sequence[str]) -> list[str]:
+def voter_warnings(cluster: LocalClusterFolder, members: Sequence[str]) -> list[str]:
     """Return the warnings about the voters of a Raft cluster. `members`: as a node's status reports them."""
     domains = {place.id: place.domain for place in cluster.nodes}
     return voters.raft_warnings(
@@ -640,7 +644,7 @@ def voter_warnings(cluster: Cluster, members: Sequence[str]) -> list[str]:
     )
 
 
-def edited_keys(cluster: Cluster, place: Place) -> list[str]:
+def edited_keys(cluster: LocalClusterFolder, place: LocalNode) -> list[str]:
     """Return the keys in which a node's config.toml differs from what cluster.toml says, such as `timing.election_ms`. The list
     is empty if the file cannot be read."""
 
@@ -657,7 +661,7 @@ def edited_keys(cluster: Cluster, place: Place) -> list[str]:
     return [key for key, value in found.items() if written.get(key) != value]
 
 
-def _protocol_table(cluster: Cluster) -> dict[str, Any]:
+def _protocol_table(cluster: LocalClusterFolder) -> dict[str, Any]:
     if cluster.protocol == RAFT:
         return {}
     return {
@@ -668,7 +672,7 @@ def _protocol_table(cluster: Cluster) -> dict[str, Any]:
     }
 
 
-def _node_config(cluster: Cluster, place: Place) -> dict[str, Any]:
+def _node_config(cluster: LocalClusterFolder, place: LocalNode) -> dict[str, Any]:
     address = {other: port for one, other, port in cluster.links if one == place.id}
     address[place.id] = place.listen
     if cluster.network == NAMESPACES:
@@ -742,11 +746,11 @@ def check_names(protocol: str, machine: str, nodes: int) -> None:
         raise ClusterError(text)
 
 
-def _assign(domains: Mapping[str, str], base: int) -> tuple[tuple[Place, ...], tuple[tuple[str, str, int], ...]]:
+def _assign(domains: Mapping[str, str], base: int) -> tuple[tuple[LocalNode, ...], tuple[tuple[str, str, int], ...]]:
     """Assign consecutive ports from `base` on to nodes and links. `domains`: node -> its power domain."""
     nodes = len(domains)
     places = tuple(
-        Place(
+        LocalNode(
             id=name,
             domain=domain,
             listen=base + i,
@@ -764,7 +768,7 @@ def _assign(domains: Mapping[str, str], base: int) -> tuple[tuple[Place, ...], t
 # Ports
 
 
-def _ports_of(cluster: Cluster) -> list[int]:
+def _ports_of(cluster: LocalClusterFolder) -> list[int]:
     """Return the ports of all nodes and links."""
     own = [port for place in cluster.nodes for port in (place.listen, place.http, place.client_port, place.http_port)]
     return [*own, *(port for _, _, port in cluster.links)]
@@ -802,7 +806,7 @@ def _require_free(wanted: Iterable[int], advice: str) -> None:
         raise ClusterError(f"port {port} is in use by another program; {advice}")
 
 
-def check_ports(cluster: Cluster) -> None:
+def check_ports(cluster: LocalClusterFolder) -> None:
     """Check that all ports of a stopped cluster are free. Raises ClusterError that names the first used one.
 
     Does nothing if every node has its own network namespace, where all ports are free.

@@ -41,7 +41,7 @@ from sim.exception_groups import first
 from sim.installation import module_command
 from sim.local import power_loss
 from sim.local.folder import layout
-from sim.local.folder.layout import MARKER, RELAY, Cluster, Place
+from sim.local.folder.layout import MARKER, RELAY, LocalClusterFolder, LocalNode
 from sim.local.network import namespaces
 from sim.local.network.links import Links, LinksError
 from sim.local.network.namespaces import NamespaceLinks
@@ -299,7 +299,7 @@ class ControlServer:
         await stream.aclose()
 
 
-def make_links(cluster: Cluster) -> Links:
+def make_links(cluster: LocalClusterFolder) -> Links:
     """Create the network links that cluster.toml asks for. Raises ClusterError if this machine does not support them."""
     domains = {place.id: place.domain for place in cluster.nodes}
     if cluster.network == RELAY:
@@ -313,7 +313,11 @@ def make_links(cluster: Cluster) -> Links:
 
 
 async def run(
-    cluster: Cluster, command: Command, newest: Command, ready: Callable[[dict[str, Any]], None], parent: int | None = None
+    cluster: LocalClusterFolder,
+    command: Command,
+    newest: Command,
+    ready: Callable[[dict[str, Any]], None],
+    parent: int | None = None,
 ) -> None:
     """Run a cluster until it is stopped. The caller must hold the folder's lock. `command` returns the command line of a node,
     and `newest` that of a node after the operation `upgrade`. `parent`: all nodes are killed when this process ends.
@@ -381,7 +385,7 @@ def node_command(template: list[str], folder: Path) -> Command:
     """Return a function that builds a node's command line. For an honest node, this is `template` with `{config}` and `{node}`
     replaced. For a Byzantine node, it begins with `ADVERSARY`, the program that changes the node's messages."""
 
-    def command(place: Place) -> list[str]:
+    def command(place: LocalNode) -> list[str]:
         config = str(folder / "nodes" / place.id / "config.toml")
         if place.lies:
             return [*ADVERSARY, "--config", config, "--strategy", place.lies]
@@ -395,7 +399,7 @@ DEFAULT_COMMAND: Final = [*module_command("node.io"), "--config", "{config}"]
 """Runs a node from the sources, without compiled modules."""
 
 
-def _usual_command(cluster: Cluster) -> list[str]:
+def _usual_command(cluster: LocalClusterFolder) -> list[str]:
     """Return the command line of the cluster's nodes. Without plugins, nodes use compiled modules if there are any. A plugin
     needs the interpreted modules, because its classes may be derived from classes in them."""
     if plugins.is_plugin(cluster.protocol) or plugins.is_plugin(cluster.machine):

@@ -17,7 +17,7 @@ import trio
 
 from node.admin.errors import FAILED, ClusterError
 from sim.faults.throttle import Throttle
-from sim.local.folder.layout import Cluster, Place
+from sim.local.folder.layout import LocalClusterFolder, LocalNode
 from sim.local.network.links import Links
 from sim.local.process import NodeProcess, now_us
 from sim.local.results import Phase, ProcessExit
@@ -48,7 +48,7 @@ TURN_SECONDS: Final = 2.0
 CORES: Final = os.cpu_count() or 1
 _POLL_SECONDS: Final = 0.01
 
-Command = Callable[[Place], Sequence[str]]
+Command = Callable[[LocalNode], Sequence[str]]
 """Returns the command line of a node's process."""
 
 
@@ -65,7 +65,7 @@ class NodeFault:
 class Node:
     """A node, and the state of its process if it has one."""
 
-    place: Place
+    place: LocalNode
     phase: Phase = Phase.STOPPED
     """Changed by `enter` only."""
     process: NodeProcess | None = None
@@ -111,7 +111,12 @@ class NodeProcesses:
     """The processes of all nodes. `run` must be running in the background before any other method is called."""
 
     def __init__(
-        self, cluster: Cluster, links: Links, command: Command, emit: Callable[..., None], newest: Command | None = None
+        self,
+        cluster: LocalClusterFolder,
+        links: Links,
+        command: Command,
+        emit: Callable[..., None],
+        newest: Command | None = None,
     ) -> None:
         """`emit` is called with every event; see `sim.local.supervisor.supervisor.EventLog`. `command` returns a node's command
         line, and `newest` that of an upgraded node (None: the same)."""
@@ -126,7 +131,7 @@ class NodeProcesses:
         self._nursery: trio.Nursery | None = None
         self._waiting = 0  # number of new processes that are suspended until a core is free
 
-    def change(self, cluster: Cluster) -> list[Node]:
+    def change(self, cluster: LocalClusterFolder) -> list[Node]:
         """Replace the nodes by those of `cluster`. The processes of removed nodes must have ended. Returns the new nodes, which
         do not run yet."""
         self._cluster = cluster

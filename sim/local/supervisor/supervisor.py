@@ -31,7 +31,7 @@ from node.admin.folder import BATTERY
 from node.disk import DiskError
 from sim.faults import node_faults
 from sim.local import results
-from sim.local.folder.layout import Cluster, load
+from sim.local.folder.layout import LocalClusterFolder, load
 from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
 from sim.local.power_loss import Disks, damage_journal, declare_disk_lost, erase_disk
@@ -39,7 +39,7 @@ from sim.local.process import is_stopped, now_us
 from sim.local.results import Phase
 from sim.local.supervisor.node_processes import Command, Node, NodeFault, NodeProcesses
 from sim.scenario.scenario import ALL
-from sim.virtual.disk.unsynced_bytes import PowerLoss
+from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
 TRAP_SECONDS: Final = 0.3
 _ELECTION_SECONDS: Final = 0.5
@@ -168,8 +168,8 @@ class Supervisor:
     """Operations on a running cluster. Each raises ClusterError if it fails."""
 
     def __init__(
-        self, cluster: Cluster, command: Command, disks: Disks, events: TextIO | None = None, links: Links | None = None,
-        newest: Command | None = None,
+        self, cluster: LocalClusterFolder, command: Command, disks: Disks, events: TextIO | None = None,
+        links: Links | None = None, newest: Command | None = None,
     ) -> None:  # fmt: skip
         """`command`: returns a node's command line. `disks`: simulates what a power cut does to disks. `events`: file for the
         events. `links`: the links between the nodes; None creates a relay. `newest`: returns the command line of a node after

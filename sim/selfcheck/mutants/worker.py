@@ -307,7 +307,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
 
 def _schedule(templates: list[dict[str, Any]], plan: Plan) -> tuple[Fault, ...]:
     from sim.faults.fault import Fault
-    from sim.virtual.streams import Streams
+    from sim.virtual.determinism.streams import Streams
 
     rng = Streams(plan.seed).fresh("focus")
     faults: list[Fault] = []

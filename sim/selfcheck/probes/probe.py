@@ -25,7 +25,7 @@ from node.protocol import Hello
 from sim.exception_groups import first
 from sim.installation import ROOT, module_command
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.folder.ports import HOST
 from sim.local.process import stat_fields
 from sim.local.supervisor.daemon import DEFAULT_COMMAND, RealDisks, node_command
@@ -42,7 +42,7 @@ class ProbeError(Exception):
 class Target:
     """A running cluster, and ways to connect to its nodes without a certificate or with one that its authority signed."""
 
-    def __init__(self, cluster: Cluster, supervisor: Supervisor) -> None:
+    def __init__(self, cluster: LocalClusterFolder, supervisor: Supervisor) -> None:
         self.cluster = cluster
         self.supervisor = supervisor
         """Pauses, kills, stops and starts nodes."""

@@ -15,8 +15,8 @@ from random import Random
 from typing import Final
 
 from node.disk import Append, Create, Disk, NoSpace, Op, Remove, Rename, Reserve, Sync, SyncDirectory
-from sim.virtual.disk.memory_disk import File, MemoryDisk
-from sim.virtual.disk.unsynced_bytes import PAGE, SECTOR
+from sim.virtual.hosts.disk.memory_disk import File, MemoryDisk
+from sim.virtual.hosts.disk.unsynced_bytes import PAGE, SECTOR
 
 # ------------------------------------------------------------------------------------------------- what a power cut interrupted
 

@@ -30,9 +30,9 @@ from sim.check.history import Operation
 from sim.faults.byzantine.keys import Notary, Signer
 from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, ClientWorld
 from sim.virtual.clients.connection import SimulatedConnection
-from sim.virtual.host import CLUSTER
+from sim.virtual.determinism.streams import pick
+from sim.virtual.hosts.host import CLUSTER
 from sim.virtual.plan import Load
-from sim.virtual.streams import pick
 
 QUERY_ATTEMPTS: Final = 4
 """How often a query is sent before its client gives up. Several attempts may be needed, because nodes that have applied different

@@ -27,11 +27,11 @@ from node.state.blocks import PLACES
 from sim.check.history import Operation
 from sim.virtual.clients.connection import CONNECT, HANG_UP, SimulatedConnection
 from sim.virtual.clients.tunnel import SimulatedTunnel
-from sim.virtual.environment import ActiveFault, Environment
-from sim.virtual.host import Host
-from sim.virtual.network import Network
+from sim.virtual.context import ActiveFault, RunContext
+from sim.virtual.determinism.streams import below, between, pick
+from sim.virtual.hosts.host import Host
+from sim.virtual.net.network import Network
 from sim.virtual.plan import Load
-from sim.virtual.streams import below, between, pick
 
 NO_QUORUM: Final = int(Code.NO_QUORUM)
 NOT_LEADER: Final = int(Code.NOT_LEADER)
@@ -49,7 +49,7 @@ UNUSED_SEQ: Final = 60_000
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
 
 
-class ClientWorld(Environment):
+class ClientWorld(RunContext):
     """The part of `World` that clients use."""
 
     network: Network

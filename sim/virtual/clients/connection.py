@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from node.protocol import Answer, Hello, Outcome, Ping, Pong, Query
 from node.replica.replica import Replica
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 
 
 class Connect:

@@ -19,8 +19,8 @@ from node.protocol import Answer, Hello, Outcome, Ping, Pong, QueryRefused, Refu
 from sim.faults.byzantine.committee import notary
 from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, SimulatedConnection
-from sim.virtual.clients.trio_clock import WorldClock
-from sim.virtual.host import CLUSTER
+from sim.virtual.determinism.trio_clock import TimelineClock
+from sim.virtual.hosts.host import CLUSTER
 
 ADDRESS: Final = Address("virtual", 1)
 """Simulated nodes are found by their names, so all have the same address."""
@@ -131,7 +131,7 @@ class Dialler:
         instead of nodes."""
         self.world, self.name = world, name
         self._copies_of_lie = world.may_lie + 1 if repeats_lies else 1
-        self.clock: WorldClock
+        self.clock: TimelineClock
         """Runs the client's tasks on virtual time. Must be woken when a message has arrived for one of them. Set by the code that
         creates the clock."""
         self.active = True

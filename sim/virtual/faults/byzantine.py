@@ -12,12 +12,12 @@ from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.catalogue import AMNESIA
 from sim.faults.fault import FaultError, Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.memory_disk import MemoryDisk
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.twins import run_twice
-from sim.virtual.host import Host
-from sim.virtual.host_parts.recovery import RESERVE_BYTES
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.host import Host
+from sim.virtual.hosts.recovery import RESERVE_BYTES
 
 
 def _corruptible(world: BaseWorld, running: ActiveFault) -> Host | None:

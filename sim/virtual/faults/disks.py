@@ -10,14 +10,14 @@ from typing import Final
 from sim.faults.catalogue import FULL, ROTTING
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
-from sim.virtual.disk.memory_disk import UNLIMITED_SPACE
-from sim.virtual.disk.rot import in_window, places
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.power import draw_node, victim
 from sim.virtual.faults.rejoining import can_spare, must_rejoin, start_with_cuts
-from sim.virtual.host import Host
+from sim.virtual.hosts.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
+from sim.virtual.hosts.disk.memory_disk import UNLIMITED_SPACE
+from sim.virtual.hosts.disk.rot import in_window, places
+from sim.virtual.hosts.host import Host
 
 # -------------------------------------------------------------------------------------------------------- slow disks
 
@@ -158,7 +158,7 @@ def _draw_full(rng: Random, topology: Topology) -> Params:
 
 
 def _rot(world: BaseWorld, running: ActiveFault) -> Course:
-    """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.disk.rot.PARTS`). The node is
+    """A bit flips in synced data, in the part of the files named by `variant` (`sim.virtual.hosts.disk.rot.PARTS`). The node is
     restarted and must detect the damage. A Raft node can often get the damaged data from its peers again, and a BFT member
     rejoins; otherwise it must not start. Damage that a single node cannot distinguish from a torn write
     (docs/explanation/durability.md) is avoided. For `rejoin`, see `sim.virtual.faults.rejoining`."""

@@ -20,7 +20,7 @@ from consensus.core import NEVER
 from sim.faults.catalogue import IN_PLANS
 from sim.faults.fault import Params, Topology
 from sim.faults.rules import Rules
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 
 UNTIL_THE_END: Final = NEVER
 """A course yields this to wait until the fault's time is over."""

@@ -1,5 +1,5 @@
 """Faults for the second part of a run: the planned faults have ended, but only a majority of the nodes is healthy, and must make
-progress. `sim.virtual.healing` gives one of these faults to each of the other nodes. Afterwards, everything is repaired.
+progress. `sim.virtual.phases.healing` gives one of these faults to each of the other nodes. Afterwards, everything is repaired.
 
 Each of the functions in `TROUBLES` starts such a fault on a node and returns its description. `healthy`: the nodes of the
 majority.
@@ -13,8 +13,8 @@ from typing import Final
 
 from sim.faults.fault import Fault
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault
-from sim.virtual.network import Condition
+from sim.virtual.context import ActiveFault
+from sim.virtual.net.network import Condition
 
 
 def _running(world: BaseWorld, name: str) -> ActiveFault:

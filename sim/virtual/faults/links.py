@@ -13,10 +13,10 @@ from sim.faults.catalogue import LIMPS
 from sim.faults.fault import Params, Topology
 from sim.faults.shapes import Setting
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.power import draw_node, victim
-from sim.virtual.network import OUTSIDE, Condition, Link
+from sim.virtual.net.network import OUTSIDE, Condition, Link
 
 
 def setting(world: BaseWorld) -> Setting:

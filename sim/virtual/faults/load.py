@@ -11,9 +11,9 @@ from sim.faults.catalogue import ATTACKS, STORMS
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.client import Client
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
-from sim.virtual.network import Condition, Link
+from sim.virtual.net.network import Condition, Link
 
 
 def _storm(world: BaseWorld, running: ActiveFault) -> Course:

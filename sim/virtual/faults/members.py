@@ -11,9 +11,9 @@ from node.protocol import ChangeMembers, MembersAnswer, MoveLeadership
 from node.replica.replica import Replica
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.raft_quorums import can_work, names_of, voters_of
 from sim.virtual.plan import Plan
 

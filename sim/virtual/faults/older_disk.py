@@ -32,12 +32,12 @@ from consensus.raft.records import Position, last_promise
 from node.storage.journal import Journal, JournalError
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.memory_disk import Image, MemoryDisk
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import built_in
 from sim.virtual.faults.rejoining import must_rejoin, replace_disk
-from sim.virtual.host import Host
-from sim.virtual.host_parts.recovery import RESERVE_BYTES
+from sim.virtual.hosts.disk.memory_disk import Image, MemoryDisk
+from sim.virtual.hosts.host import Host
+from sim.virtual.hosts.recovery import RESERVE_BYTES
 from sim.virtual.oracles.raft_evidence import entry_at_risk
 from sim.virtual.oracles.raft_quorums import can_commit, is_quorum, voters_of
 

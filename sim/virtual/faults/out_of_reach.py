@@ -9,9 +9,9 @@ from sim.faults.catalogue import REACHES
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.client import Client
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
-from sim.virtual.network import OUTSIDE
+from sim.virtual.net.network import OUTSIDE
 
 OUT_OF_REACH: Final = "out of reach"
 

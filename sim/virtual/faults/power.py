@@ -14,11 +14,11 @@ from typing import Final
 from sim.faults.catalogue import AMID_THE_START, TRAPS
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.faults import Halt
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.rejoining import must_rejoin, replace_disk
-from sim.virtual.host import Host
+from sim.virtual.hosts.disk.faults import Halt
+from sim.virtual.hosts.host import Host
 
 
 def _cut(world: BaseWorld, place: str, running: ActiveFault) -> None:

@@ -15,9 +15,9 @@ from typing import Final
 from sim.faults.catalogue import IN_PLANS
 from sim.faults.fault import FaultError
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.faults import Halt
-from sim.virtual.environment import ActiveFault, Course
-from sim.virtual.host import Host
+from sim.virtual.context import ActiveFault, Course
+from sim.virtual.hosts.disk.faults import Halt
+from sim.virtual.hosts.host import Host
 
 _POLL_US: Final = 10_000
 """Microseconds between two checks whether the cluster can spare a member."""

@@ -11,10 +11,10 @@ from node.storage.disk_contents import read_disk
 from node.storage.journal import JournalError
 from node.storage.snapshot import SnapshotError
 from sim.faults.byzantine.base import Send
-from sim.virtual.disk.memory_disk import MemoryDisk
-from sim.virtual.environment import Verdict
-from sim.virtual.host import Host
-from sim.virtual.host_parts.recovery import RESERVE_BYTES
+from sim.virtual.context import Verdict
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.host import Host
+from sim.virtual.hosts.recovery import RESERVE_BYTES
 
 
 class SecondCore:

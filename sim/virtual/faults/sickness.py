@@ -1,4 +1,4 @@
-"""Lasting faults that leave nodes working, but slowly. `sim.virtual.sick_rounds` applies them.
+"""Lasting faults that leave nodes working, but slowly. `sim.virtual.phases.sick_rounds` applies them.
 
 Links are slowed down as in a drill (`sim.faults.shaping`), so a narrow link counts bytes, and a lost packet stalls its stream.
 """
@@ -11,8 +11,8 @@ from typing import Final
 
 from sim.faults.shaping import Loss, Shaper
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import TURN_US
-from sim.virtual.network import Link
+from sim.virtual.hosts.host import TURN_US
+from sim.virtual.net.network import Link
 
 LATE: Final = "late links"
 NARROW: Final = "narrow links"

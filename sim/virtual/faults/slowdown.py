@@ -9,11 +9,11 @@ from sim.faults.fault import Params, Topology
 from sim.faults.shaping import Shaper
 from sim.faults.slowdown import SLOWDOWN, Slowness
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
-from sim.virtual.host import Host
-from sim.virtual.network import Link
-from sim.virtual.uplink import Uplink
+from sim.virtual.hosts.host import Host
+from sim.virtual.net.network import Link
+from sim.virtual.net.uplink import Uplink
 
 SYNCS_US: Final = (200_000, 300_000, 600_000, 1_000_000)
 TURNS_US: Final = (30_000, 80_000, 150_000)

@@ -15,9 +15,9 @@ from consensus.sendable import as_received
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Send
 from sim.faults.twins import KIND, PRIME, are_connected, read
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.second_core import SecondCore
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 
 
 class Twin(ByzantineStrategy):

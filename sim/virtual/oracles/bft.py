@@ -17,7 +17,7 @@ from consensus.bft.messages import CheckpointVote
 from consensus.core import EntryKind
 from node.protocol import DigestReport
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_catching_up import CatchingUp
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader

@@ -12,7 +12,7 @@ from consensus.bft.messages import BatchRequest, BlockRequest
 from consensus.bft.sync import MAX_DOUBLINGS
 from consensus.bft.timing import Timing
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 
 BASE_US: Final = 3_500_000

@@ -10,7 +10,7 @@ import msgpack
 from consensus.bft.messages import Blocks, Certificates, Proposal, ReadReply, Timeout, Vote
 from consensus.core import Record, entry_position
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_reader import BLOCK_RECORD, SAFETY_RECORD, Bad, Reader, SeenBlock
 from sim.virtual.oracles.oracle import Oracle, Violation
 

@@ -12,7 +12,7 @@ import msgpack
 
 from consensus.bft.messages import Batch, CheckpointVote, Proposal, ReadReply, Timeout, Vote
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_reader import Reader, batch_digest
 from sim.virtual.oracles.oracle import Oracle

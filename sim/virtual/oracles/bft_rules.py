@@ -20,7 +20,7 @@ from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.core import Record, entry_position
 from sim.check.audit.bft_leaders import Header, read_header, why_wrong
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_reader import (
     BASE_RECORD,
     BATCH_RECORD,
@@ -33,7 +33,7 @@ from sim.virtual.oracles.bft_reader import (
     batch_digest,
 )
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
-from sim.virtual.result import CONFLICTS
+from sim.virtual.records.result import CONFLICTS
 
 VOTED: Final = 0
 TIMED_OUT: Final = 2

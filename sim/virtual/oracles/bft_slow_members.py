@@ -10,7 +10,7 @@ from consensus.bft.timing import SLOW_US, Timing
 from consensus.bft.waits import RESPONSES_A_ROUND
 from sim.check.audit.bft_leaders import read_header
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 
 SETTLING_PROBES: Final = 56

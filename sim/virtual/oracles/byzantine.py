@@ -12,12 +12,12 @@ from node.protocol import Answer
 from node.state.blocks import FIRST, LIMITS, NEEDS
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.determinism.timeline import MILLION
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_reader import COMMANDS, OPENING, Reader
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.standard import CommittedLog, is_strong
-from sim.virtual.result import NEAR_FORK
-from sim.virtual.timeline import MILLION
+from sim.virtual.records.result import NEAR_FORK
 
 AGREEMENT: Final = "agreement and validity"
 

@@ -13,9 +13,9 @@ from typing import Any, NoReturn
 from consensus.core import CoreView, Record
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import Verdict
-from sim.virtual.host import Host
-from sim.virtual.observers import Forgotten, Observer
+from sim.virtual.context import Verdict
+from sim.virtual.hosts.host import Host
+from sim.virtual.records.observers import Forgotten, Observer
 
 
 class Violation(Verdict):

@@ -18,10 +18,10 @@ from typing import Any, ClassVar, Final
 from consensus.core import CoreView, EntryKind, Record
 from consensus.raft.messages import AppendEntriesReply, RequestVote, RequestVoteReply
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
-from sim.virtual.observers import Forgotten
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import JournalOracle
 from sim.virtual.oracles.raft_quorums import KIND, Voters, can_commit, is_quorum, voters_in, voters_of
+from sim.virtual.records.observers import Forgotten
 
 HARD_STATE: Final = 1
 ENTRY: Final = 2

@@ -9,7 +9,7 @@ from consensus.core import CoreView, Record
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import PreVote, RequestVote
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_quorums import is_quorum, names_of, voters_of
@@ -30,8 +30,8 @@ class AnnouncedCommits(Oracle):
     """A node that starts announces its commit index. If a leader is elected without entries that an older disk has put at risk,
     then neither it nor the voters that it needed had heard such an announcement against its log.
 
-    In that case the loss is excused, and all oracles stop, because they assume one history (`sim.virtual.lost_entries`). In every
-    other case, they report the loss."""
+    In that case the loss is excused, and all oracles stop, because they assume one history (`sim.virtual.phases.lost_entries`).
+    In every other case, they report the loss."""
 
     name = "announced commits"
     listens: ClassVar[tuple[type, ...]] = (PreVote,)

@@ -10,10 +10,10 @@ from consensus.core import Core, CoreView, EntryKind, entry_position
 from consensus.raft import RaftCore, Timing
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
-from sim.virtual.observers import Forgotten
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.raft_quorums import KIND, Voters, can_commit, voters_in, voters_of
+from sim.virtual.records.observers import Forgotten
 
 LEADER_SETTLED_US: Final = 1_000_000
 """Microseconds. An election counts as a violation only if the old leader has led for at least this long, and a partition was the

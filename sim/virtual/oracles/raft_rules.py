@@ -14,11 +14,11 @@ from consensus.raft.core import RaftCore
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, PreVoteReply, RequestVoteReply
 from consensus.raft.timing import SafetyViolation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
-from sim.virtual.observers import Forgotten
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
 from sim.virtual.oracles.raft import BASE, ENTRY, HARD_STATE, INDEX_AND_TERM, TERM
 from sim.virtual.oracles.raft_quorums import is_quorum, voters_of
+from sim.virtual.records.observers import Forgotten
 
 
 class VotesOnDisk(JournalOracle):

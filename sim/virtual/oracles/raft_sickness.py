@@ -1,5 +1,5 @@
-"""The oracle for Raft's rule against slow leaders. It knows which nodes `sim.virtual.sick_rounds` has made sick, and sees what an
-operator sees: who leads, what each node's status says, and how long writes take. It uses neither the rule's state nor its
+"""The oracle for Raft's rule against slow leaders. It knows which nodes `sim.virtual.phases.sick_rounds` has made sick, and sees
+what an operator sees: who leads, what each node's status says, and how long writes take. It uses neither the rule's state nor its
 constants.
 
 Each `demand` method lets the cluster run, and raises Violation if it does not behave as demanded.
@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 
 from consensus.core import CoreView
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Violation
 
 REACTION_PULSES: Final = 35

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.oracles.ranking_replay import judge_run
 

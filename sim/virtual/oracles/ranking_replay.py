@@ -22,7 +22,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.oracles.oracle import Violation, committed
 from sim.virtual.oracles.ranking_reference import PUBLISH, SNAPSHOTS, BrokenPromise, Reference, Rows, rows_of
 from sim.virtual.oracles.ranking_trials import Trials
-from sim.virtual.result import ANSWERS_JUDGED, CHECKS_OF
+from sim.virtual.records.result import ANSWERS_JUDGED, CHECKS_OF
 
 SNAPSHOT_SHARE: Final = 0.03
 """Share of the commands after which a snapshot begins, unless one is under way."""

@@ -12,9 +12,9 @@ from typing import Any, Final, NamedTuple
 
 from consensus import wire
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
-from sim.virtual.result import CONFLICTS, SIGNATURES_SEEN
+from sim.virtual.records.result import CONFLICTS, SIGNATURES_SEEN
 
 MAX_UNSENT: Final = 256
 """How many signatures of a node are looked for. Older ones are taken to be signatures that the node will never send."""

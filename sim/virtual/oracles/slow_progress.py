@@ -15,9 +15,9 @@ from sim.check.history import Operation
 from sim.faults.fault import Fault
 from sim.faults.slowdown import SLOWDOWN, Slowness
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.determinism.timeline import MILLION
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.plan import Plan
-from sim.virtual.timeline import MILLION
 
 SLOW_WORLDS: Final = "slow worlds"
 STRETCHES_JUDGED: Final = "slow stretches judged"

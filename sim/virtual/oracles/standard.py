@@ -18,7 +18,7 @@ from node.replica.repair import FILE
 from node.requests.queries import MAX_TIMEOUT_US
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 
 MANY_RESULTS_BYTES: Final = 1 << 20

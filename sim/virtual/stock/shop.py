@@ -12,9 +12,9 @@ from typing import Final
 
 from node.ranking import ModelSettings, RankingMachine, commands, queries, warm
 from node.ranking.ids import Id
+from sim.virtual.determinism.streams import below, pick
 from sim.virtual.oracles.ranking import RankingPromises
 from sim.virtual.oracles.ranking_reference import source_of
-from sim.virtual.streams import below, pick
 from sim.virtual.subjects import MachineSubject
 
 # Few ids, so that the commands and queries of different clients often meet. Every third one is a text.

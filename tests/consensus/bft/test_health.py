@@ -11,7 +11,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Probe
 from consensus.bft.timing import Timing
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 from sim.faults.byzantine.keys import Notary
 
 Delay = Callable[[str, str], int | None]
@@ -30,7 +30,7 @@ class Members:
         self.cores = {name: BftCore(name, committee, notary.keyring(name), Random(name), Timing(**timing)) for name in names}
         for core in self.cores.values():
             core.recover([], None)
-        self.cluster = Cluster(self.cores, lambda source, dest, message: self.delay(source, dest), 0)
+        self.cluster = FaultlessDriver(self.cores, lambda source, dest, message: self.delay(source, dest), 0)
 
     def aside_after(self, seconds: float) -> list[str]:
         self.cluster.timeline.run(self.cluster.now + int(seconds * 1e6))

@@ -18,7 +18,7 @@ from consensus.bft.timing import Timing
 from consensus.bft.withheld import PATIENCE_US
 from consensus.core import EntryKind, entry_payload
 from sim.bench.wan.network import ROUND_TRIPS_MS
-from sim.cores import Cluster
+from sim.cores import FaultlessDriver
 from sim.faults.byzantine.keys import Notary
 
 TIMING = Timing(linger=20_000, deferred_bytes=4096)
@@ -42,7 +42,7 @@ class Run:
         self.cores = {name: BftCore(name, self.committee, notary.keyring(name), Random(name), TIMING) for name in self.names}
         for core in self.cores.values():
             core.recover([], None)
-        self.cluster = Cluster(self.cores, self._route, 0, self._on_commit)
+        self.cluster = FaultlessDriver(self.cores, self._route, 0, self._on_commit)
 
     def _route(self, source: str, dest: str, message: Any) -> int | None:
         if source != LIMPER:

@@ -17,7 +17,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Probe, ProbeReply, Proposal, ReadRequest, Timeout
 from consensus.bft.timing import Timing
 from consensus.core import Core, EntryKind, Record
-from sim.cores import Cluster, Host
+from sim.cores import CoreHost, FaultlessDriver
 from sim.faults.byzantine.keys import Notary
 
 NAMES = ("n1", "n2", "n3", "n4")
@@ -32,7 +32,7 @@ Lie = Callable[["Members", Any], int | None]
 """May change a message of n4. Returns how late it is, or None if it is withheld."""
 
 
-class Members(Cluster):
+class Members(FaultlessDriver):
     """Four members with a domain each. Times in microseconds."""
 
     def __init__(self, one_way: int = QUICK, sync: int = QUICK, **timing: int) -> None:
@@ -65,10 +65,10 @@ class Members(Cluster):
             late += self._clear_at[source, dest] - self.now
         return max(self.one_way + late, self.held_until - self.now)
 
-    def write(self, host: Host[Core], records: Iterable[Record], replaces: bool = False) -> None:
+    def write(self, host: CoreHost[Core], records: Iterable[Record], replaces: bool = False) -> None:
         self.timeline.after(self.syncs[host.name], self.finish_write, (host, host.write(records, replaces)))
 
-    def serve(self, host: Host[Core]) -> None:
+    def serve(self, host: CoreHost[Core]) -> None:
         self.answered += [token for token, _ in host.out.reads]
 
     def wait(self, seconds: float) -> None:

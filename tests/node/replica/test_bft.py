@@ -29,7 +29,7 @@ from sim.check.audit.audit import ArchivedLog
 from sim.check.audit.bft_log import translate
 from sim.check.audit.folders import Item
 from sim.faults.byzantine.keys import Notary
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 NAMES = ("n1", "n2", "n3", "n4")
 COMMITTEE = Committee.usual("bench", 1, NAMES)

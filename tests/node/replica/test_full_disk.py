@@ -14,7 +14,7 @@ from node.protocol import Answer, Code, Consistency, Outcome, Query, Refused
 from node.replica.replica import Settings
 from node.storage.snapshot import snapshot_indexes
 from node.storage.space import PACE_US
-from sim.virtual.disk.faults import FullDisk
+from sim.virtual.hosts.disk.faults import FullDisk
 
 SETTINGS = Settings(snapshot_bytes=1 << 20, snapshot_growth=4096)
 

@@ -17,7 +17,7 @@ from node.replica.snapshots import BULK_RESTS
 from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.segment import Identity
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("bench", "n1")
 

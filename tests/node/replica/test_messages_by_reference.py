@@ -16,7 +16,7 @@ from busy_plans import faulty_plan
 from consensus import wire
 from consensus.raft.messages import AppendEntries, InstallSnapshot
 from node.protocol import Chunk, Outcome, Submit
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 from sim.virtual.world import observed
 
 

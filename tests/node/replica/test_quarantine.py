@@ -36,10 +36,10 @@ from node.state.blocks import PLACES, commands_group, decode_block, open_group
 from node.state.signed_requests import RequestCheck
 from node.storage.snapshot import make_manifest, write_ops
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.disk.faults import FullDisk
-from sim.virtual.final_checks import check_run
-from sim.virtual.host import Host
+from sim.virtual.hosts.disk.faults import FullDisk
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
+from sim.virtual.phases.final_checks import check_run
 from sim.virtual.world import World, oracles_of
 
 

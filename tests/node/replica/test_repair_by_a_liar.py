@@ -9,7 +9,7 @@ import pytest
 from node.kv import put
 from node.protocol import Chunk, StateOffer
 from node.storage.snapshot import make_manifest, newest
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.plan import Plan
 from sim.virtual.world import World, oracles_of
 

@@ -25,7 +25,7 @@ from node.state.blocks import open_group
 from node.state.signed_requests import RequestCheck
 from node.state.state import ReplicatedState
 from node.storage.journal import Journal, RecoveredJournal
-from sim.virtual.disk.faults import FullDisk
+from sim.virtual.hosts.disk.faults import FullDisk
 
 PROMISE = (5, b"promise")
 

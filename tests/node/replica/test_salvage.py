@@ -13,7 +13,7 @@ from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.journal import Journal
 from node.storage.segment import Identity
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 ENTRIES = [encode_entry(index, 1, EntryKind.NOOP, b"") for index in (1, 2, 3)]

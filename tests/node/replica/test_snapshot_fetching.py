@@ -18,7 +18,7 @@ from node.state.state import ReplicatedState, StateCopy
 from node.storage import snapshot, transfer
 from node.storage.compaction import Compaction
 from node.storage.segment import Identity
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("bench", "n1")
 

@@ -29,7 +29,7 @@ from node.storage.journal import Journal, read_segments
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotError, make_manifest
 from node.storage.space import Space
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 QUIET = Settings(barrier=NEVER, digest=NEVER, snapshot_bytes=500)
 SESSION = PLACES  # opened by the first entry of the log

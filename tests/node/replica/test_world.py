@@ -24,7 +24,7 @@ from sim.check.run.replicated import NodeState
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.client import Client
 from sim.virtual.clients.connection import SimulatedConnection
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.world import World, oracles_of
 

@@ -16,7 +16,7 @@ from node.state.state import ReplicatedState, StateCopy
 from node.storage.compaction import MAX_UNSIGNED, PLENTY, UNSIGNED, Compaction
 from node.storage.segment import Identity
 from node.storage.snapshot import SPARE, make_manifest, snapshot_indexes, snapshot_name, write_ops
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("c", "me")
 GROWTH = 1000

@@ -20,8 +20,8 @@ from node.storage.disk_contents import DiskContents, read_disk
 from node.storage.journal import Journal, JournalCorrupt
 from node.storage.segment import Identity
 from node.storage.snapshot import SnapshotCorrupt, make_manifest, snapshot_name, write_ops
-from sim.virtual.disk.faults import overwrite
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.faults import overwrite
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 FIRST = "journal-0000000000000001.seg"

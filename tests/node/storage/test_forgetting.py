@@ -20,8 +20,8 @@ from node.storage import forgetting, snapshot
 from node.storage.disk_contents import DiskContents, read_disk
 from node.storage.journal import Journal, JournalCorrupt, JournalForeign, JournalMissing, segment_name
 from node.storage.segment import Identity
-from sim.virtual.disk.faults import overwrite
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.faults import overwrite
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 COMMITTEE = Committee("feed", 0, ("n1", "n2", "n3", "n4"), 1, 1)

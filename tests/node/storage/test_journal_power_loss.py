@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from node.disk import Op
 from node.storage.journal import Journal, RecoveredJournal, merge, read_segments
 from node.storage.segment import Identity
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 

@@ -26,7 +26,7 @@ from node.storage.journal import (
     read_segments,
 )
 from node.storage.segment import parse_segment
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 FIRST = "journal-0000000000000001.seg"

@@ -27,7 +27,7 @@ from node.storage.segment import (
     encode_batch,
     parse_segment,
 )
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 HEADER = Header(ME, 1, 1, 0, 0).encode()

@@ -38,8 +38,8 @@ from node.storage.snapshot import (
     snapshot_name,
     write_ops,
 )
-from sim.virtual.disk.faults import overwrite
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.faults import overwrite
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 from tests.support.replica_bench import ScriptedCore
 
 ME = Identity("feed", "n1")

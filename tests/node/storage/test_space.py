@@ -12,7 +12,7 @@ from node.storage.durability_gate import SCARCE, Gate
 from node.storage.journal import SPARE, Journal, read_segments, segment_name
 from node.storage.segment import BATCH_HEADER_SIZE, Identity
 from node.storage.space import PACE_US, Space
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("feed", "n1")
 RESERVE = 4096

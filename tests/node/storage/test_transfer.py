@@ -19,7 +19,7 @@ from node.storage.transfer import (
     STALLED,
     Transfer,
 )
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ME = Identity("c", "me")
 CHUNKS = [b"first" * 100, b"second" * 200, b""]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from sim.virtual import cluster
+from sim.virtual.drills import drill_world
 
 
 @pytest.fixture
 def without_trace(monkeypatch: pytest.MonkeyPatch) -> None:
     """Do not record the messages of the run and draw them on a page. That takes longer than the run."""
-    monkeypatch.setattr(cluster, "SHORT_S", 0.0)
+    monkeypatch.setattr(drill_world, "SHORT_S", 0.0)

@@ -25,7 +25,7 @@ from sim.faults.effects import LinkEffects
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import KINDS, ScenarioError, ScenarioFault, deal
 from sim.scenario.targets import NoTarget, directions
-from sim.virtual.cluster import Machine
+from sim.virtual.drills.drill_world import VirtualNode
 
 
 class Switch:
@@ -34,7 +34,7 @@ class Switch:
     def __init__(self, counts: dict[str, int], sender: str = "n2", receiver: str = "n1") -> None:
         self.counts = counts
         self.by_direction: list[dict[str, str | int]] = [{"sender": sender, "receiver": receiver, **counts}] if counts else []
-        self.nodes = [Machine(node, domain) for node, domain in deal(5, 3).items()]
+        self.nodes = [VirtualNode(node, domain) for node, domain in deal(5, 3).items()]
         self.calls: list[tuple[str, dict[str, Any]]] = []
 
     def now(self) -> int:
@@ -195,7 +195,7 @@ async def test_a_follower_or_any_node_is_a_member_that_has_its_files_and_power(
 )
 async def test_a_fault_takes_several_nodes_and_gives_all_back(autojump_clock, node, count, among):
     switch = Switch({})
-    switch.nodes[0] = Machine("n1", "A", "silent")
+    switch.nodes[0] = VirtualNode("n1", "A", "silent")
     made = faults(switch)
     await made.run(1, plan("pause", node=node))
     paused, resumed = ({keys["node"] for op, keys in switch.calls if op == wanted} for wanted in ("pause", "resume"))

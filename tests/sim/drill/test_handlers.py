@@ -12,12 +12,12 @@ from node.admin.errors import ClusterError
 from node.kv import machine as kv
 from node.protocol import Ping
 from sim.drill.handlers import lay_on_links, node_operations
-from sim.local.cluster import started
+from sim.local.drill_world import started
 from sim.local.process import is_stopped
 from sim.local.supervisor.supervisor import Supervisor
 from sim.report.story import RunFacts, build_story
 from sim.scenario.tables import ScenarioFault
-from sim.virtual.cluster import VirtualDrillCluster
+from sim.virtual.drills.drill_world import VirtualDrillWorld
 
 fault = partial(ScenarioFault, 0, 1)
 # The slow disk would outlast every deadline here, unless its end also releases a sync that has begun.
@@ -35,7 +35,7 @@ def real(tmp_path_factory):
 
 @pytest.fixture
 def virtual(tmp_path):
-    with VirtualDrillCluster(made(tmp_path, ONE_NODE), 1, tmp_path, False) as world:
+    with VirtualDrillWorld(made(tmp_path, ONE_NODE), 1, tmp_path, False) as world:
         yield world
     assert not world.violation
 
@@ -54,7 +54,9 @@ def faults_of(world):
 
 
 def stands_still(world):
-    return world.world.hosts["n1"].paused_until > world.now() if world.links == "virtual" else is_stopped(process_of(world).pid)
+    return (
+        world.simulation.hosts["n1"].paused_until > world.now() if world.links == "virtual" else is_stopped(process_of(world).pid)
+    )
 
 
 async def write_ms(world, count=1):
@@ -177,7 +179,7 @@ def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, w
 @pytest.mark.parametrize("bulk", [0, 10])
 @pytest.mark.parametrize("worst", [fault("loss", share=0.95), fault("rate", kbytes_per_s=0.01)])
 def test_messages_stay_in_order_and_their_backlog_ends_with_its_fault(virtual, worst, bulk):
-    link, arrived = virtual.world.network.links["n1", "c1"], []
+    link, arrived = virtual.simulation.network.links["n1", "c1"], []
     link.deliver = lambda message: arrived.append(message.stamp)
     link.deliver_part = lambda message: None
     plans = {"jitter": fault("delay", jitter_ms=50), "wide": fault("rate", kbytes_per_s=50), "worst": worst}
@@ -203,7 +205,7 @@ def test_the_picture_of_a_run_shows_the_end_of_a_pause(tmp_path):
             await operation("n1")
             await trio.sleep(0.25)
 
-    with VirtualDrillCluster(made(tmp_path, ONE_NODE), 1, tmp_path, True) as world:
+    with VirtualDrillWorld(made(tmp_path, ONE_NODE), 1, tmp_path, True) as world:
         world.run(script)
 
     story = build_story(world.trace, [], world.schedule, RunFacts(seed=1, command="", nodes=["n1"], domains={"n1": "A"}))

@@ -15,14 +15,14 @@ from sim.drill.view import ClientView
 from sim.faults.effects import CutEffects
 from sim.scenario.scenario import PowerCut
 from sim.scenario.targets import NoTarget
-from sim.virtual.cluster import Machine
+from sim.virtual.drills.drill_world import VirtualNode
 
 
 class Switch:
     """Replaces a cluster of four nodes, of which n2 in domain B is Byzantine. Records the calls."""
 
     def __init__(self) -> None:
-        self.nodes = [Machine(f"n{place}", "ABCD"[place - 1], "late" if place == 2 else "") for place in range(1, 5)]
+        self.nodes = [VirtualNode(f"n{place}", "ABCD"[place - 1], "late" if place == 2 else "") for place in range(1, 5)]
         self.calls: list[tuple[str, str]] = []
 
     def now(self) -> int:

@@ -11,10 +11,10 @@ import trio.testing
 from virtual_drills import KV, made
 
 from sim.check.history import Operation
-from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.faults import Faults
 from sim.drill.program import DrillOrder, Guard
-from sim.virtual.cluster import VirtualDrillCluster
+from sim.drill.ridethrough_drill import RidethroughDrill
+from sim.virtual.drills.drill_world import VirtualDrillWorld
 
 STOP = "seconds = 60\n\n[stop]\nin_time = 0.5\nseconds = 0.5\n"
 
@@ -49,7 +49,7 @@ async def test_a_drill_whose_load_is_over_is_not_stopped_while_a_fault_goes_on(
     autojump_clock: trio.testing.MockClock, tmp_path: Path
 ) -> None:
     cluster: Any = SimpleNamespace(nodes=[], now=now, begin_us=0)
-    drill = ClusterDrill(
+    drill = RidethroughDrill(
         cluster,
         DrillOrder(scenario=made(tmp_path, STOP), stream=None, folder=tmp_path, seed=1, command="", watcher=lambda live: None),
     )
@@ -67,9 +67,9 @@ async def test_a_drill_whose_load_is_over_is_not_stopped_while_a_fault_goes_on(
 
 async def test_only_erased_and_removed_nodes_may_end_by_themselves(tmp_path: Path) -> None:
     plan = made(tmp_path, "seconds = 1\n" + KV.format(nodes=5))
-    cluster = VirtualDrillCluster(plan, 1, tmp_path, trace_messages=False)
+    cluster = VirtualDrillWorld(plan, 1, tmp_path, trace_messages=False)
     order = DrillOrder(scenario=plan, stream=None, folder=tmp_path, seed=1, command="", watcher=lambda live: None)
-    drill = ClusterDrill(cluster, order)
+    drill = RidethroughDrill(cluster, order)
     drill.live.damaged |= {"n1": "erase", "n2": "damage"}
     drill._faults = Faults(world=cluster, view=None, live=drill.live, seed=1)  # type: ignore[arg-type]
     drill._faults.removed |= {"n3", "n4"}

@@ -21,7 +21,7 @@ from sim.drill.omissions import omissions
 from sim.report.html import render
 from sim.scenario import scenario
 from sim.scenario.scenario import Scenario, ScenarioFault
-from sim.virtual import cluster
+from sim.virtual.drills import drill_world
 
 S = 1_000_000
 NODES = ("n1", "n2", "n3", "n4")
@@ -210,6 +210,6 @@ def test_the_journal_of_a_damaged_node_is_read(tmp_path: Path) -> None:
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_damage_that_changed_nothing_makes_the_run_void(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cluster, "overwrite", lambda *arguments: None)
+    monkeypatch.setattr(drill_world, "overwrite", lambda *arguments: None)
     verdict = run(made(tmp_path, DAMAGE), tmp_path / "run")
     assert verdict["void_reasons"] == ["the check damage_repaired had nothing to check"]

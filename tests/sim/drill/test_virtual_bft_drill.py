@@ -21,9 +21,9 @@ from sim.drill.view import ClientView
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.byzantine.strategy import Strategy
 from sim.scenario import scenario
-from sim.virtual import cluster
+from sim.virtual.drills import drill_world
+from sim.virtual.drills.scenario_plan import plan_of
 from sim.virtual.plan import dumps, loads
-from sim.virtual.scenario_plan import plan_of
 from sim.workload.synthetic import synthetic
 
 pytestmark = pytest.mark.simulation
@@ -138,8 +138,8 @@ def test_a_run_with_a_byzantine_node_depends_only_on_the_seed_also_in_another_pr
     (base / "fresh").mkdir()
     script = (
         "import sys; from pathlib import Path; from sim import scenario; from sim.drill import run as drill\n"
-        "from sim.virtual import cluster\n"
-        "cluster.SHORT_S = 0.0\n"
+        "from sim.virtual.drills import drill_world\n"
+        "drill_world.SHORT_S = 0.0\n"
         "drill.run(scenario.load(sys.argv[1]), 1, Path(sys.argv[2]), world='virtual', command='again')"
     )
     environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": str(ROOT)}
@@ -171,7 +171,7 @@ def test_a_run_is_void_if_the_byzantine_node_never_lied(
 
 def remove_oracles(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let drills run without oracles, the checkers that watch a simulated run."""
-    monkeypatch.setattr(cluster, "oracles_of", lambda plan: ())
+    monkeypatch.setattr(drill_world, "oracles_of", lambda plan: ())
 
 
 @pytest.mark.medium
@@ -201,7 +201,7 @@ def test_votes_that_are_sent_before_they_are_durable_are_caught_by_the_oracles_a
 def test_messages_that_were_signed_for_another_epoch_fail_the_checks_of_signatures(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cluster, "EPOCH", 2)
+    monkeypatch.setattr(drill_world, "EPOCH", 2)
     verdict = run(made(tmp_path, lying("n2", "equivocate"), seconds=1), tmp_path / "run")
     assert [item["name"] for item in verdict["checks"] if not item["passed"]] == ["words_signed", "blame_on_liars"]
 

@@ -18,8 +18,8 @@ from sim.drill.run import LANES
 from sim.report.html import render
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
-from sim.virtual import cluster
-from sim.virtual.network import Link
+from sim.virtual.drills import drill_world
+from sim.virtual.net.network import Link
 from sim.workload.synthetic import synthetic
 
 pytestmark = pytest.mark.simulation
@@ -78,8 +78,8 @@ def test_a_run_depends_only_on_the_seed_also_in_another_process_and_without_a_tr
     run(plan, tmp_path / "run", seed=9, command="again")
     script = (
         "import sys; from pathlib import Path; from sim import scenario; from sim.drill import run as drill\n"
-        "from sim.virtual import cluster\n"
-        "cluster.SHORT_S = 0.0\n"
+        "from sim.virtual.drills import drill_world\n"
+        "drill_world.SHORT_S = 0.0\n"
         "drill.run(scenario.load(sys.argv[1]), 9, Path(sys.argv[2]), world='virtual', command='again')"
     )
     environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": str(ROOT)}
@@ -131,7 +131,7 @@ def test_such_a_leader_is_also_caught_by_the_checks_for_real_processes_if_there_
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quorum, "reached_by_majority", counted_too_early)
-    monkeypatch.setattr(cluster, "oracles_of", lambda plan: ())
+    monkeypatch.setattr(drill_world, "oracles_of", lambda plan: ())
     verdict = run(made(tmp_path, LOST.format(nodes=3)), tmp_path / "run")
     assert exit_code(verdict) == FAILED
     assert "oracles_silent" not in failed(verdict)

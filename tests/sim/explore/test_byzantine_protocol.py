@@ -30,8 +30,8 @@ from sim.faults.fault import Fault, FaultError
 from sim.virtual import plan as plans
 from sim.virtual import subjects
 from sim.virtual.plan import Load, Plan
-from sim.virtual.result import CONFLICTS, SIGNATURES_SEEN
-from sim.virtual.trace import Trace
+from sim.virtual.records.result import CONFLICTS, SIGNATURES_SEEN
+from sim.virtual.records.trace import Trace
 from sim.virtual.world import observed
 
 SIMPLEX = "sim.examples.simplex:Simplex"

@@ -29,7 +29,7 @@ from sim.explore.swarm import Options
 from sim.explore.worker import Batch
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
 
 
 def result_of(seed: int, outcome: str = OK, **fields: Any) -> RunResult:

@@ -36,7 +36,7 @@ from sim.explore.worker import Batch
 from sim.faults.fault import Fault
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, RunResult
+from sim.virtual.records.result import OK, RunResult
 from sim.virtual.world import observed
 
 # ------------------------------------------------------------------------------------------------------------------------ marks

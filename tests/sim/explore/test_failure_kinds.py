@@ -28,7 +28,7 @@ from sim.explore.summary import Summary
 from sim.explore.worker import Batch
 from sim.virtual.oracles.standard import CommittedLog
 from sim.virtual.plan import Plan
-from sim.virtual.result import CRASH, LIVENESS, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, LIVENESS, VIOLATION, RunResult
 from sim.virtual.world import World
 
 SEEDS = 100

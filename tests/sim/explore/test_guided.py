@@ -34,7 +34,7 @@ from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import LinkProperties, Plan, dumps
 from sim.virtual.power import PowerTree
-from sim.virtual.result import OK, RunResult
+from sim.virtual.records.result import OK, RunResult
 
 pytestmark = pytest.mark.process
 

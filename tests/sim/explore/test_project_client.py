@@ -23,9 +23,9 @@ from sim.explore.time_limit import Hung
 from sim.faults.fault import Fault, FaultError, ScheduleError
 from sim.selfcheck.mutants.worker import Order, is_caught, run_order
 from sim.virtual import plan as plans
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.plan import UNSUITED, LinkProperties, Plan
-from sim.virtual.result import OK, VIOLATION
-from sim.virtual.timeline import Timeline
+from sim.virtual.records.result import OK, VIOLATION
 
 REQUEST = Request(project_client=True)
 

@@ -11,7 +11,7 @@ from node.admin.tables.table_files import CSV, TableError, TableWriter
 from sim.explore.seed_table import seed_table
 from sim.faults.fault import Fault
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, RunResult
+from sim.virtual.records.result import OK, RunResult
 
 
 def result(seed: int) -> RunResult:

@@ -18,7 +18,7 @@ from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
-from sim.virtual.result import OK, VIOLATION, RunResult
+from sim.virtual.records.result import OK, VIOLATION, RunResult
 
 pytestmark = pytest.mark.simulation
 

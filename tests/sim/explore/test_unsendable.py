@@ -18,16 +18,16 @@ from node.effects import Effects
 from node.io.server.recovery import explain
 from node.replica.output_check import ProtocolError, RealMessageCheck
 from sim.conformance.protocol_bench import Bench
-from sim.drill.cluster_drill import ClusterDrill
 from sim.drill.program import DrillOrder
+from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.examples.fixed_leader import Append
 from sim.explore.exhaust.protocol import plugin
 from sim.explore.exhaust.scopes import PLUGIN_SCOPES, with_protocol
 from sim.explore.exhaust.search import Search
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options
-from sim.virtual.cluster import VirtualDrillCluster
-from sim.virtual.result import CRASH, OK, RunResult
+from sim.virtual.drills.drill_world import VirtualDrillWorld
+from sim.virtual.records.result import CRASH, OK, RunResult
 
 pytestmark = pytest.mark.simulation
 
@@ -97,7 +97,7 @@ def test_a_virtual_drill_that_cannot_begin_says_why(tmp_path: Path) -> None:
 async def test_a_drill_shows_the_reason_of_a_real_node_that_has_stopped(tmp_path: Path) -> None:
     scenario = made(tmp_path, SCENARIO)
     order = DrillOrder(scenario=scenario, stream=None, folder=tmp_path, seed=1, command="", watcher=lambda live: None)
-    drill = ClusterDrill(VirtualDrillCluster(scenario, 1, tmp_path, trace_messages=False), order)
+    drill = RidethroughDrill(VirtualDrillWorld(scenario, 1, tmp_path, trace_messages=False), order)
 
     async def events() -> AsyncIterator[dict[str, Any]]:
         yield {"event": "exit", "node": "n2", "code": 1, "tail": ["an earlier event " * 30, f"ridethrough: {NEGATIVE}"]}

@@ -27,9 +27,9 @@ from sim.explore.swarm import Options
 from sim.faults.fault import FaultError
 from sim.virtual import plan as plans
 from sim.virtual.faults import catalogue
-from sim.virtual.result import CRASH
+from sim.virtual.records.result import CRASH
+from sim.virtual.records.trace import Trace
 from sim.virtual.subjects import SubjectError
-from sim.virtual.trace import Trace
 from sim.virtual.world import World
 
 pytestmark = pytest.mark.process

@@ -11,11 +11,11 @@ import pytest
 
 from sim.faults.catalogue import ENTRIES, not_in_plans
 from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
-from sim.virtual.disk.rot import PARTS
-from sim.virtual.environment import ActiveFault
+from sim.virtual.context import ActiveFault
 from sim.virtual.faults import catalogue, load
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.kind import Kind
+from sim.virtual.hosts.disk.rot import PARTS
 from sim.virtual.plan import Load, Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.world import World, observed

@@ -32,19 +32,19 @@ from sim.faults.byzantine.strategy import Strategy
 from sim.local import LocalCluster, adversary, operate
 from sim.local.adversary import LyingNode, make_strategy
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 
 SETTINGS = {"storage": {"reserve_bytes": 0}, "timing": {"round_ms": 100, "idle_ms": 50}}
 
 
-def make(folder: Path, byzantine: dict[str, str] | None = None, **keys: Any) -> Cluster:
+def make(folder: Path, byzantine: dict[str, str] | None = None, **keys: Any) -> LocalClusterFolder:
     return layout.create(folder, 4, 4, "kv", settings=SETTINGS, protocol="bft", byzantine=byzantine, **keys)
 
 
 @contextlib.contextmanager
-def up(cluster: Cluster) -> Iterator[None]:
+def up(cluster: LocalClusterFolder) -> Iterator[None]:
     control.start(cluster.folder, die_with_parent=True)
     try:
         yield
@@ -52,7 +52,7 @@ def up(cluster: Cluster) -> Iterator[None]:
         Control(cluster.folder).down()
 
 
-async def settled(cluster: Cluster, blamed: str) -> dict[str, Any]:
+async def settled(cluster: LocalClusterFolder, blamed: str) -> dict[str, Any]:
     """Write until the honest nodes have evidence. Returns their last status."""
     statuses: dict[str, Any] = {}
     async with open_client(cluster.members(), cluster.client_tls(), cluster=cluster.cluster, signing=cluster.signing) as client:
@@ -67,7 +67,7 @@ async def settled(cluster: Cluster, blamed: str) -> dict[str, Any]:
     return statuses
 
 
-async def witnesses(cluster: Cluster, client: Client, blamed: str, statuses: dict[str, Any]) -> bool:
+async def witnesses(cluster: LocalClusterFolder, client: Client, blamed: str, statuses: dict[str, Any]) -> bool:
     """Returns whether two honest nodes have evidence against `blamed`. Fails if there is evidence against any other node."""
     for place in cluster.nodes:
         if not place.lies:

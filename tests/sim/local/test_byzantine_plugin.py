@@ -35,7 +35,7 @@ from sim.local.folder import layout
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.script.leaders import switch_leaders
-from sim.virtual.scenario_plan import plan_of
+from sim.virtual.drills.scenario_plan import plan_of
 from tests.support import wordy_simplex
 
 SIMPLEX = "sim.examples.simplex:Simplex"
@@ -46,7 +46,7 @@ def new_cluster(folder: Path, **options: Any) -> LocalCluster:
     return LocalCluster(folder / "c", protocol=SIMPLEX, machine="kv", settings=SETTINGS, **options)
 
 
-def config_of(cluster: layout.Cluster) -> NodeConfig:
+def config_of(cluster: layout.LocalClusterFolder) -> NodeConfig:
     return config_file.load(cluster.node_folder("n1") / "config.toml")[0]
 
 

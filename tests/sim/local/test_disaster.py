@@ -29,10 +29,10 @@ from node.storage.journal import Journal
 from node.storage.segment import Identity
 from sim.local import LocalCluster, disaster
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 
 
-def stopped_cluster(folder: Path, **terms: list[int]) -> Cluster:
+def stopped_cluster(folder: Path, **terms: list[int]) -> LocalClusterFolder:
     """Creates a cluster of three nodes. `terms`: node -> the term of each entry in its log."""
     cluster = layout.create(folder, 3, 3, "kv")
     for node, log in terms.items():

@@ -79,9 +79,9 @@ def test_subclasses_of_compiled_classes_are_compiled_too() -> None:
 
 
 def test_the_final_checks_of_a_run_are_never_compiled() -> None:
-    assert "sim.virtual.final_checks" not in MODULES
+    assert "sim.virtual.phases.final_checks" not in MODULES
     assert not [name for name in MODULES if name.startswith("sim.check.general")]
-    assert "sim.virtual.interrupts" not in MODULES
+    assert "sim.virtual.determinism.interrupts" not in MODULES
 
 
 @pytest.mark.usefixtures("fresh")

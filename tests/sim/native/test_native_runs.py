@@ -75,7 +75,7 @@ import functools, traceback
 from sim.native import use
 assert use() == "native", use()
 from sim.explore.time_limit import Hung, limited
-from sim.virtual.timeline import Timeline
+from sim.virtual.determinism.timeline import Timeline
 
 timeline = Timeline()
 # An action that schedules itself again for the same moment, and calls no interpreted function.

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from trace_maker import make
 
 from sim.report.divergence import SCHEDULE_KINDS, divergence, lines
-from sim.virtual.trace import Moment, Trace
+from sim.virtual.records.trace import Moment, Trace
 
 MADE = make(seconds=2).trace
 COMPARED = [moment for moment in MADE.moments if moment.kind not in SCHEDULE_KINDS]

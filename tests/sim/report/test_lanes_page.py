@@ -19,7 +19,7 @@ from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, Violation
 from sim.report.lanes import MAX_PAGE_BYTES, opening, page, render
 from sim.report.story import build_story
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 VOID_TAGS = {"meta", "link", "br", "hr", "img", "input"}
 FIVE_MB = 5_000_000

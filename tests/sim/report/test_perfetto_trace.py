@@ -12,7 +12,7 @@ from trace_maker import NODES, Made, make
 
 from sim.report.facts import RunFacts
 from sim.report.perfetto import events, write
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 NEEDED = {
     "M": {"pid", "tid", "args"},

@@ -13,7 +13,7 @@ from sim.faults.fault import Fault
 from sim.report.facts import RunFacts, clean, natural
 from sim.report.overview import pack
 from sim.report.story import build_story
-from sim.virtual.trace import Trace
+from sim.virtual.records.trace import Trace
 
 NODES = ["n1", "n2", "n3"]
 FACTS = RunFacts(seed=1, command="x", nodes=NODES, domains={"n1": "a", "n2": "a", "n3": "b"})

@@ -9,7 +9,7 @@ from trace_maker import make
 
 from sim.report.facts import RunFacts, Violation
 from sim.report.terminal import TerminalError, legend, lines
-from sim.virtual.trace import KINDS, Trace
+from sim.virtual.records.trace import KINDS, Trace
 
 ROW = re.compile(r" *(\d+)\.(\d{6})  ")
 

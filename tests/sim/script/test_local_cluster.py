@@ -23,7 +23,7 @@ from standin_cluster import SMALL, STANDIN
 from node import kv
 from node.admin import blocking
 from sim.local import ClusterError, LocalCluster, WaitTimeout, operate
-from sim.local.cluster import attached
+from sim.local.drill_world import attached
 from sim.local.folder import layout
 from sim.local.folder.ports import HOST
 from sim.local.process import is_alive, wait_gone

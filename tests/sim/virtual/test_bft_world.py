@@ -27,7 +27,7 @@ from sim.faults.byzantine.committee import committee, max_byzantine
 from sim.faults.fault import Fault, FaultError
 from sim.virtual.clients.bft_client import BftClient
 from sim.virtual.plan import Load, Plan, dumps
-from sim.virtual.result import RunResult
+from sim.virtual.records.result import RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.world import World, observed
 

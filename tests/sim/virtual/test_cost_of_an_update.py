@@ -16,7 +16,7 @@ from consensus.raft import messages as raft
 from sim.explore.swarm import draw
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.plan import Load, Plan
-from sim.virtual.result import OK
+from sim.virtual.records.result import OK
 from sim.virtual.world import observed
 
 SECONDS = 20

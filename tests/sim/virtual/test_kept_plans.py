@@ -19,9 +19,9 @@ from consensus.raft.leader import LeaderState
 from consensus.raft.rollback import Announcements
 from sim.faults.fault import Fault
 from sim.virtual import plan
-from sim.virtual.environment import ActiveFault
+from sim.virtual.context import ActiveFault
 from sim.virtual.oracles.raft_evidence import AnnouncedCommits
-from sim.virtual.result import LIVENESS, OK, RunResult
+from sim.virtual.records.result import LIVENESS, OK, RunResult
 from sim.virtual.world import observed
 
 # bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had

@@ -8,7 +8,7 @@ import pytest
 from consensus import marks
 from node.protocol import Consistency
 from sim.faults.fault import Fault
-from sim.virtual.environment import ActiveFault
+from sim.virtual.context import ActiveFault
 from sim.virtual.plan import Load, Plan
 from sim.virtual.world import World, observed
 

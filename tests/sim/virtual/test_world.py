@@ -17,13 +17,13 @@ from node.kv import KvMachine
 from node.protocol import Code, Refused
 from sim.explore.swarm import Options, draw
 from sim.faults.fault import Fault, FaultError
-from sim.virtual import final_checks
-from sim.virtual.host import Host
+from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle, Violation
+from sim.virtual.phases import final_checks
 from sim.virtual.plan import Load, Plan, dumps, loads
-from sim.virtual.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult
+from sim.virtual.records.trace import Trace
 from sim.virtual.subjects import KvWorkload, SubjectError
-from sim.virtual.trace import Trace
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation

@@ -15,15 +15,15 @@ from sim.faults.byzantine.forger import RecentMessages
 from sim.faults.fault import FaultError
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.client import Client
-from sim.virtual.environment import ActiveFault, Course
+from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.aimed.liar import Liar
 from sim.virtual.faults.aimed.signatures import Signatures
 from sim.virtual.faults.aimed.switchboard import Switchboard
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
-from sim.virtual.host import Host
-from sim.virtual.host_parts.disk_lanes import SLOW_JOURNAL_SYNC_US
-from sim.virtual.network import Link
-from sim.virtual.result import AIMED_RESTARTS
+from sim.virtual.hosts.disk_lanes import SLOW_JOURNAL_SYNC_US
+from sim.virtual.hosts.host import Host
+from sim.virtual.net.network import Link
+from sim.virtual.records.result import AIMED_RESTARTS
 
 ACTS_A_MEMBER: Final = 3
 """A step whose event does not come ends when one member has signed this many times for each member, which gives every member

@@ -26,8 +26,8 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.aimed.signatures import Signatures
 from sim.virtual.faults.aimed.switchboard import Delivery, Switchboard
 from sim.virtual.faults.second_core import SecondCore
-from sim.virtual.host import TURN_US
-from sim.virtual.result import FORGERIES
+from sim.virtual.hosts.host import TURN_US
+from sim.virtual.records.result import FORGERIES
 
 MAX_SIGNATURES: Final = 400
 """A second core stops after this many signatures. One that takes itself for a quorum might otherwise never wait for anybody."""

@@ -14,11 +14,11 @@ from sim.faults import twins
 from sim.faults.aimed.attacks import Attack, Step
 from sim.faults.byzantine.forger import RecentMessages
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.environment import ActiveFault
+from sim.virtual.context import ActiveFault
 from sim.virtual.faults.aimed.signatures import Signatures
-from sim.virtual.host import TURN_US
-from sim.virtual.host_parts.disk_lanes import JOURNAL_SYNC_US
-from sim.virtual.network import Link
+from sim.virtual.hosts.disk_lanes import JOURNAL_SYNC_US
+from sim.virtual.hosts.host import TURN_US
+from sim.virtual.net.network import Link
 
 MAX_HELD: Final = 24
 """At most this many messages of one class wait on their way from one instance to another. Later ones are lost."""

@@ -16,9 +16,9 @@ from node.protocol import FromClient, ToClient
 from node.replica.tunnels import IDLE_US
 from sim.faults.fault import Fault
 from sim.faults.shaping import Shaper
-from sim.virtual.clients.trio_clock import WorldClock
-from sim.virtual.environment import ActiveFault
-from sim.virtual.network import Condition
+from sim.virtual.context import ActiveFault
+from sim.virtual.determinism.trio_clock import TimelineClock
+from sim.virtual.net.network import Condition
 from sim.virtual.plan import Plan
 from sim.virtual.world import World
 
@@ -63,7 +63,7 @@ class Scene:
     def play(self, script: Callable[[], Awaitable[None]]) -> None:
         """Run the script, and check that its writes took effect in time, once and in order."""
         (dialler,) = self.world.clients
-        dialler.clock = WorldClock(self.world.timeline, self.world.verdicts)
+        dialler.clock = TimelineClock(self.world.timeline, self.world.verdicts)
 
         async def main() -> None:
             async with dialler.open_client("c1", 1, self.events.append) as self.client:

@@ -309,7 +309,7 @@ def test_an_audit_that_had_nothing_to_compare_fails(tmp_path: Path) -> None:
     assert json.loads(cli.inside("verify", "--json", code=1).stdout)["passed"] is False
 
 
-def write_log(cluster: layout.Cluster, node: str, payloads: list[bytes]) -> Path:
+def write_log(cluster: layout.LocalClusterFolder, node: str, payloads: list[bytes]) -> Path:
     """Write entries of term 1, one per batch, all synced. Returns the path of the journal segment."""
     data = cluster.node_folder(node) / "data"
     disk = FileDisk(data)

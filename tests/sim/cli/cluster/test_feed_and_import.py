@@ -33,7 +33,7 @@ from sim.check.run.replicated import NodeState
 from sim.cli.cluster.command import start
 from sim.local import LocalCluster, operate
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.supervisor.control import Control
 from sim.workload import movielens
 
@@ -45,7 +45,7 @@ HTTP_PAGE = ROOT / "docs/how-to/use-http.md"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalClusterFolder]:
     folder = tmp_path_factory.mktemp("feed") / "c"
     LocalCluster(folder, nodes=3, domains=3).up()
     yield layout.load(folder)
@@ -53,7 +53,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         Control(folder).down()
 
 
-def run(cluster: Cluster, *args: str) -> Any:
+def run(cluster: LocalClusterFolder, *args: str) -> Any:
     """Run a command of scripts/cluster.py in this process. Returns its JSON output."""
     out, err = io.StringIO(), io.StringIO()
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
@@ -65,7 +65,7 @@ def run(cluster: Cluster, *args: str) -> Any:
 
 
 def test_the_example_in_the_documentation_of_the_client_runs(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    cluster: LocalClusterFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     program = re.findall(r"^```python\n(.*?)^```$", CLIENT_PAGE.read_text(encoding="utf-8"), re.M | re.S)[0]
     assert program.count("\n") <= 10
@@ -76,7 +76,7 @@ def test_the_example_in_the_documentation_of_the_client_runs(
     assert "Brazil" in capsys.readouterr().out
 
 
-def test_the_curl_commands_in_the_documentation_of_http_work(cluster: Cluster) -> None:
+def test_the_curl_commands_in_the_documentation_of_http_work(cluster: LocalClusterFolder) -> None:
     answers = []
     for block in re.findall(r"^```sh\n(curl .*?)^```$", HTTP_PAGE.read_text(encoding="utf-8"), re.M | re.S):
         _, silent, url, option, body = shlex.split(block)
@@ -90,7 +90,7 @@ def test_the_curl_commands_in_the_documentation_of_http_work(cluster: Cluster) -
     assert published["result"]["serving"] == "v1"
 
 
-def test_a_thousand_writes_are_each_visible_at_once_on_a_random_node(cluster: Cluster) -> None:
+def test_a_thousand_writes_are_each_visible_at_once_on_a_random_node(cluster: LocalClusterFolder) -> None:
     rng = random.Random(1)
     visible: Counter[str] = Counter()
 
@@ -118,7 +118,9 @@ def test_a_thousand_writes_are_each_visible_at_once_on_a_random_node(cluster: Cl
     assert min(visible[node.id] for node in cluster.nodes) > 200
 
 
-def test_a_feed_reads_its_own_writes_and_raises_an_exception_for_a_command_that_the_model_declines(cluster: Cluster) -> None:
+def test_a_feed_reads_its_own_writes_and_raises_an_exception_for_a_command_that_the_model_declines(
+    cluster: LocalClusterFolder,
+) -> None:
     with SyncFeed(cluster.folder) as feed:
         many = feed.observe_many([(f"user {number}" * 20, f"item {number}" * 20, 2) for number in range(600)])
         assert feed.set_titles({"item 1": "One"}) > many
@@ -144,7 +146,7 @@ def write_ratings(path: Path, count: int) -> Counter[tuple[Any, Any]]:
     return Counter((user, stored(title)) for user, title in rows)  # some titles are numbers, such as 300
 
 
-def recorded(cluster: Cluster, source: str) -> Counter[tuple[Any, Any]]:
+def recorded(cluster: LocalClusterFolder, source: str) -> Counter[tuple[Any, Any]]:
     """Replay the logs on the disks of all nodes. Returns how often each pair was recorded from this source."""
     log = ArchivedLog(cluster.data_folders())
     state = NodeState(RankingMachine())
@@ -211,7 +213,7 @@ def test_a_dry_run_shows_the_rows_of_standard_input_without_a_cluster(tmp_path):
 
 @pytest.mark.slow
 def test_an_import_records_each_row_once_while_domains_lose_their_power(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: LocalClusterFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     expected = write_ratings(tmp_path / "ratings.csv", 8 * CHUNK)
     supervisor = Control(cluster.folder)

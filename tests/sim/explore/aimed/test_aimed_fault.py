@@ -18,8 +18,8 @@ from sim.explore.swarm import Options, draw
 from sim.faults.aimed import attacks
 from sim.faults.fault import FaultError
 from sim.virtual import plan as plans
-from sim.virtual.result import NEAR_FORK
-from sim.virtual.trace import Trace
+from sim.virtual.records.result import NEAR_FORK
+from sim.virtual.records.trace import Trace
 from sim.virtual.world import observed
 
 pytestmark = pytest.mark.simulation

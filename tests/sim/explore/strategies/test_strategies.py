@@ -24,7 +24,7 @@ from sim.virtual.faults import catalogue
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.oracles.oracle import Oracle, Violation
 from sim.virtual.plan import Plan, dumps, loads
-from sim.virtual.result import VIOLATION
+from sim.virtual.records.result import VIOLATION
 from sim.virtual.world import World, observed
 
 pytestmark = pytest.mark.simulation

@@ -24,11 +24,11 @@ SMALL = {"storage": {"reserve_bytes": 0}}
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> layout.Cluster:
+def made(tmp_path_factory: pytest.TempPathFactory) -> layout.LocalClusterFolder:
     return layout.create(tmp_path_factory.mktemp("layout") / "c", settings=SMALL)
 
 
-def test_five_nodes_over_three_domains_are_two_two_and_one(made: layout.Cluster) -> None:
+def test_five_nodes_over_three_domains_are_two_two_and_one(made: layout.LocalClusterFolder) -> None:
     assert [(place.id, place.domain) for place in made.nodes] == [("n1", "A"), ("n2", "A"), ("n3", "B"), ("n4", "B"), ("n5", "C")]
     assert made.domains == ("A", "B", "C")
 
@@ -50,7 +50,9 @@ def test_domains_consist_of_consecutive_nodes_have_nearly_equal_sizes_and_no_por
     assert sorted(dealt) == list(range(20_000, 20_000 + layout._ports_needed(nodes)))
 
 
-def test_every_node_accepts_its_config_and_reaches_every_other_through_its_own_port_of_the_relay(made: layout.Cluster) -> None:
+def test_every_node_accepts_its_config_and_reaches_every_other_through_its_own_port_of_the_relay(
+    made: layout.LocalClusterFolder,
+) -> None:
     relayed = {(link.source, link.target): link for link in made.relay_links()}
     dialled = []
     for place in made.nodes:
@@ -67,7 +69,7 @@ def test_every_node_accepts_its_config_and_reaches_every_other_through_its_own_p
     assert len(set(dialled)) == 20
 
 
-def test_a_new_data_folder_holds_the_first_segment_of_its_own_journal(made: layout.Cluster) -> None:
+def test_a_new_data_folder_holds_the_first_segment_of_its_own_journal(made: layout.LocalClusterFolder) -> None:
     from node.io.disk.file_disk import FileDisk
     from node.storage.journal import Journal
     from node.storage.segment import Identity
@@ -81,11 +83,11 @@ def test_a_new_data_folder_holds_the_first_segment_of_its_own_journal(made: layo
         assert list(recovered.records) == []
 
 
-def test_load_gives_back_what_create_made(made: layout.Cluster) -> None:
+def test_load_gives_back_what_create_made(made: layout.LocalClusterFolder) -> None:
     assert layout.load(made.folder) == made
 
 
-def test_ports_lie_outside_the_range_of_outgoing_connections(made: layout.Cluster) -> None:
+def test_ports_lie_outside_the_range_of_outgoing_connections(made: layout.LocalClusterFolder) -> None:
     low, high = ports.ephemeral()
     assert all(not low <= link.listen <= high for link in made.relay_links())
 
@@ -97,7 +99,7 @@ def test_create_refuses_a_folder_that_is_not_empty_and_leaves_it_alone(tmp_path:
     assert [path.name for path in tmp_path.iterdir()] == ["letter.txt"]
 
 
-def test_create_refuses_a_folder_with_a_cluster(made: layout.Cluster) -> None:
+def test_create_refuses_a_folder_with_a_cluster(made: layout.LocalClusterFolder) -> None:
     with pytest.raises(ClusterError, match="already is a cluster"):
         layout.create(made.folder)
 
@@ -145,7 +147,7 @@ def test_a_base_port_without_room_is_refused(tmp_path: Path) -> None:
         layout.create(tmp_path / "c", base_port=65_530)
 
 
-def test_load_says_what_is_wrong_with_a_folder(tmp_path: Path, made: layout.Cluster) -> None:
+def test_load_says_what_is_wrong_with_a_folder(tmp_path: Path, made: layout.LocalClusterFolder) -> None:
     with pytest.raises(ClusterError, match="no such folder"):
         layout.load(tmp_path / "nowhere")
     with pytest.raises(ClusterError, match="not a cluster's folder"):
@@ -188,7 +190,7 @@ def test_load_says_what_is_wrong_with_a_folder(tmp_path: Path, made: layout.Clus
     ],
 )  # fmt: skip
 def test_an_invalid_value_in_cluster_toml_is_reported_with_its_place(
-    tmp_path: Path, made: layout.Cluster, old: str, new: str, words: str
+    tmp_path: Path, made: layout.LocalClusterFolder, old: str, new: str, words: str
 ) -> None:
     path = tmp_path / "cluster.toml"
     text = (made.folder / "cluster.toml").read_text()
@@ -201,7 +203,7 @@ def test_an_invalid_value_in_cluster_toml_is_reported_with_its_place(
     assert caught.value.code == USAGE
 
 
-def test_a_port_that_is_used_twice_is_refused(tmp_path: Path, made: layout.Cluster) -> None:
+def test_a_port_that_is_used_twice_is_refused(tmp_path: Path, made: layout.LocalClusterFolder) -> None:
     text = (made.folder / "cluster.toml").read_text()
     one, other = made.nodes[0].listen, made.nodes[1].http
     (tmp_path / "cluster.toml").write_text(text.replace(str(one), str(other)))
@@ -221,14 +223,14 @@ def test_a_domain_that_holds_a_quorum_is_warned_about(tmp_path: Path) -> None:
     shutil.rmtree(made.folder)
 
 
-def test_unknown_nodes_and_domains_are_answered_with_the_known_ones(made: layout.Cluster) -> None:
+def test_unknown_nodes_and_domains_are_answered_with_the_known_ones(made: layout.LocalClusterFolder) -> None:
     with pytest.raises(ClusterError, match="no domain 'Z'; there are: A, B, C"):
         made.of_domain("Z")
     with pytest.raises(ClusterError, match="no node 'n9'; there are: n1, n2, n3, n4, n5"):
         made.node("n9")
 
 
-def test_only_the_owner_can_read_private_keys(made: layout.Cluster) -> None:
+def test_only_the_owner_can_read_private_keys(made: layout.LocalClusterFolder) -> None:
     for path in (made.folder / "ca" / "ca-key.pem", made.node_folder("n1") / "key.pem"):
         assert path.stat().st_mode & 0o077 == 0
     assert tomllib.loads((made.folder / "cluster.toml").read_text())["version"] == 1

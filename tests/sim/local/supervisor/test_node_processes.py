@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from sim.local.folder.layout import Place
+from sim.local.folder.layout import LocalNode
 from sim.local.supervisor.node_processes import NEXT, Node, Phase, follows
 
 
@@ -21,7 +21,7 @@ def test_every_phase_can_be_reached_and_left() -> None:
 
 def test_a_node_without_power_starts_only_after_its_domain_has_power_again() -> None:
     assert not follows(Phase.STARTING, Phase.DARK)
-    node = Node(place=Place(id="n1", domain="A", listen=1, http=2, client_port=3, http_port=4))
+    node = Node(place=LocalNode(id="n1", domain="A", listen=1, http=2, client_port=3, http_port=4))
     node.enter(Phase.DARK)
     with pytest.raises(AssertionError, match="n1 cannot go from dark to serving"):
         node.enter(Phase.SERVING)

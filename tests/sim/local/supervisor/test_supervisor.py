@@ -16,17 +16,17 @@ from standin_cluster import echoes, make, running, wait_for_phase
 
 from node.admin.errors import ClusterError
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.folder.ports import HOST
 from sim.local.process import NodeProcess, is_alive, now_us
 from sim.local.supervisor import node_processes
 from sim.local.supervisor.daemon import RealDisks
-from sim.virtual.disk.unsynced_bytes import PowerLoss
+from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
 pytestmark = pytest.mark.process
 
 
-def set_mode(cluster: Cluster, node: str, mode: str) -> None:
+def set_mode(cluster: LocalClusterFolder, node: str, mode: str) -> None:
     (cluster.node_folder(node) / "mode").write_text(mode)
 
 
@@ -55,7 +55,7 @@ class NotingDisks(RealDisks):
         return super().cut_power(data, folder, rng, sure)
 
 
-def child_of(cluster: Cluster, node: str) -> int:
+def child_of(cluster: LocalClusterFolder, node: str) -> int:
     log = (cluster.node_folder(node) / "log.jsonl").read_text().splitlines()
     return next(int(line["pid"]) for line in map(json.loads, log) if line["event"] == "family")
 

@@ -19,7 +19,7 @@ from standin_cluster import STANDIN, make
 
 from node.admin.errors import NOT_RUNNING, ClusterError
 from sim.local.folder import layout
-from sim.local.folder.layout import Cluster
+from sim.local.folder.layout import LocalClusterFolder
 from sim.local.folder.ports import HOST
 from sim.local.process import is_alive
 from sim.local.supervisor import control
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[LocalClusterFolder]:
     made = make(tmp_path / "c")
     yield made
     with contextlib.suppress(ClusterError):
@@ -56,7 +56,7 @@ def wait_dead(pids: list[int]) -> None:
 
 
 @pytest.mark.medium
-def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: Cluster) -> None:
+def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: LocalClusterFolder) -> None:
     client = Control(cluster.folder)
     pid = control.start(cluster.folder, node_command=STANDIN)
     assert client.pid == pid
@@ -73,7 +73,7 @@ def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: Clus
 
 
 @pytest.mark.medium
-def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_used_again(cluster: Cluster) -> None:
+def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_used_again(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
     pids = wait_serving(client)
@@ -85,7 +85,7 @@ def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_use
 
 
 @pytest.mark.medium
-def test_a_program_whose_supervisor_was_killed_ends_without_a_warning(cluster: Cluster) -> None:
+def test_a_program_whose_supervisor_was_killed_ends_without_a_warning(cluster: LocalClusterFolder) -> None:
     program = (
         "import os, signal; from pathlib import Path; from sim.local.supervisor import control;"
         f"pid = control.start(Path({str(cluster.folder)!r}), node_command={STANDIN!r});"
@@ -95,7 +95,9 @@ def test_a_program_whose_supervisor_was_killed_ends_without_a_warning(cluster: C
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_process_has_its_pid(cluster: Cluster) -> None:
+def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_process_has_its_pid(
+    cluster: LocalClusterFolder,
+) -> None:
     state = {"version": 1, "pid": os.getpid(), "control": str(cluster.folder / "control.sock"), "cluster": cluster.cluster}
     (cluster.folder / "supervisor.json").write_text(json.dumps(state))
     (cluster.folder / "supervisor.lock").touch()
@@ -106,7 +108,7 @@ def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_proces
 
 
 @pytest.mark.medium
-def test_with_die_with_parent_all_processes_end_with_the_program_that_started_them(cluster: Cluster) -> None:
+def test_with_die_with_parent_all_processes_end_with_the_program_that_started_them(cluster: LocalClusterFolder) -> None:
     program = (
         "import sys, time; from pathlib import Path; from sim.local import control;"
         f"control.start(Path({str(cluster.folder)!r}), die_with_parent=True, node_command={STANDIN!r});"
@@ -122,7 +124,7 @@ def test_with_die_with_parent_all_processes_end_with_the_program_that_started_th
 
 
 @pytest.mark.medium
-def test_a_second_supervisor_is_refused_with_the_pid_of_the_first(cluster: Cluster) -> None:
+def test_a_second_supervisor_is_refused_with_the_pid_of_the_first(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     with pytest.raises(ClusterError, match=rf"already running \(supervisor's pid: {pid}\)"):
         control.start(cluster.folder, node_command=STANDIN)
@@ -130,7 +132,7 @@ def test_a_second_supervisor_is_refused_with_the_pid_of_the_first(cluster: Clust
 
 
 @pytest.mark.medium
-def test_a_port_in_use_prevents_the_start_and_is_named(cluster: Cluster) -> None:
+def test_a_port_in_use_prevents_the_start_and_is_named(cluster: LocalClusterFolder) -> None:
     port = cluster.links[3][2]
     with socket.create_server((HOST, port)), pytest.raises(ClusterError, match=f"port {port} is in use"):
         control.start(cluster.folder, node_command=STANDIN)
@@ -151,7 +153,7 @@ def test_a_folder_with_a_long_path_gets_a_socket_elsewhere(tmp_path: Path) -> No
 
 
 @pytest.mark.medium
-def test_bad_requests_get_an_error_and_the_cluster_continues(cluster: Cluster) -> None:
+def test_bad_requests_get_an_error_and_the_cluster_continues(cluster: LocalClusterFolder) -> None:
     control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
     for op, args, text in (
@@ -172,7 +174,7 @@ def test_bad_requests_get_an_error_and_the_cluster_continues(cluster: Cluster) -
 
 
 @pytest.mark.medium
-async def test_a_trio_client_can_cut_and_restore_power_and_receives_the_events(cluster: Cluster) -> None:
+async def test_a_trio_client_can_cut_and_restore_power_and_receives_the_events(cluster: LocalClusterFolder) -> None:
     control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
     wait_serving(client)
@@ -188,7 +190,7 @@ async def test_a_trio_client_can_cut_and_restore_power_and_receives_the_events(c
 
 
 @pytest.mark.medium
-def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: Cluster) -> None:
+def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     pids = wait_serving(Control(cluster.folder))
     os.kill(pid, signal.SIGTERM)
@@ -200,7 +202,9 @@ def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: Cluster) ->
 
 @pytest.mark.medium
 @pytest.mark.parametrize("name", ["renamed", "long" * 40])
-def test_a_renamed_cluster_can_be_stopped_and_leaves_a_new_one_at_its_old_path_alone(cluster: Cluster, name: str) -> None:
+def test_a_renamed_cluster_can_be_stopped_and_leaves_a_new_one_at_its_old_path_alone(
+    cluster: LocalClusterFolder, name: str
+) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     pids = wait_serving(Control(cluster.folder))
     renamed = Control(cluster.folder.rename(cluster.folder.with_name(name)))

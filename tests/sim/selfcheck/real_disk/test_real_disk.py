@@ -26,7 +26,7 @@ from sim.foreign.recorded_disk.recording import FLUSH, LOSSES, SUPERBLOCK, Cut, 
 from sim.selfcheck.real_disk.experiment import Experiment, Life
 from sim.selfcheck.real_disk.losses import DiskOperation, ExpectedFiles, Loss, ObservedDisk, SyncedDataLost
 from sim.selfcheck.real_disk.node_files import BrokenPromise, NodeFiles, Promise
-from sim.virtual.disk.memory_disk import MemoryDisk
+from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 
 ROOT = Path(__file__).parents[4]
 

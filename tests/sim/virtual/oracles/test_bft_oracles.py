@@ -22,11 +22,11 @@ from node.protocol import Answer
 from node.state.signed_requests import open_statement, submit_statement
 from sim.check.history import Operation
 from sim.faults.byzantine.committee import CLUSTER, committee, notary
+from sim.virtual.determinism.timeline import Clock, Timeline
 from sim.virtual.oracles.bft import BftLog, Blame, Checkpoints, TrueAges
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.oracle import Oracle, Violation
-from sim.virtual.timeline import Clock, Timeline
 
 NAMES = ["n1", "n2", "n3", "n4"]
 HERE = committee(NAMES)

@@ -11,12 +11,12 @@ from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records as raft
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
 from sim.check.history import Operation
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_features import LONGEST_READ_US, READS_SETTLED_US, PromptReads
 from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN_US, CandidatesPersist, LaterTerms, RepeatedEntries
 from sim.virtual.plan import Plan
-from sim.virtual.timeline import Timeline
 from sim.virtual.world import observed
 
 

@@ -28,7 +28,7 @@ from sim.virtual.oracles import ranking_reference as promises
 from sim.virtual.oracles import ranking_trials as trials
 from sim.virtual.oracles.ranking_reference import BrokenPromise, Reference
 from sim.virtual.oracles.ranking_replay import JudgedMachine
-from sim.virtual.result import ANSWERS_JUDGED
+from sim.virtual.records.result import ANSWERS_JUDGED
 from sim.virtual.world import observed
 
 

@@ -13,7 +13,7 @@ from sim.faults.slowdown import SLOWDOWN, Slowness
 from sim.virtual import plan as plans
 from sim.virtual.oracles.slow_progress import FULLEST, OPERATIONS_JUDGED, STRETCHES_JUDGED, Bounds
 from sim.virtual.plan import Load, Plan
-from sim.virtual.result import RunResult
+from sim.virtual.records.result import RunResult
 from sim.virtual.subjects import SubjectError
 from sim.virtual.world import observed
 

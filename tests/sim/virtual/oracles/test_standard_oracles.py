@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from node.protocol import Answer, Code, Consistency, DigestReport, Query, QueryRefused
+from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import (
     MAX_OVERDUE_TURNS,
@@ -21,7 +22,6 @@ from sim.virtual.oracles.standard import (
     IdleSessions,
     QueriesInTime,
 )
-from sim.virtual.timeline import Timeline
 
 TTL = 1_000_000
 """After this many idle microseconds, a session expires."""

@@ -1,0 +1,320 @@
+"""The world of a drill with real processes."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import sys
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from consensus.hashing import SHA256
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.io.client.client import Client, open_client
+from node.io.client.types import EventHook
+from node.io.config import config
+from node.io.config.config import BY_DOMAINS, BY_NAMES
+from node.ranking.switching import MODEL_KEY
+from sim.check.records import WorldRecord
+from sim.faults.byzantine.naming import strategy_name
+from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
+from sim.local.attackers import Attackers
+from sim.local.folder import layout
+from sim.local.folder.layout import LocalClusterFolder, marked, running_drill
+from sim.local.network import namespaces
+from sim.local.network.links import OUTSIDE, Pair
+from sim.local.process import gone, now_us
+from sim.local.supervisor import control
+from sim.local.supervisor.control import Control
+from sim.local.supervisor.supervisor import LinkFaults, Supervisor
+from sim.scenario.scenario import Scenario, serving_of
+from sim.values import plugin_folders
+
+TURN_BYTES: Final = 64 << 20
+"""Bytes of memory that a node may use in addition to its limit for connections, while it encodes, encrypts and sends long
+answers."""
+
+
+class LocalDrillWorld:
+    """Implements `sim.drill.world.RidethroughWorld`, which describes the operations. Clients connect over TLS, and the supervisor
+    carries out the faults."""
+
+    def __init__(
+        self, cluster: layout.LocalClusterFolder, begin_us: int, run: Path, attached: bool = False, other_version: bool = False
+    ) -> None:
+        """`cluster`: the contents of cluster.toml. `begin_us`: when the run began (by `now_us`). `run`: the run's folder.
+        `attached`: the cluster was running before, so its log also contains commands that are not from this run.
+        `other_version`: the nodes began with the program of another checkout."""
+        self.links = cluster.network
+        self.begin_us = begin_us
+        self.nodes = cluster.nodes
+        self.now = now_us
+        self.control = Control(cluster.folder)
+        self.attackers = Attackers(cluster)
+        self.attack, self.burn, self.end_attack = self.attackers.attack, self.attackers.burn, self.attackers.end_attack
+        self._cluster = cluster
+        self._run = run
+        self._attached = attached
+        self._other_version = other_version
+        self._parent_pids: list[int] = []
+
+    def run(self, program: Callable[[], Awaitable[None]]) -> None:
+        """Run a trio program. If every node has its own network namespace, the program runs in the namespace for clients. Raises
+        ClusterError, in an exception group, as soon as the supervisor ends."""
+        run_id, supervisor = self.control.namespaces, self.control.pid
+        self._parent_pids = [supervisor]
+
+        async def watch() -> None:
+            await gone(supervisor)
+            reason = self.control.end_reason() or "`down` has stopped it"
+            raise ClusterError(f"the cluster is gone: {reason}", NOT_RUNNING)
+
+        async def watched() -> None:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(watch)
+                await program()
+                nursery.cancel_scope.cancel()
+
+        with contextlib.ExitStack() as inside:
+            if run_id is not None:
+                inside.enter_context(namespaces.entered(namespaces.path_of(run_id, OUTSIDE)))
+            trio.run(watched)
+
+    def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:
+        """Open a client that is connected to all nodes."""
+        cluster = self._cluster
+        return open_client(
+            cluster.members(), cluster.client_tls(), cluster=cluster.cluster, name=name, seed=seed, events=events,
+            signing=cluster.signing,
+        )  # fmt: skip
+
+    def watching(self) -> AbstractAsyncContextManager[AsyncIterable[dict[str, Any]]]:
+        """Provide a channel of the events of nodes and links from now on."""
+        return self.control.watching()
+
+    async def cut(self, domain: str, trap: bool, seed: int) -> CutEffects:
+        cut = await self.control.aask(Supervisor.cut, domain, trap=trap, seed=seed)
+        losses = cut.losses.values()
+        dropped, torn = sum(loss.dropped_bytes for loss in losses), sum(bool(loss.torn_bytes) for loss in losses)
+        return CutEffects(cut.cut_at, bool(cut.held), dropped, torn)
+
+    async def restore(self, domain: str) -> int:
+        return (await self.control.aask(Supervisor.restore, domain)).restored_at
+
+    async def battery(self, domain: str, on: bool) -> None:
+        await self.control.aask(Supervisor.battery, domain, on=on)
+
+    async def silence(self, domain: str) -> int:
+        return (await self.control.aask(Supervisor.silence, domain)).silenced_at
+
+    async def unsilence(self, domain: str) -> int:
+        return (await self.control.aask(Supervisor.unsilence, domain)).unsilenced_at
+
+    async def kill(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.kill, node)).killed_at
+
+    async def start(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.start, node)).started_at
+
+    async def upgrade(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.upgrade, node)).started_at
+
+    async def pause(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.pause, node)).paused_at
+
+    async def resume(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.resume, node)).resumed_at
+
+    async def throttle(self, node: str, share: float) -> int:
+        return (await self.control.aask(Supervisor.throttle, node, share)).at
+
+    async def unthrottle(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.unthrottle, node)).at
+
+    async def throttled_us(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.throttled, node)).taken_us
+
+    async def slow(self, node: str, delay_us: int) -> int:
+        return (await self.control.aask(Supervisor.slow, node, delay_us)).at
+
+    async def unslow(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.unslow, node)).at
+
+    async def hang(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.hang, node)).hung_at
+
+    async def unhang(self, node: str) -> int:
+        return (await self.control.aask(Supervisor.unhang, node)).released_at
+
+    async def damage(self, node: str, seed: int) -> None:
+        await self.control.aask(Supervisor.damage, node, seed=seed)
+
+    async def erase(self, node: str) -> None:
+        await self.control.aask(Supervisor.erase, node)
+
+    async def declare_lost(self, node: str) -> None:
+        await self.control.aask(Supervisor.declare_lost, node)
+
+    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
+        return (await self.control.aask(LinkFaults.partition, label, pairs)).laid_at
+
+    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
+        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed, rise_us)).laid_at
+
+    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
+        return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s)).laid_at
+
+    async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
+        return (await self.control.aask(LinkFaults.loss, label, pairs, share, seed=seed)).laid_at
+
+    async def heal(self, label: str) -> int:
+        return (await self.control.aask(LinkFaults.heal, label)).healed_at
+
+    async def effects(self, label: str) -> LinkEffects:
+        return LinkEffects(**vars((await self.control.aask(LinkFaults.faults, labels=[label]))[label]))
+
+    def memory(self) -> Mapping[str, MemoryUse]:
+        """A node's budget for clients is the default limit for connections plus `TURN_BYTES`."""
+        limits = config.Limits()
+        budget = limits.connection_bytes + TURN_BYTES
+        found = {}
+        for node, state in self.control.ask(Supervisor.status).nodes.items():
+            with contextlib.suppress(OSError, IndexError):  # the process may end meanwhile; its status then has no memory
+                text = Path(f"/proc/{state.pid}/status").read_text(encoding="utf-8")
+                now, most = (int(text.partition(name)[2].split()[0]) << 10 for name in ("VmRSS:", "VmHWM:"))
+                found[node] = MemoryUse(now, most, budget)
+        return found
+
+    def parent_pids(self) -> Sequence[int]:
+        """Return the id of the supervisor."""
+        return self._parent_pids
+
+    def nodes_can_lag(self) -> bool:
+        """Real processes can."""
+        return True
+
+    def data_folders(self) -> Mapping[str, str]:
+        """Return node -> path of its data folder. The path is relative if the data folder is within the run's folder."""
+        run = self._run.resolve()
+        folders = {name: path.resolve() for name, path in self._cluster.data_folders().items()}
+        return {name: str(path.relative_to(run) if path.is_relative_to(run) else path) for name, path in folders.items()}
+
+    def facts(self) -> WorldRecord:
+        """Return the facts for run.json that only a local cluster has."""
+        return {"cluster": str(self._cluster.folder.resolve()), "attached": self._attached, "other_version": self._other_version}
+
+
+@contextlib.contextmanager
+def started(scenario: Scenario, folder: Path, links: str, before: Path | None = None) -> Iterator[LocalDrillWorld]:
+    """Create and start the cluster that a scenario asks for. `folder`: the run's folder; the
+    cluster gets the folder `cluster` in it. `links`: how the nodes are connected, see `network` in `layout.create`. `before`: a
+    checkout of another version, which the nodes run until they are upgraded.
+
+    All processes and namespaces are removed at the end, even after an error. Raises ClusterError or LinksError.
+    """
+    shape = scenario.cluster
+    settings: dict[str, Mapping[str, Any]] = {"timing": shape.timing, "storage": shape.storage, "serving": serving_of(scenario)}
+    if before is not None:  # that version may know no other hash function, model or schedule of leaders
+        settings["storage"] = {**shape.storage, "hash": SHA256}
+        settings["ranking"] = {MODEL_KEY: 1} if scenario.workload.machine == "ranking" else {}
+    made = layout.create(
+        folder / "cluster", shape.nodes, shape.domains, scenario.workload.machine,
+        settings=settings, network=links,
+        protocol=shape.protocol, stop=shape.stop, lie=shape.lie, founders=shape.founders,
+        leaders=BY_DOMAINS if before is None else BY_NAMES,
+        witnesses=shape.witnesses, placement=shape.placement,
+        byzantine={member.node: strategy_name(member.strategy, shape.protocol) for member in scenario.liars},
+    )  # fmt: skip
+    if before is not None:
+        create_journals(before, made)
+    begin_us = now_us()
+    command = None if before is None else node_command(before)
+    folders = plugin_folders([made.protocol, made.machine])
+    control.start(made.folder, die_with_parent=True, node_command=command, plugin_folders=folders)
+    other_version = before is not None and before.resolve() != Path(__file__).resolve().parents[2]
+    cluster = LocalDrillWorld(made, begin_us, folder, other_version=other_version)
+    run_id = cluster.control.namespaces
+    with marked(made.folder, folder):
+        try:
+            yield cluster
+        finally:
+            cluster.attackers.close()
+            try:
+                if cluster.control.running:
+                    cluster.control.down()
+            finally:
+                if run_id is not None:
+                    namespaces.remove(run_id)  # in case the supervisor was killed
+
+
+@contextlib.contextmanager
+def attached(cluster_folder: Path, folder: Path) -> Iterator[LocalDrillWorld]:
+    """Use a cluster that is already running, and leave it running at the end. `folder`: the run's folder. Raises ClusterError if
+    the cluster is not running, if it began with the state of another cluster, or if some nodes have no power or network."""
+    found = layout.load(cluster_folder)
+    if found.origin is not None:
+        raise ClusterError(
+            f"{cluster_folder}: this cluster began with the state of another one, at entry {found.origin.index}; the checks of a "
+            "drill need the whole log"
+        )
+    other = running_drill(cluster_folder)
+    if other is not None:
+        raise ClusterError(f"{cluster_folder}: another drill uses this cluster; its folder is {other}")
+    cluster = LocalDrillWorld(found, now_us(), folder, attached=True)
+    status = cluster.control.ask(Supervisor.status)
+    dark = [name for name, domain in status.domains.items() if domain.power == "dark" or domain.silenced]
+    if dark:
+        raise ClusterError(
+            f"{cluster_folder}: {', '.join(dark)}: no power or no network; `restore` or `unsilence` them before a drill"
+        )
+    with marked(cluster_folder, folder):
+        try:
+            yield cluster
+        finally:
+            cluster.attackers.close()
+
+
+# Nodes that run another version of this program, to test upgrades
+
+
+_CREATE: Final = """
+import sys
+from pathlib import Path
+from node.io.disk import FileDisk
+from node.journal import Identity, Journal
+data, marks_folder, cluster, node = sys.argv[1:]
+disk = FileDisk(Path(data), Path(marks_folder))
+disk.perform(Journal.create_ops(Identity(cluster, node), disk.journal_reserve(8 << 20)))
+disk.close()
+"""
+"""Runs in the other version, so it uses the import paths that every version knows."""
+
+
+def _python(program: Path) -> list[str]:
+    """Return the beginning of a command that runs Python code with the modules of the other version. `program`: the folder with
+    its sources."""
+    return ["env", f"PYTHONPATH={program}", sys.executable, "-P"]
+
+
+def node_command(program: Path) -> list[str]:
+    """Return the command line that runs a node with the other version, for `sim.local.supervisor.control.start`."""
+    return [*_python(program), "-m", "node.io", "--config", "{config}"]
+
+
+def create_journals(program: Path, cluster: LocalClusterFolder) -> None:
+    """Let the other version create the empty journals of a new cluster again, because it may not be able to read ours. Raises
+    ClusterError."""
+    if not (program / "node" / "io").is_dir():
+        raise ClusterError(f"{program}: not a checkout of this project; the folder must contain node/ and consensus/")
+    for place in cluster.nodes:
+        folders = [cluster.node_folder(place.id) / name for name in ("data", "platter")]
+        for path in [path for folder in folders for path in folder.iterdir()]:
+            path.unlink()
+        words = [*_python(program), "-c", _CREATE, *map(str, folders), cluster.cluster, place.id]
+        done = subprocess.run(words, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise ClusterError(f"{program}: cannot create a journal: {done.stderr.strip()[-300:]}", FAILED)

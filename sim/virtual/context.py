@@ -1,0 +1,237 @@
+"""What the parts of a simulated run share: the plan, virtual time, random streams, and the records of the run and of its faults.
+
+Links and hosts know the world only as an `RunContext`.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter
+from collections.abc import Generator, Hashable
+from dataclasses import replace
+from random import Random
+from typing import Any
+
+from node.replica.replica import Settings
+from sim.check.history import Operation
+from sim.faults.fault import Fault, Topology, label
+from sim.virtual import subjects
+from sim.virtual.determinism.streams import Streams
+from sim.virtual.determinism.timeline import Timeline
+from sim.virtual.plan import Plan
+from sim.virtual.power import PowerTree
+from sim.virtual.records.observers import Observers
+from sim.virtual.records.trace import Trace
+
+Course = Generator[int, None, None]
+"""The generator of a running fault: it injects the fault, yields the microseconds to wait before it continues, and undoes
+everything in a `finally` block. The simulated cluster closes it when the fault's time is over."""
+
+
+class Verdict(Exception):
+    """Base class of the exceptions that end a run with a failure."""
+
+
+class CoreFailed(Verdict):
+    """A node's core, replica or state machine raised an unexpected exception. `exception`: as in `RunResult`."""
+
+    def __init__(self, text: str, exception: str = "") -> None:
+        super().__init__(text)
+        self.exception = exception
+
+
+class RunContext:
+    """What all parts of a simulated run share. The parameters are those of `World`."""
+
+    def __init__(self, plan: Plan, trace: Trace | None, on_crash: str, timeline: Timeline | None) -> None:
+        self.plan = plan
+        self.trace = trace
+        self.on_crash = on_crash
+        self.timeline = timeline or Timeline()
+        self.streams = Streams(plan.seed)
+        self.protocol = subjects.protocol(plan.protocol)
+        self.machine = subjects.machine(plan.machine)
+        self.settings = replace(_settings(plan), first_command=self.machine.first_command)
+        self.first_limits = self.settings.first_limits(signed=self.protocol.requests is not None)
+        """The limits of the replicated state at the beginning of the log, such as the maximum number of client sessions."""
+        self.coded = plan.coded
+        self.bulk = plan.weather.bulk
+        """Additional microseconds for each KiB of a snapshot that is sent."""
+        self.bulk_until = 0
+        """Virtual time at which the last piece of a snapshot that is in transit will have been transferred."""
+        self.names = plan.node_names
+        self.founders = self.names[: plan.founders or plan.nodes]
+        """The members of the cluster at the beginning."""
+        self.first_members = [f"{self.names[0]} voter*{plan.votes}", *self.founders[1:]] if plan.votes > 1 else self.founders
+        """The same with their votes, in the text form of `consensus.raft.membership`."""
+        self.witnesses = plan.witness_names
+        """Nodes that vote and store the log, but do not apply it."""
+        self.quorum, self.budget, self.may_lie = _tolerated(self.protocol, plan)
+        """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
+        self.power = PowerTree(plan.power_paths)
+        self.topology = Topology(self.names, self.power.places(), self.names, strategies=self.protocol.strategy_names)
+        """The nodes and the places in the power supply that the parameters of faults may name."""
+        self.observers = Observers()
+
+        # What the run, its faults and its checks write down.
+        self.sent = 0
+        """Number of messages sent so far, without those on the fast path (`Link.plain`). Traces use it to name messages."""
+        self.dropped = self.turns = 0
+        """Number of dropped messages, and number of turns of all nodes."""
+        self.ledger = array("Q")
+        """For each delivered message one number, which contains its time and link (`sim.virtual.net.network`). The trace hash is
+        computed from this list and `history`."""
+        self.notes: Counter[str] = Counter()
+        """Events of the run -> how often they happened, for reports."""
+        self.steps: list[str] = []
+        """See `RunResult.steps`."""
+        self.blank_signatures = 0
+        """Number of blank signatures that Byzantine nodes have made (`sim.faults.byzantine.keys.Notary.blank_signature`)."""
+        self.history: list[Operation] = []
+        self.overrides = Overrides()
+        self.unplanned_faults: dict[int, str] = {}
+        """Number -> kind of the active faults that a drill or a script has caused. They are not in `World.running`."""
+        self.excused: dict[str, str] = {}
+        """Nodes with permanent damage because of a fault -> what was damaged. Oracles accept that such a node refuses to start or
+        to serve."""
+        self.diverged: dict[str, int] = {}
+        """Nodes whose state was made to diverge from the log -> the index from which on it is wrong. Clients ignore their
+        replies."""
+        self.harmed: dict[str, int] = {}
+        """Like `diverged`, but entries are never removed: snapshots that a node sent before it was repaired may still be in
+        use."""
+        self.divergence_noticed = False
+        """Whether the nodes have found states to differ since `diverged` was last empty."""
+        self.at_risk: tuple[int, int] | None = None
+        """(term, index) of the last committed entry before a blackout, if an older disk has left it on too few nodes."""
+        self.loss_excused = False
+        """Whether a leader was elected without that entry, and no node could have prevented it."""
+        self.snapshots: dict[str, int] = {}
+        """Node -> index of its last log entry when its newest snapshot became durable."""
+        self.byzantine: dict[str, str] = {}
+        """Nodes that have ever been Byzantine -> the strategy. Oracles accept whatever they send."""
+        self.signed: dict[bytes, Any] = {}
+        """Signature -> the data that a client signed. Empty if the protocol does not sign requests."""
+        self.core_error = ""
+        """With `on_crash="go_on"`: the first exception that ended a process."""
+        self.core_exception = ""
+        """Its class and source file (`RunResult.exception`)."""
+        self.phase, self.phase_began = "faults", 0
+        """Part of the run, and when it began: `faults`, `members` (all nodes become members), `quorum` (only a majority is
+        healthy), `lost` (too many nodes, or committed entries, may be lost) or `healed`."""
+
+    def asked(self, operation: Operation) -> Operation:
+        """Add an operation that a client has started to the history. Returns the operation."""
+        self.history.append(operation)
+        for hook in self.observers.invoked:
+            hook(operation)
+        return operation
+
+    def answered(self, operation: Operation) -> None:
+        """Tell the oracles that an operation has its outcome."""
+        for hook in self.observers.returned:
+            hook(operation)
+
+    def count(self, what: str) -> None:
+        """Increment a counter in `notes`."""
+        self.notes[what] += 1
+
+    def tell_step(self, text: str) -> None:
+        """Add a sentence to `steps`, and to the trace."""
+        self.steps.append(f"{self.timeline.now / 1e6:.6f} s: {text}")
+        if self.trace is not None:
+            self.trace.tell(self.timeline.now, "event", name="attack", text=text)
+
+    def enter_phase(self, name: str, text: str) -> None:
+        """Set the current part of the run (`phase`). `text` describes it in the trace."""
+        self.phase, self.phase_began = name, self.timeline.now
+        if self.trace is not None:
+            self.trace.tell(self.timeline.now, "phase", name=name, text=text)
+
+    def note_divergence(self, node: str, index: int, why: str) -> None:
+        """Note that a node's state is wrong from `index` on. `why`: for `excused`."""
+        if not self.diverged:
+            self.divergence_noticed = False  # what the nodes found before was repaired
+        self.diverged.setdefault(node, index)
+        self.harmed.setdefault(node, index)
+        self.excused[node] = why
+
+    def state_replaced(self, node: str, index: int) -> None:
+        """Update `diverged` after a node has installed a snapshot up to `index`. The new state is wrong if the sender's was."""
+        self.diverged.pop(node, None)
+        # It is not known who sent the snapshot. So every other node whose state was ever wrong at that index counts as a possible
+        # sender.
+        senders = [other for other, harmed in self.harmed.items() if harmed <= index and other != node]
+        if senders:
+            self.note_divergence(node, index, f"it may have installed a snapshot from {senders[0]}, whose state had diverged")
+
+
+class ActiveFault:
+    """A fault of a run and its effects. `label`: the name under which the effects are counted."""
+
+    def __init__(self, world: RunContext, fault: Fault) -> None:
+        self.world = world
+        self.fault = fault
+        self.label = label(fault)
+        self.effects: Counter[str] = Counter()
+        """Effect -> how often it happened."""
+        self.course: Course | None = None
+        """None before the fault begins and after it has ended."""
+
+    @property
+    def rng(self) -> Random:
+        """The fault's own random number generator. Other faults do not influence what it draws."""
+        return self.world.streams.of(f"fault/{self.fault.number}")
+
+    def took_effect(self, what: str) -> None:
+        """Record a real effect of the fault, such as a dropped message or lost bytes."""
+        self.effects[what] += 1
+        if self.world.trace is not None and self.effects[what] == 1:
+            self.world.trace.tell(self.world.timeline.now, "bite", number=self.fault.number, what=what)
+
+    def bite(self, what: str) -> None:
+        """Another name of `took_effect`."""
+        self.took_effect(what)
+
+    @property
+    def bites(self) -> Counter[str]:
+        """Another name of `effects`."""
+        return self.effects
+
+
+class Overrides:
+    """Settings that faults change for a while, such as the speed of a CPU: for each, its original value and the values of the
+    active faults. If faults overlap, the one that has begun last decides."""
+
+    def __init__(self) -> None:
+        self._values: dict[Hashable, list[tuple[ActiveFault | None, Any]]] = {}
+
+    def begin(self, setting: Hashable, by: ActiveFault, value: Any, present: Any) -> Any:
+        """Record that a fault changes a setting to `value`, and return `value`. `present`: what the setting is now."""
+        self._values.setdefault(setting, [(None, present)]).append((by, value))
+        return value
+
+    def end(self, setting: Hashable, by: ActiveFault) -> Any:
+        """Return what the setting must be after this fault has ended."""
+        left = self._values[setting] = [one for one in self._values[setting] if one[0] is not by]
+        value = left[-1][1]
+        if len(left) == 1:
+            del self._values[setting]
+        return value
+
+
+def _settings(plan: Plan) -> Settings:
+    """Returns the settings of all nodes. Raises SubjectError if the plan names an unknown one."""
+    try:
+        settings = Settings(**plan.settings)
+    except TypeError as error:
+        raise subjects.SubjectError(f"settings: {error}") from None
+    return replace(settings, snapshot_growth=max(settings.snapshot_bytes, 1 << 16))
+
+
+def _tolerated(protocol: subjects.ProtocolSubject, plan: Plan) -> tuple[int, int, int]:
+    """Returns the values of `World.quorum`, `World.budget` and `World.may_lie`."""
+    if plan.committee is not None:
+        budget, may_lie = plan.committee
+        return plan.nodes - budget, budget, may_lie
+    return protocol.quorum(plan.nodes), protocol.budget(plan.nodes), protocol.liars(plan.nodes)

@@ -1,0 +1,1 @@
+"""Lets drills and scripts run on virtual time. Campaigns do not use this package. Start with `drill_world.py`."""

@@ -1,0 +1,1 @@
+"""A simulated computer. Start with `host.py`, whose `Host` joins the other parts. They see it as `base.BaseHost`."""

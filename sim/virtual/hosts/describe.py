@@ -1,0 +1,51 @@
+"""Says in words what a simulated machine is doing, for the report of a failure and for the debugger."""
+
+from __future__ import annotations
+
+from consensus.core import CoreView
+from sim.virtual.hosts.base import BaseHost
+
+
+def leader_in(view: CoreView) -> str | None:
+    """Returns who leads. With BFT, `CoreView.leader` is always the node itself, because every member accepts requests."""
+    leader: str | None = view.facts.get("leader", view.leader)
+    return leader
+
+
+def describe_host(host: BaseHost) -> str:
+    """Returns one line: what a node is doing, and what blocks it."""
+    if host.replica is None:
+        return f"{host.name}: {'; '.join(obstacles(host))}"
+    view = host.replica.core.observe()
+    facts = [
+        f"{host.name}: {view.role}, term {view.term}, vote {view.voted_for}, leader {leader_in(view)}",
+        f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}",
+        f"applied {host.replica.state.applied_index}",
+    ]
+    return "; ".join(facts + obstacles(host))
+
+
+def obstacles(host: BaseHost) -> list[str]:
+    """Returns the reasons why a node does not work normally. Empty if there are none."""
+    world = host.world
+    if host.lost:
+        return [f"lost: {host.lost}"]
+    if host.replica is None:
+        return [(host.crashed or "not running") if world.power.powered(host.name) else "without power"]
+    found: list[str] = []
+    now = world.timeline.now
+    if host.paused_until > now:
+        found.append(f"paused for another {host.paused_until - now} us")
+    view = host.replica.core.observe()
+    if view.storage_stalled or host.stall is not None:
+        found.append("its disk is stalled")
+    if view.lost_up_to:
+        found.append(f"a damaged disk has lost entries that it had confirmed, up to {view.lost_up_to}")
+    if host.forgot:
+        found.append("has not voted since it forgot what it signed")
+    if host.replica.quarantined:
+        found.append(host.replica.quarantined)
+    cut_off = [link.source for link in host.network.peer_links() if link.dest == host.name and link.cuts]
+    if cut_off:
+        found.append(f"receives nothing from {', '.join(cut_off)}")
+    return found

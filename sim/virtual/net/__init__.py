@@ -1,0 +1,1 @@
+"""The simulated network. Start with `network.py`."""
