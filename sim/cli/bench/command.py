@@ -13,13 +13,11 @@ SECTIONS: Final = {
     "Compare": (
         Entry("protocols", "sim.cli.bench.protocols", "Compare protocols, also your own, in one table and plot."),
         Entry("systems", "sim.cli.bench.systems", "Compare other programs under power cuts and partitions."),
+        Entry("reproduce", "sim.cli.bench.reproduce", "Repeat the experiments of published papers."),
         Entry("compare", "sim.cli.bench.throughput", "Compare two saved results, and report what became slower."),
     ),
     "Throughput and latency": (
         Entry("throughput", "sim.cli.bench.throughput", "Measure our clusters and competitors under several loads."),
-        Entry("cluster", "sim.cli.bench.cluster", "Measure one cluster quickly, without repetitions."),
-        Entry("payload", "sim.cli.bench.throughput", "Measure throughput with values of different sizes."),
-        Entry("scale", "sim.cli.bench.throughput", "Measure clusters of different sizes."),
         Entry("wan", "sim.cli.bench.wan", "Measure clusters that span regions."),
         Entry("staleness", "sim.cli.bench.outages", "Measure how old the answers of each replica are."),
     ),
@@ -34,12 +32,14 @@ SECTIONS: Final = {
     "The ranking model": (
         Entry("learn", "sim.cli.bench.learn", "Measure how fast three nodes learn and make it durable."),
         Entry("serve", "sim.cli.bench.serve", "Measure rank requests over HTTP while the model learns."),
-        Entry("apply", "sim.cli.bench.apply", "Measure how fast the model learns on one core."),
         Entry("size", "sim.cli.bench.size", "Measure a cluster with a small and with a large model."),
     ),
     SELF_CHECKS: (
         Entry("targets", "sim.cli.bench.throughput", "Say which of the project's performance targets are met."),
-        Entry("reproduce", "sim.cli.bench.reproduce", "Repeat the experiments of published papers."),
+        Entry("cluster", "sim.cli.bench.cluster", "Measure one cluster quickly, without repetitions."),
+        Entry("payload", "sim.cli.bench.throughput", "Measure throughput with values of different sizes."),
+        Entry("scale", "sim.cli.bench.throughput", "Measure clusters of different sizes."),
+        Entry("apply", "sim.cli.bench.apply", "Measure how fast the model learns on one core."),
         Entry("check", "sim.cli.bench.check", "Measure how long the linearizability checkers take."),
     ),
 }

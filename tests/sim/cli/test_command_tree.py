@@ -83,6 +83,12 @@ def test_a_group_shows_each_summary_whole_on_one_line_and_its_self_checks_last(w
         assert all(STYLE.fullmatch(entry.summary) for entry in section)
 
 
+def test_the_help_of_bench_ends_with_the_commands_that_few_researchers_need() -> None:
+    last_section = help_of("bench").partition(f"{SELF_CHECKS}:\n")[2]
+
+    assert [line.split()[0] for line in last_section.splitlines()] == ["targets", "cluster", "payload", "scale", "apply", "check"]
+
+
 def test_no_summary_of_a_small_group_is_cut_off() -> None:
     assert "..." not in help_of("cluster certificates").partition("Commands:")[2]
 
