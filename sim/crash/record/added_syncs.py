@@ -13,16 +13,18 @@ from sim.crash.recording.hazards import Act, Hazard, Occurrence, Part, Place, St
 from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, folder_of
 
 ANY: Final = "/"
-"""In a proposed place, this stands for all patterns. No name has it."""
+"""In a proposed place, this stands for all patterns. No name in the data folder can be equal to it."""
 
 
 @dataclass(slots=True, frozen=True)
 class Proposal:
+    """The syncs that an advice proposes. The program is run again with them, to see whether they remove its failures."""
+
     patterns: Patterns
     places: tuple[Place, ...]
     """Where the hazards are to be removed."""
     guilty: frozenset[Occurrence]
-    """Calls whose lines of source code are wanted."""
+    """The calls that have caused a failure. Their lines of source code are wanted for the report."""
 
 
 class AddedSync(NamedTuple):
@@ -36,7 +38,7 @@ class Additions:
 
     syncs: list[AddedSync] = field(default_factory=list)
     steps: Counter[Step] = field(default_factory=Counter)
-    """How often the program took each."""
+    """How often the program took each step."""
     lines: dict[Place | Occurrence, list[str]] = field(default_factory=dict)
     missing_tool: str = ""
     """What must be installed to get lines."""
@@ -55,7 +57,8 @@ def covers(proposed: Place, place: Place) -> bool:
 
 
 class SyncAdder:
-    """`existing`: see `Trace.before`. `sync`: syncs a name as if the program did, so that the call comes back to `after`."""
+    """Carries out a `Proposal`. `existing`: see `Trace.before`. `sync`: syncs a name as if the program did, so that the call
+    comes back to `after`."""
 
     def __init__(self, proposal: Proposal, existing: Iterable[Call], sync: Callable[[str], None]) -> None:
         self._proposal = proposal
@@ -68,12 +71,14 @@ class SyncAdder:
         if call is not None and call.op not in CHANGING:
             return
         step = self._unsynced.step_of(call)
-        if (occurrence := Occurrence(step, self.additions.steps[step])) in self._proposal.guilty:
+        occurrence = Occurrence(step, self.additions.steps[step])
+        if occurrence in self._proposal.guilty:
             self._note_lines(occurrence, thread)
         for proposed in self._proposal.places:
-            is_right_after = call is not None and covers(proposed, self._right_after(call).place)
-            hazards = self._unsynced.hazards(call, latest=None) if covers_step(proposed.step, step) else ()
-            if self._remove(proposed, hazards) or is_right_after:
+            if covers_step(proposed.step, step) and self._sync_at(proposed, self._unsynced.hazards(call, latest=None)):
+                self._note_lines(proposed, thread)
+            # A sync right after this call is made by `after`. But only here do we know the thread, which has the lines.
+            if call is not None and covers(proposed, self._right_after(call).place):
                 self._note_lines(proposed, thread)
 
     def after(self, call: Call) -> None:
@@ -83,20 +88,24 @@ class SyncAdder:
         self.additions.steps[self._unsynced.step_of(call)] += 1
         self._unsynced.follow(call)
         for proposed in self._proposal.places:
-            self._remove(proposed, [self._right_after(call)])
+            self._sync_at(proposed, [self._right_after(call)])
 
     def after_attributes(self, thread: int, name: str) -> None:
         place = Place(Part.ATTRIBUTES, self._unsynced.pattern(name), Step(Act.GO_ON))
+        # The trace has no `Call` for a change of attributes, so one is made up.
+        hazard = Hazard(place, change=Call(Op.UNSEEN, position=0, time_us=0, name=name), name=name, call=None)
         for proposed in self._proposal.places:
-            if self._remove(proposed, [Hazard(place, Call(Op.UNSEEN, 0, 0, name), name, None)]):
+            if self._sync_at(proposed, [hazard]):
                 self._note_lines(proposed, thread)
 
     def _right_after(self, call: Call) -> Hazard:
+        """Returns the hazard that a sync right after this change would remove."""
         part = Part.NAME if call.op in NAMING else Part.DATA
-        return Hazard(Place(part, self._unsynced.pattern(call.name), Step(Act.GO_ON)), call, call.name, None)
+        place = Place(part, self._unsynced.pattern(call.name), Step(Act.GO_ON))
+        return Hazard(place, change=call, name=call.name, call=None)
 
-    def _remove(self, proposed: Place, hazards: Iterable[Hazard]) -> bool:
-        """Returns whether any of the hazards is at the proposed place."""
+    def _sync_at(self, proposed: Place, hazards: Iterable[Hazard]) -> bool:
+        """Make the syncs that remove those of the hazards that are at the proposed place. Returns whether there were any."""
         by_name = {hazard.to_sync: hazard for hazard in hazards if covers(proposed, hazard.place)}
         for name, hazard in by_name.items():
             with contextlib.suppress(OSError):  # another thread has removed it; if that matters, a cut will fail

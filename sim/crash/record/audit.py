@@ -26,16 +26,16 @@ def mismatches(history: History, folder: Path) -> dict[str, list[str]]:
     found = dict(_identities(folder))
     # A call in which the program was killed may have had all of its effect, a part of it, or none.
     naming = [call for call in trace.interrupted if call.op in NAMING]
-    open_names = tuple(f"{name}/" for call in naming for name in (call.name, call.source))
-    open_files = {call.file for call in trace.interrupted if call.op not in NAMING}
+    uncertain_names = tuple(f"{name}/" for call in naming for name in (call.name, call.source))
+    uncertain_files = {call.file for call in trace.interrupted if call.op not in NAMING}
     wrong = {}
     for name in sorted(found.keys() | view.names.keys()):
         file = view.names.get(name)
         predicted = file.identity if file else None
         if found.get(name) != predicted:
-            if not f"{name}/".startswith(open_names):
+            if not f"{name}/".startswith(uncertain_names):  # a folder takes along what is in it
                 wrong[name] = [identity for identity in (predicted, found.get(name)) if identity]
-        elif file and predicted not in open_files and not _is_as_predicted(history, file, folder / name):
+        elif file and predicted not in uncertain_files and not _is_as_predicted(history, file, folder / name):
             wrong[name] = [file.identity]
     return wrong
 
@@ -66,9 +66,12 @@ def _is_as_predicted(history: History, file: File, path: Path) -> bool:
 
 
 def _has_content(history: History, file: File, descriptor: int) -> bool:
-    """Reads what the run has written, and what must be zeros and is no hole. Data from before the run is not known."""
+    """Whether the file has what the run has written, and zeros in the gaps between. Holes need not be read, and data from before
+    the run cannot be compared, because it is not known."""
     pieces, old_bytes = _layout(history, file)
-    gaps = zip([0, *(piece.end for piece in pieces)], [*(piece.start for piece in pieces), file.size], strict=True)
+    gap_starts = [0, *(piece.end for piece in pieces)]
+    gap_ends = [*(piece.start for piece in pieces), file.size]
+    gaps = zip(gap_starts, gap_ends, strict=True)
     # Find all holes first: an allocated range counts as data as soon as the kernel has read ahead into it.
     zeros = [found for start, end in gaps for found in data_ranges(descriptor, max(start, old_bytes), end)]
     for start, end in (chunk for found in zeros for chunk in _chunks(*found)):

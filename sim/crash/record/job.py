@@ -127,13 +127,13 @@ def has_changed_files(run: RecordedRun, log: Log, trace: Trace) -> bool:
         return True
     if trace.mismatches or any(change.time_us >= run.first_us for change in trace.attributes):
         return True
-    # What changes without a call shows only on the disk.
+    # What changes without a call shows only on the disk, as a write that has an offset in a file and so is not of the journal.
     unseen = any(call.op == Op.UNSEEN for call in trace.calls)
     return unseen and any(run.file_of(entry)[1] is not None for entry in log.entries[log.count(run.first) :])
 
 
 def changed_before_first_cut(run: RecordedRun, trace: Trace) -> list[str]:
-    """Returns the names of the files, those with the most changes first."""
+    """Returns the names of the files that were changed before cuts were possible, those with the most changes first."""
     changes: Counter[str] = Counter()
     last_names = {}
     for call in trace.calls:

@@ -34,9 +34,15 @@ from sim.foreign.recorded_disk import page_cache
 from sim.foreign.recorded_disk.device import Device
 from sim.local.process import die_with
 
-_STEP_S, _QUIET_STEP_S = 0.001, 0.004
+_PROVOKING_PAUSE_S: Final = 0.001
+_WATCHING_PAUSE_S: Final = 0.004
+"""The least time between two looks at the dirty files. In a run with provocations, each look is also a chance to provoke."""
+_PAUSE_PER_CPU_TIME: Final = 3
+"""With many files, looking must not take the CPU from the program. This factor limits it to a quarter of a core."""
 _IDLE_WRITE_BACKS: Final = 8
+"""After the run, at most this many random ranges of dirty pages are written back, one by one."""
 _NAMED_FILES: Final = 5
+"""A sample of the dirty files names this many of the largest."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -59,7 +65,7 @@ class Interventions:
 
 
 class _Child:
-    """`written`: the file for the data of the program's writes."""
+    """The side of the child process. `written`: the file for the data of the program's writes."""
 
     def __init__(self, disk: Device, seed: int, interventions: Interventions, written: Path, paused_s: c_double) -> None:
         self._disk = disk
@@ -75,7 +81,7 @@ class _Child:
     def serve(self, worker: Connection) -> None:
         """The worker may send the id of a process to trace. It sends None when the program has ended."""
         tracing = None
-        worker.send(None)
+        worker.send(None)  # `observed` waits for this sign that we are ready
         while (pid := self._watch_until_message(worker)) is not None:
             tracing = threading.Thread(target=self._trace, args=(pid, worker))
             tracing.start()
@@ -85,7 +91,8 @@ class _Child:
         if self._tracer is None:
             worker.send(Observations(self._activity, None, [], program_traces=False))
         else:
-            tracer, additions = self._tracer, self._adder.additions if self._adder else None
+            tracer = self._tracer
+            additions = self._adder.additions if self._adder else None
             worker.send(Observations(self._activity, tracer.trace(), tracer.printed, tracer.program_traces, additions))
 
     def _trace(self, pid: int, worker: Connection) -> None:
@@ -125,19 +132,20 @@ class _Child:
             self._adder.after(call)
 
     def _watch_until_message(self, worker: Connection) -> int | None:
+        least_pause_s = _PROVOKING_PAUSE_S if self._provoker else _WATCHING_PAUSE_S
         pause_s = 0.0
         while not worker.poll(pause_s):
             began = time.thread_time()
             dirty = self._look()
-            # With many files, looking must not take the CPU from the program.
-            pause_s = max(_STEP_S if self._provoker else _QUIET_STEP_S, 3 * (time.thread_time() - began))
+            pause_s = max(least_pause_s, _PAUSE_PER_CPU_TIME * (time.thread_time() - began))
             if self._provoker:
                 self._provoker.random_step(dirty, is_traced=self._tracer is not None and not self._tracer.is_full())
         message: int | None = worker.recv()
         return message
 
     def _after_run(self) -> None:
-        """The journal's timer is the shorter one, so names and sizes reach the disk before the data."""
+        """Do what the kernel would do in the next half minute. Its timer for the journal is shorter than that for dirty pages, so
+        names and sizes reach the disk before the data."""
         self._look()
         self._activity.idle += self._kernel.commit()
         if self._provoker:
@@ -180,6 +188,7 @@ class Observer:
         self.not_traced = not_traced
 
     def attach(self, pid: int) -> bytes:
+        """Begin to trace a process. Returns the seccomp filter that it must install, which is empty if it is not traced."""
         if not self.not_traced and not self._ask(pid):
             self.not_traced = "the kernel does not allow it here"
         return b"" if self.not_traced else ptrace.call_filter()

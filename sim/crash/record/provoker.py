@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import threading
 import time
 from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from ctypes import c_double
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -31,18 +33,30 @@ from sim.foreign.recorded_disk.device import Device
 from sim.foreign.recorded_disk.page_cache import PAGE
 
 _FIRST_TIMES: Final = 3
-"""So often, each kind of call is provoked in any case."""
+"""The first three calls of each kind are always provoked, which is enough to try each `_Tear` once."""
 _MAX_FIRST_TIMES: Final = 200
-"""Random names would make every call one of a new kind."""
-_ROUTINE: Final = 32
-"""What a program does more often than this gets less care, so that it is not slowed down."""
+"""That rule applies to at most this many calls in a run, because random names would make every call one of a new kind."""
 _LATER_CHANCE: Final = 0.3
-_MAX_DELAY: Final = 0.3
-"""Later provocations may delay the program by this share of its own time."""
+"""The chance that a later call is provoked."""
+_MAX_DELAY_SHARE: Final = 0.3
+"""Later calls are provoked only while the program was stopped for less than this share of the time for which it has run."""
+_ROUTINE_TIMES: Final = 32
+"""A step that the program has taken more often than this is examined less closely, so that a busy loop is not slowed down."""
 _PHASES: Final = ((1.0, 0.025), (0.0, 0.05), (1.0, 0.0), (0.2, 0.025))
-"""The chances of a write-back and of a commit in each random step. They take turns, because an eager write-back leaves no file
-whose name is committed before its data."""
+"""Each pair has the chances of a write-back and of a commit in one `random_step`. The pairs take turns, because with eager
+write-back alone, no file would have its name committed before its data."""
 _STEPS_PER_PHASE: Final = 30
+
+
+class _Tear(Enum):
+    """The ways in which a part of an append can reach the disk before the rest. They take turns, in this order."""
+
+    SIZE_FIRST = auto()
+    """The file has its new size but not its data. This catches a program that trusts the size."""
+    MIDDLE_LAST = auto()
+    """The append has only its first page, and then also its last. This catches a program that trusts a header or a trailer."""
+    END_FIRST = auto()
+    """The append has only its last page. This catches a program that expects damage only at the very end of a file."""
 
 
 class Kernel:
@@ -54,7 +68,8 @@ class Kernel:
         self._root = root
 
     def write_back_some(self, names: Sequence[str]) -> list[int]:
-        """Write some pages of one of these files back. Returns the position after it, unless nothing was written."""
+        """Write some pages of one of these files back. Returns a list of the position after it, or an empty one if
+        nothing was written."""
         before = self.disk.position()
         for name in self.rng.sample(names, len(names)):
             if page_cache.write_back_some(DATA / name, self.rng, lambda: self.disk.position() > before):
@@ -62,7 +77,7 @@ class Kernel:
         return []
 
     def commit(self) -> list[int]:
-        """Returns the position after it, unless the program has filled the disk."""
+        """Commit the journal. Returns a list of the position after it, or an empty one if the program has filled the disk."""
         try:
             self.disk.file_system.commit(self._root)
         except OSError as error:
@@ -77,16 +92,17 @@ class _DirtyFile:
     """A file with writes that were neither synced nor written back."""
 
     write: Call
-    """The latest."""
+    """The latest of these writes."""
     step: Step
     size_on_disk: int
     hazards: dict[Place, Hazard] = field(default_factory=dict)
-    """Those in which one of its writes is the step."""
+    """The hazards whose step is one of these writes. To write this file back would overtake their changes."""
     is_awaited: bool = False
-    """The plan has held a change for one of them."""
+    """Whether the plan has held a change for one of these hazards."""
 
     def new_pages(self) -> range:
-        return range(-(-self.size_on_disk // PAGE), -(-self.write.size // PAGE))
+        """Returns the numbers of the pages that lie wholly beyond the size on the disk."""
+        return range(math.ceil(self.size_on_disk / PAGE), math.ceil(self.write.size / PAGE))
 
 
 class Provoker:
@@ -105,13 +121,15 @@ class Provoker:
         self._first_times = 0
         self._unsynced = Unsynced((), plan.patterns)
         self._dirty: dict[str, _DirtyFile] = {}
-        """By their identity, the latest last."""
+        """The files by their identity, in the order of their latest writes."""
         self._last_written = ""
         """The identity of the file, if the latest change was a write."""
         self._provoked: set[Place] = set()
+        """The places at which a step has already overtaken a change."""
         self._mapped: dict[str, Call] = {}
         self._truncated: set[str] = set()
-        self._is_blind = False
+        self._uses_async_io = False
+        """Whether the program has set up `io_uring` or AIO, through which any file can change unseen."""
         self._written_names: set[str] = set()
 
     def start(self, existing: Iterable[Call]) -> None:
@@ -133,17 +151,26 @@ class Provoker:
             self._truncated.add(call.name)
         elif call.op == Op.WRITE and call.name in self._truncated:
             self._truncated.remove(call.name)
-            return self._count("rewritten") <= _ROUTINE or self._count(("rewritten", self._unsynced.step_of(call))) == 1
-        return call.op == Op.RENAME and any(self._plan.holds(one.change) for one in self._unsynced.hazards(call, latest=0))
+            if self._count("rewritten") <= _ROUTINE_TIMES:
+                return True
+            # Each delay slows the program down, so from now on each pattern of names gets only one more.
+            return self._count(("rewritten", self._unsynced.step_of(call))) == 1
+        elif call.op == Op.RENAME:
+            in_renamed_file = self._unsynced.hazards(call, latest=0)
+            return any(self._plan.holds(hazard.change) for hazard in in_renamed_file)
+        return False
 
     def after(self, call: Call) -> None:
         if call.op not in CHANGING:
             self._follow_other(call)
             return
         step = self._unsynced.step_of(call)
-        # Of several like steps in a row, such as the writes to a few tables, the last may be the one that does harm.
-        is_routine = self._count(("taken", step)) > _ROUTINE
-        hazards = list(self._unsynced.new_hazards(call, call.time_us) if is_routine else self._unsynced.hazards(call))
+        if self._count(("taken", step)) > _ROUTINE_TIMES:
+            hazards = list(self._unsynced.new_hazards(call, call.time_us))
+        else:
+            # A change counts at each of several like steps in a row, such as the writes to a few tables, because the last of
+            # them may be the one that does harm.
+            hazards = list(self._unsynced.hazards(call))
         size_before = self._unsynced.size_of(call.file)
         self._unsynced.follow(call)
         is_awaited = self._plan.follow(call, hazards)
@@ -153,9 +180,13 @@ class Provoker:
             file.hazards |= {one.place: one for one in hazards}
             file.is_awaited |= is_awaited
             self._dirty[call.file], self._last_written = file, call.file
+            # The data of other files is overtaken later, in `before_sync`.
             if is_awaited and any(one.change.file == call.file or one.place.part is Part.NAME for one in hazards):
                 self._overtake_at_once(file, hazards)
-        elif (places := self._open_places(hazards)) and (is_awaited or self._is_due(*places)):
+            return
+        # Any other step changes only names or sizes, so a commit is enough to make it durable.
+        places = self._dirty_places(hazards)
+        if places and (is_awaited or self._is_due(*places)):
             with self._pause():
                 self._commit_for(Provocation.OVERTAKE, call)
             self._provoked.update(places)
@@ -184,10 +215,11 @@ class Provoker:
         elif call.op == Op.UNSEEN and call.file:
             self._mapped[call.file] = call
         elif call.op == Op.UNSEEN:
-            self._is_blind = True
+            self._uses_async_io = True
 
-    def _open_places(self, hazards: Iterable[Hazard], of_file: str | None = None) -> list[Place]:
-        """Returns the places at which data is still only in memory."""
+    def _dirty_places(self, hazards: Iterable[Hazard], of_file: str | None = None) -> list[Place]:
+        """Returns the places of those hazards whose earlier change is data that is still only in memory, and so can be overtaken.
+        `of_file`: only changes of the file with this identity count."""
         return [
             one.place
             for one in hazards
@@ -196,11 +228,14 @@ class Provoker:
         ]
 
     def _overtake(self, overtaken: str | None) -> None:
-        """Make the files durable that were written after this one, or after any. The newest is first, so that each of them
-        reaches the disk before all that the program has written earlier."""
+        """Make the files durable that were written after the file `overtaken`, or with None after any other file. The newest is
+        first, so that each of them reaches the disk before all that the program has written earlier."""
         for identity, file in list(islice(reversed(self._dirty.items()), LATEST)):
-            places = self._open_places((one for one in file.hazards.values() if one.change.file != identity), overtaken)
-            if not places or self._must_wait(file, places) or not (file.is_awaited or self._is_due(*places)):
+            with_other_files = [hazard for hazard in file.hazards.values() if hazard.change.file != identity]
+            places = self._dirty_places(with_other_files, of_file=overtaken)
+            if not places or self._must_wait(file, places):
+                continue
+            if not file.is_awaited and not self._is_due(*places):
                 continue
             self._tear_append(file)
             with self._pause():
@@ -208,11 +243,12 @@ class Provoker:
                 self._commit_for(Provocation.OVERTAKE, file.write)
 
     def _must_wait(self, file: _DirtyFile, places: Sequence[Place]) -> bool:
-        """A file that is held for a later step cannot overtake. If that happens again and again, the two take turns."""
+        """Whether a file must stay in memory, although it could overtake others at these places. A file cannot both overtake
+        and be held for a later step. So it waits the first time that an untried place comes up, and overtakes the second."""
         if not self._plan.holds(file.write):
             return False
         waits = [self._count(("wait", place)) for place in places if place not in self._provoked]
-        return all(count % 2 for count in waits)
+        return all(count % 2 == 1 for count in waits)
 
     def _overtake_at_once(self, file: _DirtyFile, hazards: Sequence[Hazard]) -> None:
         """Let a write overtake a name, or an earlier write to its own file."""
@@ -226,8 +262,11 @@ class Provoker:
         """Let a write reach the disk before the next change is made, so that a cut can come between the two."""
         if self._plan.holds(file.write):
             return
-        untried = set(self._open_places(self._unsynced.hazards(following, latest=1), file.write.file)) - self._provoked
-        if min((self._count(("spared", place)) for place in untried), default=_FIRST_TIMES) < _FIRST_TIMES:
+        # A write that is on the disk can no longer be overtaken. So it stays in memory the first few times that the next change
+        # could overtake it at an untried place.
+        places = self._dirty_places(self._unsynced.hazards(following, latest=1), of_file=file.write.file)
+        chances = [self._count(("chance to overtake", place)) for place in set(places) - self._provoked]
+        if any(count < _FIRST_TIMES for count in chances):
             return
         if not self._is_due((file.step, self._unsynced.step_of(following))):
             return
@@ -238,7 +277,7 @@ class Provoker:
 
     def _write_back(self, file: _DirtyFile, only_latest: bool) -> None:
         write, before = file.write, self._kernel.disk.position()
-        self._provoked.update(self._open_places(file.hazards.values()))
+        self._provoked.update(self._dirty_places(file.hazards.values()))
         if only_latest:
             page_cache.write_back(self._path(file), write.offset, write.length)
         else:
@@ -248,16 +287,19 @@ class Provoker:
             self._activity.write_backs.append(position)
 
     def _tear_append(self, file: _DirtyFile) -> None:
-        """Commit when only a part of an append is on the disk. That takes an append that needs a new block."""
+        """Commit when only a part of an append is on the disk. An append that needs no new page cannot be torn in this way."""
         pages, path = file.new_pages(), self._path(file)
         if not pages or not self._is_due(("append", file.step.pattern)):
             return
-        turn = self._count(("torn", file.step.pattern)) % _FIRST_TIMES
+        earlier_tears = self._count(("torn", file.step.pattern)) - 1
+        tear = list(_Tear)[earlier_tears % len(_Tear)]
         with self._pause():
-            if turn == 2 and file.size_on_disk // PAGE < pages[-1]:
+            first_page = file.size_on_disk // PAGE  # the append may begin within a page that is not new
+            if tear is _Tear.MIDDLE_LAST and first_page < pages[-1]:
                 page_cache.write_back(path, file.size_on_disk, 1)
                 self._commit_for(Provocation.START_FIRST, file.write)
-            if turn != 1 and len(pages) > 1 + (turn == 2):
+            # The last page must leave a gap before it. If the append is too short for that, its size comes first instead.
+            if (tear is _Tear.END_FIRST and len(pages) >= 2) or (tear is _Tear.MIDDLE_LAST and len(pages) >= 3):
                 page_cache.write_back(path, pages[-1] * PAGE, 1)
                 self._commit_for(Provocation.END_FIRST, file.write)
             else:
@@ -273,15 +315,18 @@ class Provoker:
         self._times[what] += 1
         return self._times[what]
 
-    def _is_due(self, *reasons: Hashable) -> bool:
-        if min(self._count(reason) for reason in dict.fromkeys(reasons)) <= _FIRST_TIMES and self._first_times < _MAX_FIRST_TIMES:
+    def _is_due(self, *kinds: Hashable) -> bool:
+        """Count a call of these kinds, and return whether to provoke it. The rarest of its kinds decides."""
+        times = min(self._count(kind) for kind in dict.fromkeys(kinds))
+        if times <= _FIRST_TIMES and self._first_times < _MAX_FIRST_TIMES:
             self._first_times += 1
             return True
         program_s = time.monotonic() - self._began - self._paused_s.value
-        return self._paused_s.value < _MAX_DELAY * program_s and self._kernel.rng.random() < _LATER_CHANCE
+        return self._paused_s.value < _MAX_DELAY_SHARE * program_s and self._kernel.rng.random() < _LATER_CHANCE
 
     @contextlib.contextmanager
     def _pause(self) -> Iterator[None]:
+        """Keep `random_step` out, and count the time as one for which the program was stopped."""
         began = time.monotonic()
         with self._lock:
             yield
@@ -307,10 +352,11 @@ class Provoker:
                 self._activity.commits += self._kernel.commit()
 
     def _changing_unseen(self, names: Sequence[str]) -> list[str]:
+        """Returns those of the dirty files that may change unseen, and that are not held."""
         # The tracer's thread changes these tables meanwhile, so they are copied.
         mapped = {self._unsynced.name_of(identity): call for identity, call in list(self._mapped.items())}
-        free = [name for name in names if name in mapped and not self._plan.holds(mapped[name])]
-        if not self._is_blind:
-            return free
+        not_held = [name for name in names if name in mapped and not self._plan.holds(mapped[name])]
+        if not self._uses_async_io:
+            return not_held
         seen = {*mapped, *self._written_names, *map(self._unsynced.name_of, list(self._dirty))}
-        return free + [name for name in names if name not in seen]
+        return not_held + [name for name in names if name not in seen]

@@ -16,24 +16,36 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 _libc: Final = ctypes.CDLL(None, use_errno=True)
-_CONTINUE, _UNTIL_RETURN, _SEIZE, _LISTEN, _GET_CALL, _GET_REGISTERS = 7, 24, 0x4206, 0x4208, 0x420E, 0x4204
-_MARK_RETURNS, _FOLLOW_CHILDREN, _REPORT_EXEC, _REPORT_FILTER, _KILL_WITH_TRACER = 0x1, 0xE, 0x10, 0x80, 0x100000
-_FILTER_EVENT, _STOP_EVENT = 7, 128
-_RETURN: Final = signal.SIGTRAP | 0x80
-_STOP_SIGNALS: Final = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-_ALL_THREADS: Final = 0x40000000
+
+# The names are those of the kernel's headers, and of ptrace(2) and seccomp(2).
+_PTRACE_CONT, _PTRACE_SYSCALL, _PTRACE_SEIZE, _PTRACE_LISTEN = 7, 24, 0x4206, 0x4208
+_PTRACE_GET_SYSCALL_INFO, _PTRACE_GETREGSET = 0x420E, 0x4204
+_PTRACE_O_TRACESYSGOOD, _PTRACE_O_TRACEEXEC, _PTRACE_O_TRACESECCOMP, _PTRACE_O_EXITKILL = 0x1, 0x10, 0x80, 0x100000
+_PTRACE_EVENT_SECCOMP, _PTRACE_EVENT_STOP = 7, 128
+_SECCOMP_RET_ALLOW, _SECCOMP_RET_TRACE = 0x7FFF0000, 0x7FF00000
 _CAP_SYS_PTRACE: Final = 19
-_ENTRY, _RESULT = struct.Struct("=24xQ6Q8x"), struct.Struct("=24xq")
+
+_ALL_THREADS: Final = 0x40000000
+"""The option `__WALL` of `waitpid`."""
+_FOLLOW_CHILDREN: Final = 0xE
+"""The options `PTRACE_O_TRACEFORK`, `PTRACE_O_TRACEVFORK` and `PTRACE_O_TRACECLONE`."""
+_RETURN: Final = signal.SIGTRAP | 0x80
+"""With `PTRACE_O_TRACESYSGOOD`, a thread stops with this signal when its call returns."""
+_STOP_SIGNALS: Final = (signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
+_ARCHITECTURE, _ENTRY, _RESULT = struct.Struct("=4xI"), struct.Struct("=24xQ6Q8x"), struct.Struct("=24xq")
+"""The parts of a `ptrace_syscall_info`. Before a call it has the number and six arguments, and after the call the result."""
 
 _LOAD, _IF_EQUAL, _IF_ANY_BIT, _DECIDE = 0x20, 0x15, 0x45, 0x06
-_ALLOW, _TRACE = 0x7FFF0000, 0x7FF00000
+"""The instructions of classic BPF that the filter needs."""
 _NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
+"""The offsets in `seccomp_data`, from which the filter loads."""
 
 
 class _Architecture(NamedTuple):
     code: int
+    """Its `AUDIT_ARCH_` constant."""
     thread_pointer: tuple[int, int]
-    """The set of registers that has it, and its index there."""
+    """The set of registers that has the address of a thread's local storage, and the index of that register in the set."""
     numbers: dict[str, int]
 
 
@@ -89,7 +101,7 @@ def obstacle(*, own_child: bool = False) -> str:
     status = dict(re.findall(r"(\w+):\s*(\w+)", Path("/proc/self/status").read_text("ascii", "replace")))
     if "Seccomp" not in status:
         return "this kernel has no seccomp"
-    if not own_child and not int(status["CapEff"], 16) >> _CAP_SYS_PTRACE & 1:
+    if not own_child and not int(status["CapEff"], 16) & (1 << _CAP_SYS_PTRACE):
         return "this container lacks the capability CAP_SYS_PTRACE"
     return ""
 
@@ -98,7 +110,8 @@ def call_filter(ignored: Collection[str] = ()) -> bytes:
     """Returns the seccomp filter that a traced program must install. `ignored`: the names of calls that are not to stop it."""
     architecture = _ARCHITECTURES[os.uname().machine]
     # An instruction has a code, how many instructions to skip if a test is true and if it is false, and a value.
-    allow, trace = (_DECIDE, 0, 0, _ALLOW), (_DECIDE, 0, 0, _TRACE)
+    allow, trace = (_DECIDE, 0, 0, _SECCOMP_RET_ALLOW), (_DECIDE, 0, 0, _SECCOMP_RET_TRACE)
+    # Every call of another architecture is traced, because its numbers have other meanings.
     program = [(_LOAD, 0, 0, _ARCHITECTURE_AT), (_IF_EQUAL, 1, 0, architecture.code), trace, (_LOAD, 0, 0, _NUMBER_AT)]
     for name, number in architecture.numbers.items():
         if name in ignored:
@@ -119,7 +132,8 @@ def _request(kind: int, thread: int, address: int = 0, data: int = 0) -> bool:
 
 def attach(pid: int) -> bool:
     """Make the calling thread the tracer of a process, and of all that it starts. They are killed when that thread ends."""
-    return _request(_SEIZE, pid, data=_MARK_RETURNS | _FOLLOW_CHILDREN | _REPORT_EXEC | _REPORT_FILTER | _KILL_WITH_TRACER)
+    options = _PTRACE_O_TRACESYSGOOD | _FOLLOW_CHILDREN | _PTRACE_O_TRACEEXEC | _PTRACE_O_TRACESECCOMP | _PTRACE_O_EXITKILL
+    return _request(_PTRACE_SEIZE, pid, data=options)
 
 
 def thread_pointer(thread: int) -> int:
@@ -127,7 +141,7 @@ def thread_pointer(thread: int) -> int:
     register_set, index = _ARCHITECTURES[os.uname().machine].thread_pointer
     registers = (ctypes.c_uint64 * (index + 1))()
     vector = (ctypes.c_uint64 * 2)(ctypes.addressof(registers), ctypes.sizeof(registers))
-    _request(_GET_REGISTERS, thread, register_set, ctypes.addressof(vector))
+    _request(_PTRACE_GETREGSET, thread, register_set, ctypes.addressof(vector))
     return int(registers[index])
 
 
@@ -146,18 +160,23 @@ def follow(before_call: BeforeCall) -> None:
         after_call = in_call.pop(thread, None)
         if not os.WIFSTOPPED(status):
             continue
-        number, event = os.WSTOPSIG(status), status >> 16
-        if event == _FILTER_EVENT and _request(_GET_CALL, thread, len(info), ctypes.addressof(info)):
-            call, *arguments = _ENTRY.unpack(info.raw)
-            is_native = struct.unpack_from("=4xI", info)[0] == architecture.code
-            if after_call := before_call(thread, names.get(call, "foreign") if is_native else "foreign", arguments):
+        stop_signal, event = os.WSTOPSIG(status), status >> 16
+        if event == _PTRACE_EVENT_SECCOMP and _request(_PTRACE_GET_SYSCALL_INFO, thread, len(info), ctypes.addressof(info)):
+            number, *arguments = _ENTRY.unpack(info.raw)
+            is_native = _ARCHITECTURE.unpack_from(info)[0] == architecture.code
+            name = names.get(number, "foreign") if is_native else "foreign"
+            if after_call := before_call(thread, name, arguments):
                 in_call[thread] = after_call
-            _request(_UNTIL_RETURN if after_call else _CONTINUE, thread)
-        elif number == _RETURN:
-            if after_call and _request(_GET_CALL, thread, len(info), ctypes.addressof(info)):
+                _request(_PTRACE_SYSCALL, thread)  # it stops again when the call returns
+            else:
+                _request(_PTRACE_CONT, thread)
+        elif stop_signal == _RETURN:
+            if after_call and _request(_PTRACE_GET_SYSCALL_INFO, thread, len(info), ctypes.addressof(info)):
                 after_call(_RESULT.unpack_from(info)[0])
-            _request(_CONTINUE, thread)
-        elif event == _STOP_EVENT and number in _STOP_SIGNALS:
-            _request(_LISTEN, thread)  # it stays stopped, as it would without a tracer
+            _request(_PTRACE_CONT, thread)
+        elif event == _PTRACE_EVENT_STOP and stop_signal in _STOP_SIGNALS:
+            _request(_PTRACE_LISTEN, thread)  # it stays stopped, as it would without a tracer
+        elif event:
+            _request(_PTRACE_CONT, thread)
         else:
-            _request(_CONTINUE, thread, data=0 if event else number)
+            _request(_PTRACE_CONT, thread, data=stop_signal)  # the signal is meant for the program, so it is passed on

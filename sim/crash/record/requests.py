@@ -20,6 +20,10 @@ _RWF_DSYNC, _RWF_SYNC, _RWF_APPEND, _RWF_NOAPPEND = 0x2, 0x4, 0x10, 0x20
 _PUNCH_HOLE, _COLLAPSE_RANGE, _ZERO_RANGE, _INSERT_RANGE, _WRITE_ZEROES = 0x2, 0x8, 0x10, 0x20, 0x80
 _END_OF_FILE: Final = 1 << 63
 _FAMILY_BYTES: Final = 2
+"""The address of a socket begins with its family. For a Unix socket, the path follows."""
+_SIGN_BIT: Final = 1 << 63
+_LOW_32_BITS: Final = 0xFFFFFFFF
+"""Arguments come as unsigned numbers of 64 bits. The request of an `ioctl` has only 32, and the other bits may be anything."""
 
 
 class Write(NamedTuple):
@@ -92,7 +96,8 @@ Request = Write | Rewrite | Resize | Sync | Open | ChangeByPath | SetAttributes 
 
 
 def decode(thread: int, name: str, arguments: Sequence[int]) -> Request | None:
-    """The filter in `ptrace.py` has already looked at some of the flags. Raises OSError."""
+    """Returns what a system call asks for, or None if that does not concern us. `arguments` are in the order of its manual page.
+    Flags that the filter in `ptrace.py` has tested are not tested again. Raises OSError."""
     for decoder in (_on_content, _on_names, _on_attributes):
         if (request := decoder(thread, name, arguments)) is not None:
             return request
@@ -108,22 +113,27 @@ def _on_content(thread: int, name: str, arguments: Sequence[int]) -> Request | N
         case "pwrite64" | "pwritev":
             return Write(file, fourth)
         case "pwritev2":
-            appends = bool(sixth & _RWF_APPEND) if sixth & (_RWF_APPEND | _RWF_NOAPPEND) else None
-            offset = None if fourth >> 63 else fourth
-            return Write(file, offset, appends, is_synced=bool(sixth & (_RWF_DSYNC | _RWF_SYNC)))
+            flags = sixth
+            appends = bool(flags & _RWF_APPEND) if flags & (_RWF_APPEND | _RWF_NOAPPEND) else None
+            offset = None if fourth & _SIGN_BIT else fourth  # -1 stands for the cursor
+            return Write(file, offset, appends, is_synced=bool(flags & (_RWF_DSYNC | _RWF_SYNC)))
         case "copy_file_range" | "splice":
-            return Write(tracee.descriptor(thread, third), tracee.numbers_at(thread, fourth, "Q")[0] if fourth else None)
+            target = tracee.descriptor(thread, third)
+            if not fourth:  # a pointer to the offset, or NULL for the cursor
+                return Write(target)
+            return Write(target, tracee.numbers_at(thread, fourth, "Q")[0])
         case "fsync" | "fdatasync":
             return Sync(Op.SYNC, file)
         case "syncfs":
             return Sync(Op.SYNC_ALL, file)
         case "sync":
             return Sync(Op.SYNC_ALL, None)
-        case "ioctl" if second & 0xFFFFFFFF == FICLONE:
+        case "ioctl" if second & _LOW_32_BITS == FICLONE:
             return Rewrite(file, 0, os.stat(tracee.descriptor(thread, third)).st_size)
-        case "ioctl" if second & 0xFFFFFFFF == FICLONERANGE:
+        case "ioctl" if second & _LOW_32_BITS == FICLONERANGE:
             source, source_offset, length, start = tracee.numbers_at(thread, third, "4Q")
-            length = length or os.stat(tracee.descriptor(thread, source)).st_size - source_offset
+            if length == 0:  # that means up to the end of the source
+                length = os.stat(tracee.descriptor(thread, source)).st_size - source_offset
             return Rewrite(file, start, start + length)
         case "fallocate" if second & (_PUNCH_HOLE | _ZERO_RANGE | _WRITE_ZEROES):
             return Rewrite(file, third, third + fourth, with_zeros=True)
@@ -136,7 +146,8 @@ def _on_content(thread: int, name: str, arguments: Sequence[int]) -> Request | N
         case "mprotect" | "pkey_mprotect":
             return MakeWritable(first, first + second)
         case "msync":
-            return SyncMemory(first, first + second + -second % mmap.PAGESIZE)
+            padding = -second % mmap.PAGESIZE  # the kernel syncs whole pages
+            return SyncMemory(first, first + second + padding)
         case "io_setup" | "io_uring_setup":
             return SetUpQueue()
     return None
@@ -206,9 +217,8 @@ def _on_attributes(thread: int, name: str, arguments: Sequence[int]) -> Request 
         case _:
             return None
     text = tracee.text_at(thread, address) if address else ""
-    path = (
-        tracee.resolve(thread, text, folder, follow=not flags & _AT_SYMLINK_NOFOLLOW)
-        if text
-        else tracee.descriptor(thread, folder)
-    )
+    if text:
+        path = tracee.resolve(thread, text, folder, follow=not flags & _AT_SYMLINK_NOFOLLOW)
+    else:  # without a path, the call acts on the descriptor itself
+        path = tracee.descriptor(thread, folder)
     return SetAttributes(path, is_descriptor=not text, sets_times="utime" in name, sets_flags=name in ("ioctl", "file_setattr"))

@@ -92,11 +92,13 @@ def _is_python(thread: int) -> bool:
 
 
 def _has_line_table(program: str) -> bool:
-    """Looks among the names of the sections of a 64-bit ELF file."""
+    """Whether a 64-bit ELF file has the section that maps addresses to lines of source."""
     with open(program, "rb") as file:
+        # These are `e_shoff`, `e_shentsize` and `e_shstrndx` of the ELF header.
         headers_at, header_bytes, names_index = struct.unpack("=40xQ10xH2xH", file.read(64))
         file.seek(headers_at + names_index * header_bytes)
-        file.seek(struct.unpack("=24xQ", file.read(32))[0])
+        (names_at,) = struct.unpack("=24xQ", file.read(32))  # `sh_offset` of the section that has the names
+        file.seek(names_at)
         return b"debug_line\0" in file.read(4096)
 
 
@@ -118,8 +120,9 @@ def _native_frames(thread: int) -> Iterator[_Frame]:
         return
     options = ("--functions", "--inlines", "--demangle", "--absolute", f"--linux-process-map=/proc/{thread}/maps")
     lines = _output(tool, *options, *map(hex, addresses)).splitlines()
-    for function, place in zip(lines[::2], lines[1::2], strict=True):
-        if found := re.fullmatch(r"(.+?):(\d+)(:\d+)?", place):
+    # Each frame has two lines: its function, and FILE:LINE or FILE:LINE:COLUMN. The line is 0 if it is not known.
+    for function, location in zip(lines[::2], lines[1::2], strict=True):
+        if found := re.fullmatch(r"(.+?):(\d+)(:\d+)?", location):
             name = re.sub(r"::h[0-9a-f]{16}$", "", function.partition(" inlined at ")[0])  # Rust appends a hash
             if line := int(found[2]):
                 yield _Frame(os.path.normpath(found[1]), line, name)
@@ -134,7 +137,7 @@ def _call_addresses(thread: int) -> list[int]:
     libdw.dwfl_module_info.restype = c_char_p
     find_no_debug_file = CFUNCTYPE(c_int)(lambda: -1)  # the usual search may ask a server
     finders = [ctypes.cast(finder, c_void_p) for finder in (libdw.dwfl_linux_proc_find_elf, find_no_debug_file)]
-    callbacks = (c_void_p * 4)(*finders)
+    callbacks = (c_void_p * 4)(*finders)  # a `Dwfl_Callbacks`, whose last two fields stay NULL
     addresses: list[int] = []
 
     def note_frame(frame: int, _: int) -> bool:
@@ -147,7 +150,7 @@ def _call_addresses(thread: int) -> list[int]:
 
     def is_in_program(address: int) -> bool:
         module = c_void_p(libdw.dwfl_addrmodule(session, c_uint64(address)))
-        binary = libdw.dwfl_module_info(module, *[None] * 7)
+        binary = libdw.dwfl_module_info(module, *[None] * 7)  # we want none of its seven further results
         return bool(binary) and not _RUNTIME_BINARY.search(binary) and not _PYTHON.search(binary)
 
     session = c_void_p(libdw.dwfl_begin(callbacks))

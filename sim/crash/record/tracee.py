@@ -12,11 +12,15 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 CURRENT_FOLDER: Final = -100
+"""The kernel's `AT_FDCWD`."""
+_ADDRESS_MASK: Final = (1 << 56) - 1
+"""On Arm, the highest byte of a pointer may be a tag, which is no part of the address."""
 _MAX_PATH_BYTES: Final = 4096
 _STREAMS: Final = {"/dev/stdin": "/dev/fd/0", "/dev/stdout": "/dev/fd/1", "/dev/stderr": "/dev/fd/2"}
 _OWN_PROCESS: Final = re.compile(r"^(/proc/(thread-)?self(?=/)|/dev(?=/fd/))")
 _NUMBERED_PROCESS: Final = re.compile(r"/proc/\d+/(fd/\d+|cwd)")
 _SHARED_MAPPING: Final = re.compile(rb"^(\w+)-(\w+) .(.).s (\w+) \S+ \d+ +(/.*)$", re.MULTILINE)
+"""A line of /proc/PID/maps. The groups are its two addresses, the permission to write, the offset in the file, and the path."""
 
 
 class Mapping(NamedTuple):
@@ -30,12 +34,13 @@ class Mapping(NamedTuple):
 
 def descriptor(thread: int, number: int) -> str:
     """Returns a path that leads to an open file, even if that has no name."""
-    number = ctypes.c_int(number).value
+    number = ctypes.c_int(number).value  # the register has 64 bits, but a descriptor is a signed int
     return f"/proc/{thread}/cwd" if number == CURRENT_FOLDER else f"/proc/{thread}/fd/{number}"
 
 
 def cursor_and_flags(descriptor: str) -> tuple[int, int]:
     with open(descriptor.replace("/fd/", "/fdinfo/"), "rb", 0) as info:
+        # The file begins like "pos: 4096 flags: 0100002".
         _, cursor, _, octal, *_ = info.read(256).split()
     return int(cursor), int(octal, 8)
 
@@ -78,6 +83,6 @@ def _memory(thread: int, address: int, size: int) -> bytes:
     """Returns fewer bytes if the program's memory ends earlier."""
     memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
     try:
-        return os.pread(memory, size, address & (1 << 56) - 1)  # on Arm, the highest byte of an address may be a tag
+        return os.pread(memory, size, address & _ADDRESS_MASK)
     finally:
         os.close(memory)

@@ -22,7 +22,8 @@ MAX_CALLS: Final = 200_000
 MAX_WRITTEN_BYTES: Final = 512 << 20
 """The trace ends when it has reached one of these."""
 MAX_REWRITTEN_BYTES: Final = 64 << 20
-"""A larger clone or hole makes its file unseen. It costs the program nothing, but a copy of it would soon fill the trace."""
+"""If the program clones or zeroes a larger range, the file counts as one that changes unseen. Such a call costs the program
+nothing, but a copy of its data would soon fill the trace."""
 
 
 class Listener(Protocol):
@@ -67,7 +68,7 @@ class Tracer:
 
     def trace(self) -> Trace:
         """Returns the result, when the program has ended."""
-        self._trace.calls = [call for call in self._trace.calls if call.op]
+        self._trace.calls = [call for call in self._trace.calls if call.op]  # the others have failed, or had no effect
         self._trace.interrupted = [replace(call, op=op) for op, call in self._in_call.values()]
         self._trace.attributes.sort(key=lambda change: change.time_us)
         return self._trace
@@ -81,7 +82,10 @@ class Tracer:
 
     def sync(self, name: str) -> None:
         """Sync a file or a folder, as if the program did. Raises OSError."""
-        path, flags = (self._nameless[name], 0) if name in self._nameless else (os.path.join(self._folder, name), os.O_NOFOLLOW)
+        if name in self._nameless:
+            path, flags = self._nameless[name], 0  # this is a link in /proc, which must be followed
+        else:
+            path, flags = os.path.join(self._folder, name), os.O_NOFOLLOW
         descriptor = os.open(path, flags | os.O_RDONLY | os.O_NONBLOCK | os.O_NOATIME)
         try:
             if after_call := self._sync(Op.SYNC, f"/proc/self/fd/{descriptor}"):
@@ -190,7 +194,7 @@ class Tracer:
     def _write(self, request: requests.Write) -> AfterCall | None:
         descriptor = request.descriptor
         status = os.stat(descriptor)
-        if stat.S_ISCHR(status.st_mode):
+        if stat.S_ISCHR(status.st_mode):  # a line that the program prints on its terminal may be an acknowledgement
             if self.interceptor and os.readlink(descriptor).startswith("/dev/pts/"):
                 self.interceptor(self._thread, None)
             position, time_us = self._position(), now_us()
@@ -199,8 +203,13 @@ class Tracer:
             return None
         cursor, flags = tracee.cursor_and_flags(descriptor)
         appends = bool(flags & os.O_APPEND) if request.appends is None else request.appends
-        offset = cursor if request.offset is None else request.offset
-        call = self._begin_change(Op.WRITE, descriptor, status.st_size if appends else offset)
+        if appends:
+            offset = status.st_size  # Linux then ignores the offset of the call
+        elif request.offset is None:
+            offset = cursor
+        else:
+            offset = request.offset
+        call = self._begin_change(Op.WRITE, descriptor, offset)
 
         def after_call(length: int) -> None:
             if not length:
@@ -210,10 +219,12 @@ class Tracer:
             if appends:
                 call.length = max(length, call.size - call.offset)
             elif request.offset is None and call.size > cursor + length:
-                call.length = max(length, min(tracee.cursor_and_flags(descriptor)[0], call.size) - cursor)
+                cursor_after, _ = tracee.cursor_and_flags(descriptor)
+                call.length = max(length, min(cursor_after, call.size) - cursor)
             self._keep_data(call, descriptor, flags)
             self._end(call, Op.WRITE)
-            # A synchronous write makes only its own range durable, whereas a SYNC stands for the whole file.
+            # A synchronous write makes only its own range durable, whereas a SYNC stands for the whole file. So it counts as
+            # one only if the file has no other unsynced writes.
             if (request.is_synced or flags & os.O_DSYNC) and call.file not in self._unsynced:
                 sync = self._begin(call.name, call.file)
                 sync.size, sync.ended, sync.ended_us = call.size, sync.position, sync.time_us
@@ -228,7 +239,8 @@ class Tracer:
         alignment = mmap.PAGESIZE if flags & os.O_DIRECT else 1
         skipped = call.offset % alignment
         end = skipped + call.length
-        with _reading(descriptor, flags & os.O_DIRECT) as file, mmap.mmap(-1, end + -end % alignment) as buffer:
+        padding = -end % alignment
+        with _reading(descriptor, flags & os.O_DIRECT) as file, mmap.mmap(-1, end + padding) as buffer:
             os.preadv(file, [buffer], call.offset - skipped)
             call.data = self._written.tell()
             with memoryview(buffer)[skipped:end] as data:
@@ -239,23 +251,26 @@ class Tracer:
         before = os.stat(descriptor)
         if not self._is_our_file(before):
             return None
-        if with_zeros:
+        if with_zeros:  # holes are zeros already, so only the range that has data changes
             with _reading(descriptor) as file:
                 data = list(data_ranges(file, start, min(end, before.st_size)))
             if not data:
                 return self._resize(descriptor, Op.RESIZE)
             start, end = data[0][0], data[-1][1]
         call = self._begin_change(Op.WRITE, descriptor, start)
+        # The call may also change the size by more than the write explains. The trace then needs a resize at the same moment.
         resize = replace(call, offset=0)
         self._trace.calls.append(resize)
 
         def after_call(_: int) -> None:
             call.size = resize.size = os.stat(descriptor).st_size
-            length, explained_size = min(end, call.size) - start, before.st_size
+            length = min(end, call.size) - start
+            explained_size = before.st_size
             if length > MAX_REWRITTEN_BYTES:
                 self._end(call, Op.UNSEEN)
             elif length > 0:
-                call.length, explained_size = length, max(before.st_size, start + length)
+                call.length = length
+                explained_size = max(before.st_size, start + length)
                 self._keep_data(call, descriptor, tracee.cursor_and_flags(descriptor)[1])
                 self._unsynced.add(call.file)
                 self._end(call, Op.WRITE)
@@ -268,9 +283,14 @@ class Tracer:
         status = os.stat(descriptor)
         if status.st_dev != self._device:
             return None
-        call = self._begin(*self._name_and_identity(descriptor)) if op is Op.SYNC else self._begin()
+        if op is Op.SYNC:
+            call = self._begin(*self._name_and_identity(descriptor))
+            covered = self._unsynced & {call.file}
+        else:
+            call = self._begin()
+            covered = set(self._unsynced)
+        # Unlike other calls, a sync gets its `op` at once, because it may have an effect even if it never returns.
         call.op, call.type, call.size = op, _file_type(status), status.st_size
-        covered = self._unsynced & {call.file} if op is Op.SYNC else set(self._unsynced)
         self._unsynced -= covered
         if self._listener:
             self._listener.before_sync(call)
@@ -286,6 +306,7 @@ class Tracer:
         return after_call
 
     def _resize(self, descriptor: str, op: Op) -> AfterCall | None:
+        """Follow a call that changes a file without any data: it sets the size, or with `Op.UNSEEN` maps the file for writing."""
         before = os.stat(descriptor)
         if not self._is_our_file(before):
             return None
@@ -301,6 +322,7 @@ class Tracer:
     def _map(self, request: requests.Map) -> AfterCall | None:
         if request.is_writable:
             return self._resize(request.descriptor, Op.UNSEEN)
+        # If the file is open for writing, `mprotect` can make this mapping writable later.
         if self._is_our_file(os.stat(request.descriptor)) and tracee.cursor_and_flags(request.descriptor)[1] & os.O_RDWR:
             return lambda address: self._read_only_mappings.add((address, address + request.length))
         return None
@@ -312,7 +334,8 @@ class Tracer:
         return _together([self._resize(one.path, Op.UNSEEN) for one in tracee.shared_mappings(self._thread, start, end)])
 
     def _sync_memory(self, start: int, end: int) -> AfterCall | None:
-        """The trace has no sync of a part of a file. The kernel skips the mappings of files that were opened only to read."""
+        """Follow an `msync`. It counts only where it covers a whole file, because the trace cannot express a sync of a part. Only
+        writable mappings count, because the kernel skips those of files that were opened only to read."""
         writable = [one for one in tracee.shared_mappings(self._thread, start, end) if one.is_writable]
         whole = [one.path for one in writable if one.offset == 0 and one.length >= os.stat(one.path).st_size]
         return _together([self._sync(Op.SYNC, path) for path in whole])
