@@ -37,16 +37,21 @@ TIMEOUTS_AN_ATTACK: Final = 20
 SLOWNESS: Final = 5
 """The syncs of a member that will lose power take this many times as long, so a vote that does not wait for them gets ahead."""
 WRITES_A_STEP: Final = 4
+"""During one step, the adversary lets clients write in at most this many rounds."""
 TIMEOUT_US: Final = (200_000, 2_000_000)
 """The protocol's time-out is read from the deadlines of the cores, and taken to lie in this range."""
 
 
 class Adversary:
+    """Carries out one fault. `doubled`: the members that are twins."""
+
     def __init__(self, world: BaseWorld, running: ActiveFault, doubled: list[str]) -> None:
         self._world, self._running, self._doubled = world, running, doubled
         self._signatures, self._recent = Signatures(), RecentMessages()
         self._acts = SIGNS if world.protocol.byzantine else STORES
+        """The event that shows that a member takes part in the protocol."""
         self._script = self._attacks()
+        """Each `next` ends the present wait, and runs until the next one."""
         self._board: Switchboard | None = None
         self._liars: list[Liar] = []
         self._timeout_us = self._longest_pause_us = self._attack_ends_at = 0
@@ -56,10 +61,15 @@ class Adversary:
         self._step: Step | None = None
         """None between two attacks."""
         self._events: Counter[tuple[str, str]] = Counter()
-        self._active_at = self._sent_before = 0
+        """(member, event) -> how often that has happened during the present wait."""
+        self._active_at = 0
+        """When the present wait began, or a correct member last did something in the present step."""
+        self._sent_before = 0
+        """The number of the last message that was sent before the present step."""
         self._applied: dict[str, int] = {}
         """The highest index that each member has applied. After a restart it applies old entries again, which is no commit."""
         self._top_index = 0
+        """The highest index that a correct member had applied when the present wait began."""
         self._rounds_with_writes: set[int] = set()
 
     def start(self) -> None:
@@ -71,7 +81,7 @@ class Adversary:
         next(self._script, None)
 
     def stop(self) -> None:
-        self._wait += 1
+        self._wait += 1  # the timers that are still set must do nothing
         self._heal()
         for link in self._world.network.peer_links():
             if link.gate == self._arrive:
@@ -105,7 +115,8 @@ class Adversary:
 
     def _begin_attack(self, attack: Attack) -> None:
         world = self._world
-        self._timeout_us = self._timeout_us or self._longest_timer()
+        if not self._timeout_us:  # it is read only once, because each attack makes the members' time-outs grow
+            self._timeout_us = self._longest_timer()
         self._attack_ends_at = world.timeline.now + TIMEOUTS_AN_ATTACK * self._timeout_us
         self._longest_pause_us = 0
         self._signatures.makers.clear()
@@ -131,13 +142,13 @@ class Adversary:
         now = self._world.timeline.now
         cores = [(host.replica.core, host.clock) for host in self._correct() if host.replica is not None]
         timers = [clock.when(core.deadline) - now for core, clock in cores if core.deadline < NEVER]
-        return min(max([TIMEOUT_US[0], *timers]), TIMEOUT_US[1])
+        shortest_us, longest_us = TIMEOUT_US
+        return min(max([shortest_us, *timers]), longest_us)
 
     def _begin_step(self, step: Step) -> None:
         assert self._board is not None
         self._running.took_effect("steps")
-        heard = f", and every side hears {', '.join(step.heard)}" if step.heard else ""
-        self._world.tell_step(f"The partition is {{{step.partition}}}{heard}." if step.partition else "There is no partition.")
+        self._world.tell_step(_describe_partition(step))
         if step.starve:
             self._world.tell_step("The proposals of correct members are lost until a second instance proposes.")
         self._sent_before = self._world.sent
@@ -190,7 +201,8 @@ class Adversary:
             self._write_in_each_round(step.member)
 
     def _send_a_write(self, member: str) -> None:
-        """Empty blocks make no log entries, so neither a commit nor a fork of them could be seen."""
+        """Let the least busy client write. Without writes the blocks would be empty. Those make no log entries, so neither a
+        commit nor a fork of them could be seen."""
         clients = [client for client in self._world.clients if isinstance(client, Client) and client.session is not None]
         client = min(clients, key=lambda one: len(one.open), default=None)
         if client is not None and len(client.open) < client.load.window:
@@ -202,8 +214,11 @@ class Adversary:
         if wait != self._wait:
             return
         timeline = self._world.timeline
-        timeout_us = max(self._timeout_us, min(self._longest_pause_us, LONGEST_PAUSE_US))
-        patience_us = QUIET_TIMEOUTS * timeout_us if self._step else self._world.plan.patience // 2
+        if self._step is None:  # the members recover from an attack, which takes longer than a step
+            patience_us = self._world.plan.patience // 2
+        else:
+            timeout_us = max(self._timeout_us, min(self._longest_pause_us, LONGEST_PAUSE_US))
+            patience_us = QUIET_TIMEOUTS * timeout_us
         if timeline.now < self._active_at + patience_us:
             timeline.at(self._active_at + patience_us, self._end_if_quiet, wait)
         else:
@@ -236,6 +251,7 @@ class Adversary:
             return True
         if self._world.timeline.now >= self._attack_ends_at:
             return True
+        # The event will not come if the others go on and on without it.
         most = step.times + ACTS_A_MEMBER * len(self._world.names)
         return any(self._events[host.name, self._acts] > most for host in correct)
 
@@ -252,6 +268,7 @@ class Adversary:
         self._world.timeline.after(0, self._end_if_done, self._wait)  # the member is in the middle of its turn
 
     def _signed(self, host: Host, slot: Hashable, statement: bytes, signature: bytes) -> None:
+        # Both instances of a twin report their signatures through its one host.
         instance = next((liar.name for liar in self._liars if liar.is_signing), host.name)
         self._signatures.made(host.name, statement, signature)
         if self._board is not None and instance not in self._board.heard:
@@ -276,8 +293,10 @@ class Adversary:
             self._note(host, COMMITS)
 
     def _arrive(self, link: Link, message: Any, number: int) -> None:
+        """Every message between two members comes here first, in place of `link.admit`."""
         if self._doubled:
             self._signatures.sent(link.source, message)
+        # Liars build their forgeries from real messages. During an attack, what a twin sends may be a forgery itself.
         if self._doubled and (link.source not in self._doubled or self._board is None):
             self._recent.add(message)
             for liar in self._liars:
@@ -286,8 +305,16 @@ class Adversary:
             link.admit(message, number)
             return
         self._board.arrive(link, message, number)
-        if number > self._sent_before:
+        if number > self._sent_before:  # a member that is to lose power does so once a message of this step has left it
             self._restart(link.source)
+
+
+def _describe_partition(step: Step) -> str:
+    if not step.partition:
+        return "There is no partition."
+    if not step.heard:
+        return f"The partition is {{{step.partition}}}."
+    return f"The partition is {{{step.partition}}}, and every side hears {', '.join(step.heard)}."
 
 
 def _aimed(world: BaseWorld, running: ActiveFault) -> Course:

@@ -35,7 +35,12 @@ MAX_REQUESTS: Final = 4
 """How many requests of its own a second core gets in one step."""
 VARIANTS: Final = 10
 """How many changed copies of a message are sent before the message itself. A member acts on the first that it accepts."""
+_CHANGED_CLASSES_SHARE: Final = 0.3
+"""With the lie `changed claim`, this share of the classes of messages is changed."""
+_STRANGERS_SHARE: Final = 0.2
+"""With the lie `invented signers`, this share of the liars invents names that are no members, instead of naming other members."""
 _WITH_SMALL_QUORUM: Final = frozenset((attacks.TOO_FEW_SIGNERS, attacks.REPEATED_SIGNERS, attacks.INVENTED_SIGNERS))
+"""For these lies, the second core is told that a quorum is smaller than it is."""
 
 
 class TooManySignatures(Exception):
@@ -69,7 +74,7 @@ class Liar:
         self._host = world.hosts[own.node]
         self._is_plugin = is_plugin(world.plan.protocol)
         self._forger = Forger(own, recent)
-        self._keyring = CredulousKeyring(own, attacks.OTHER_NAMES in lies or attacks.OUT_OF_TURN in lies)
+        self._keyring = CredulousKeyring(own, accepts_all=attacks.OTHER_NAMES in lies or attacks.OUT_OF_TURN in lies)
         self._signed = self._requests = 0
         self._round = -1
         self._timer_at = NEVER
@@ -78,9 +83,11 @@ class Liar:
         self._copied_votes: dict[bytes, tuple[list[Any], list[str]]] = {}
         """A member's signature -> the same vote of the liar, and who has got it."""
         self._signed_on_this_side: set[tuple[str, bytes]] = set()
+        """The pairs of a member and a signature that it has made while it was on the liar's side."""
         self._is_changed: dict[type, bool] = {}
         self._numbers_of_a_round = own.rng.choice((1, 1, 2))
-        self._invents_strangers = own.rng.random() < 0.2
+        """A guess at how many of a message's first numbers say when it was sent: a round, or a height and a round."""
+        self._invents_strangers = own.rng.random() < _STRANGERS_SHARE
         self._core = SecondCore(self._host, self._new_core(), own.rng)
 
     # --------------------------------------------------------------------------------------------------------- the core
@@ -94,12 +101,13 @@ class Liar:
 
     def _false_committee(self) -> Committee:
         committee, rng = replace(self._own.committee), self._own.rng
-        if attacks.OUT_OF_TURN in self._lies:
+        if attacks.OUT_OF_TURN in self._lies:  # with the members in another order, the core leads in the rounds of another
             shift = rng.randrange(1, len(committee.members))
             committee = replace(committee, members=committee.members[shift:] + committee.members[:shift])
         if _WITH_SMALL_QUORUM.intersection(self._lies):
             # No valid committee has such a quorum, so it cannot be given to the constructor.
-            object.__setattr__(committee, "quorum", rng.choice((1, max(1, committee.quorum - 1))))
+            one_too_few = max(1, committee.quorum - 1)
+            object.__setattr__(committee, "quorum", rng.choice((1, one_too_few)))
         return committee
 
     def _has_signed(self, slot: Hashable, statement: bytes, signature: bytes) -> None:
@@ -120,8 +128,10 @@ class Liar:
         self._requests = 0
 
     def _give(self, method: str, *arguments: Any) -> None:
+        """Call a method of the second core, and send its messages, or the forgeries that replace them."""
         signed_before = self._signed
         for dest, message in self._core.give(method, *arguments):
+            # Starving ends with a proposal of the liar's own, and not with one that it only passes on.
             if self._recent.is_proposal(message) and (self._signed > signed_before or self._leads()):
                 self._board.starves = False
             for sent in self._in_place_of(message):
@@ -138,7 +148,7 @@ class Liar:
         kind, payload = self._own.new_request()
         if attacks.UNSIGNED_REQUEST in self._lies:
             self._world.count(FORGERIES)
-            return kind, payload[:-1] + bytes([payload[-1] ^ 1])
+            return kind, payload[:-1] + bytes([payload[-1] ^ 1])  # a request ends with its client's signature
         return kind, payload
 
     def _set_timer(self) -> None:
@@ -179,28 +189,31 @@ class Liar:
                 self._give("receive", name, vote)
 
     def _without_news(self, message: Any) -> list[Any]:
-        """Returns the message with the claims of an earlier one, which says nothing about the other side."""
+        """Returns the message with the claims of an earlier one, so that it says nothing about the other side. The list is empty
+        if that cannot be done."""
         harmless = [one for one in self._recent.like(message) if not self._board.reveals(one, self.name)]
         if not harmless or self._recent.is_proposal(message):
             return []
         tree = with_old_claims(tree_of(message), tree_of(harmless[-1]), self._numbers_of_a_round)
-        self._keyring.accepted.update(parent[place] for parent, place in single_signatures(tree))
+        # The sender's signature no longer fits the message, but the core must believe it.
+        self._keyring.accepted.update(parent[index] for parent, index in single_signatures(tree))
         return messages_of(type(message), tree)
 
     def see_signature(self, member: str, signature: bytes) -> None:
-        """A pivot may repeat its votes for the other side later, and the liar must not help these to a quorum."""
+        """Note a signature if it is made on the liar's side. Only such votes are copied, because a pivot may later repeat the
+        votes that it has cast on the other side, and the liar must not help these to a quorum."""
         if self._board.are_connected(member, self.name):
             self._signed_on_this_side.add((member, signature))
 
     def overhear(self, sender: str, dest: str, message: Any) -> None:
-        """See a message of a correct member, whoever it is for."""
+        """See a message of a correct member, whoever it is for. With the lie `any vote`, the liar casts the same vote."""
         if attacks.ANY_VOTE not in self._lies or not self._board.are_connected(sender, self.name):
             return
         tree = tree_of(message)
         if not is_vote(tree) or self._own.blank_signature is None:
             return
-        [(parent, place)] = single_signatures(tree)
-        signature = parent[place]
+        [(parent, index)] = single_signatures(tree)
+        signature = parent[index]
         if (sender, signature) not in self._signed_on_this_side or self._board.reveals(message, self.name):
             return
         if signature not in self._copied_votes:
@@ -227,6 +240,7 @@ class Liar:
         return self._forged[key]
 
     def _forge(self, message: Any) -> list[Any]:
+        """Returns what to send in place of a message. The first of the liar's lies that fits the message decides."""
         tree, lies = tree_of(message), self._lies
         is_signed = bool(signatures_in(tree))
         if attacks.CHANGED_PROPOSAL in lies and self._recent.is_proposal(message):
@@ -237,7 +251,8 @@ class Liar:
             return [*self._variants(message, tree), message]
         if attacks.REPEATED_SIGNERS in lies and is_signed:
             repeats = self._own.committee.quorum if is_vote(tree) else 1
-            return [*self._signed_again(message, tree, self._forger.padded(tree, None)), *[message] * repeats]
+            padded = self._forger.padded(tree, signature_of=None)
+            return self._signed_again(message, tree, padded) + [message] * repeats
         if attacks.INVENTED_SIGNERS in lies and is_signed:
             padded = self._forger.padded(tree, self._signatures.in_name_of, self._invents_strangers)
             return [*self._signed_again(message, tree, padded), message]
@@ -248,7 +263,9 @@ class Liar:
     def _changes(self, message: Any, tree: Tree) -> bool:
         """A liar that spoils all its own votes gets nowhere, so it changes only some classes, and every bare certificate."""
         is_certificate = bool(signatures_in(tree)) and not single_signatures(tree)
-        return is_certificate or self._is_changed.setdefault(type(message), self._own.rng.random() < 0.3)
+        if is_certificate:
+            return True
+        return self._is_changed.setdefault(type(message), self._own.rng.random() < _CHANGED_CLASSES_SHARE)
 
     def _leads(self) -> bool:
         view = self._core.observe()
@@ -257,7 +274,7 @@ class Liar:
     def _variants(self, message: Any, tree: Tree) -> list[Any]:
         earlier = self._own.rng.choices(self._recent.like(message) or [message], k=VARIANTS)
         changed = [self._forger.changed(tree, tree_of(one)) for one in earlier]
-        # Another request alone comes last, because that is often valid, and members would then ignore the rest.
+        # The variant that differs only in its request comes last. It is often valid, and members would ignore all after it.
         variants = [*(one for one in changed if one != tree), tree]
         return self._signed_again(message, tree, *map(self._forger.with_new_request, variants))
 
@@ -268,6 +285,7 @@ class Liar:
         return messages_of(type(message), *(self._forger.signed_again(one, is_own) for one in changed if one != tree))
 
     def _in_other_names(self, message: Any, signer: str) -> list[tuple[str, Any]]:
+        """Returns a copy of a message in the name of each other member, with that name. It must have one signer."""
         tree = tree_of(message)
         if len(single_signatures(tree)) != 1:
             return []

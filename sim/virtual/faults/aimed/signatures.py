@@ -55,7 +55,7 @@ class Signatures:
         return self._sent.get(Signed(member, self._made[signature].statement), signature)
 
     def makers_in(self, message: Any) -> list[list[str]]:
-        """Returns the `makers` of each such signature in a message."""
+        """Returns the instances that have made it, for each signature in a message that `makers` has."""
         data = wire.encode(message)
         return [makers for signature, makers in self.makers.items() if signature in data]
 

@@ -34,6 +34,16 @@ class Delivery:
     link: Link
     number: int
 
+    # A link knows only members, so its ends differ from the names of second instances.
+
+    @property
+    def is_from_second_instance(self) -> bool:
+        return self.source != self.link.source
+
+    @property
+    def is_for_second_instance(self) -> bool:
+        return self.dest != self.link.dest
+
 
 class Switchboard:
     def __init__(
@@ -46,25 +56,33 @@ class Switchboard:
         self.restarting: list[str] = []
         """Members that hear nothing more before they lose power."""
         self.heard: tuple[str, ...] = ()
+        """Members whose messages reach every side."""
         self.starves = False
+        """Whether new proposals of correct members are lost. A liar ends that when it proposes."""
         self._signed_before = 0
+        """How many signatures were made before the present step."""
         self._sides: dict[str, int] = {}
+        """An instance -> the number of its side."""
         self._sent_by_second_instances: set[int] = set()
         self._held: list[Delivery] = []
         self._held_by_kind: dict[tuple[str, str, type], list[Any]] = {}
         self._free_at: dict[str, int] = {}
+        """An instance -> the earliest time at which it gets its next message."""
         links = world.plan.weather
-        self._lag_us = 2 * (links.low + links.spread + sum(JOURNAL_SYNC_US) + 2 * len(world.names) * TURN_US)
+        # A message travels, waits for two messages of each member that are ahead of it, and causes a sync.
+        hop_us = links.low + links.spread + 2 * len(world.names) * TURN_US + sum(JOURNAL_SYNC_US)
+        self._lag_us = 2 * hop_us
         """Pivots hear everything this much later, so the others can complete a phase of the protocol before they do."""
 
     def connect(self, step: Step | None) -> None:
         """Change to the partition of a step, or heal all links."""
-        self._sides = twins.read(step.partition) if step else {}
-        self.heard = step.heard if step else ()
-        self.starves = step is not None and step.starve
         self._signed_before = self._signatures.count()
-        if step is None:  # the second instances are gone, and with them all that only they have stored
-            self._held = [delivery for delivery in self._held if delivery.source == delivery.link.source]
+        if step is None:
+            self._sides, self.heard, self.starves = {}, (), False
+            # The second instances are gone, and with them all that only they have stored.
+            self._held = [delivery for delivery in self._held if not delivery.is_from_second_instance]
+        else:
+            self._sides, self.heard, self.starves = twins.read(step.partition), step.heard, step.starve
         self.release()
 
     def release(self) -> None:
@@ -83,7 +101,10 @@ class Switchboard:
             self._sent_by_second_instances.add(self._world.sent)
 
     def arrive(self, link: Link, message: Any, number: int) -> None:
-        source = link.source + twins.PRIME * (number in self._sent_by_second_instances)
+        """Take a message from its link. If it is for a twin, each instance gets a copy."""
+        source = link.source
+        if number in self._sent_by_second_instances:
+            source += twins.PRIME
         self._route(Delivery(source, link.dest, message, link, number))
         if link.dest + twins.PRIME in self.second_instances:
             self._route(Delivery(source, link.dest + twins.PRIME, message, link, number))
@@ -93,7 +114,10 @@ class Switchboard:
 
     def reveals(self, message: Any, dest: str) -> bool:
         """Whether a message has a signature that was made only by instances that `dest` cannot hear."""
-        return any(not any(self.are_connected(maker, dest) for maker in makers) for makers in self._signatures.makers_in(message))
+        return any(not self._hears_one_of(dest, makers) for makers in self._signatures.makers_in(message))
+
+    def _hears_one_of(self, instance: str, others: list[str]) -> bool:
+        return any(self.are_connected(other, instance) for other in others)
 
     def _passes(self, delivery: Delivery) -> bool:
         if delivery.dest in self.restarting:
@@ -107,16 +131,17 @@ class Switchboard:
             self._hold(delivery)
             return
         timeline, dest = self._world.timeline, delivery.dest
-        due = max(timeline.now + self._lag_us * (dest in self.heard), self._free_at.get(dest, 0))
+        lag_us = self._lag_us if dest in self.heard else 0
+        due = max(timeline.now + lag_us, self._free_at.get(dest, 0))
         self._free_at[dest] = due + TURN_US + 1
         timeline.at(due, self._deliver, delivery)
 
     def _deliver(self, delivery: Delivery) -> None:
-        if not self._passes(delivery):
+        if not self._passes(delivery):  # the partition may have changed since `_route`
             self._hold(delivery)
         elif self.starves and self._is_new_proposal(delivery):
             self._lose(delivery)
-        elif delivery.dest == delivery.link.dest:
+        elif not delivery.is_for_second_instance:
             delivery.link.admit(delivery.message, delivery.number)
         elif delivery.dest in self.second_instances:
             self.second_instances[delivery.dest](delivery)
@@ -136,5 +161,5 @@ class Switchboard:
             self._lose(delivery)
 
     def _lose(self, delivery: Delivery) -> None:
-        if delivery.dest == delivery.link.dest:
+        if not delivery.is_for_second_instance:
             delivery.link.refuse(delivery.message, delivery.number, self._running)
