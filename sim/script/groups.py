@@ -1,4 +1,4 @@
-"""Finds the nodes and links that a script names. All functions raise ClusterError if a name is unknown, or if none is meant."""
+"""Finds the nodes and links that a script names. All functions raise ClusterError for an unknown name or an empty group."""
 
 from __future__ import annotations
 
@@ -37,23 +37,28 @@ def nodes_in(domains: Domains, group: Group) -> list[str]:
 
 
 def between(domains: Domains, a: Group | None, b: Group | None, one_way: bool) -> list[Pair]:
-    """Return the directions between two groups. If one is None, it stands for the nodes that the other does not have."""
+    """Return the pairs of sender and receiver between two groups. A group that is None stands for all nodes that the other
+    does not have."""
     senders = [] if a is None else _ends_in(domains, a)
     receivers = [] if b is None else _ends_in(domains, b)
     rest = [node for node in _all_nodes(domains) if node not in (*senders, *receivers)]
-    pairs = list(product(rest if a is None else senders, rest if b is None else receivers))
+    if a is None:
+        senders = rest
+    if b is None:
+        receivers = rest
+    pairs = list(product(senders, receivers))
     if not one_way:
         pairs += [(receiver, sender) for sender, receiver in pairs]
     links = [(sender, receiver) for sender, receiver in dict.fromkeys(pairs) if sender != receiver]
     if not links:
-        raise ClusterError(f"there is no link between {a!r} and {'the other nodes' if b is None else repr(b)}; name both ends")
+        other_end = "the other nodes" if b is None else repr(b)
+        raise ClusterError(f"there is no link between {a!r} and {other_end}; name both ends")
     return links
 
 
 def across(domains: Domains, groups: Sequence[Group], one_way: bool) -> list[Pair]:
-    """Return the directions that a partition into these groups cuts. The nodes that are not named form the last group."""
-    first: object = groups[0] if len(groups) == 1 else None
-    if isinstance(first, list | tuple) and len(first) > 1 and all(isinstance(part, list | tuple | set) for part in first):
+    """Return the pairs of sender and receiver that a partition cuts. The nodes that no group names form the last group."""
+    if len(groups) == 1 and _is_list_of_lists(groups[0]):
         raise ClusterError("a list of lists would be one group; give each group as an argument, as in partition(*groups)")
     sides = [_ends_in(domains, group) for group in groups]
     named = [node for side in sides for node in side]
@@ -69,6 +74,10 @@ def across(domains: Domains, groups: Sequence[Group], one_way: bool) -> list[Pai
         raise ClusterError("a partition needs two or more groups, none of them empty, such as partition(['n1', 'n2'])")
     directed = combinations(sides, 2) if one_way else permutations(sides, 2)
     return [pair for senders, receivers in directed for pair in product(senders, receivers)]
+
+
+def _is_list_of_lists(group: object) -> bool:
+    return isinstance(group, list | tuple) and len(group) > 1 and all(isinstance(part, list | tuple | set) for part in group)
 
 
 def _all_nodes(domains: Domains) -> list[str]:

@@ -63,7 +63,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _PORT_ATTEMPTS: Final = 3
+"""How many sets of ports `up` tries for a new cluster."""
 _IN_TEMPORARY: Final = Path("cluster")
+"""Where the cluster's folder is within a temporary one."""
 
 
 class LocalCluster(ScriptedCluster):
@@ -121,9 +123,14 @@ class LocalCluster(ScriptedCluster):
         - `record`: whether the clients record their operations for `verify` and `history`.
         """
         require_linux("LocalCluster")
-        super().__init__(secrets.randbits(32) if seed is None else require_seed(seed), Recording(now_us, enabled=record))
-        self._seeds_of_cuts = None if seed is None else Random(self.seed)
-        self._given = require_folder(folder)
+        self._seeds_of_cuts: Random | None = None  # without a seed, the supervisor draws one for each cut
+        if seed is None:
+            seed = secrets.randbits(32)
+        else:
+            seed = require_seed(seed)
+            self._seeds_of_cuts = Random(seed)
+        super().__init__(seed, Recording(now_us, enabled=record))
+        self._given_folder = require_folder(folder)
         self._options = ClusterOptions.read(
             other_processes=True,
             placement=placement,
@@ -158,8 +165,7 @@ class LocalCluster(ScriptedCluster):
         return cluster
 
     def __repr__(self) -> str:
-        where = self._given or self._temporary
-        folder = self.folder if where else "a temporary folder"
+        folder = self.folder if self._has_folder() else "a temporary folder"
         state = "running" if self.running else "not running"
         return f"<LocalCluster in {folder}, {state}>"
 
@@ -190,7 +196,7 @@ class LocalCluster(ScriptedCluster):
         """Create the cluster's files without starting it, and return what they describe. `up` does this if necessary."""
         if not self.exists:
             self._recording.clear()  # what this object has recorded so far belongs to another cluster
-        if self._given is not None or self._temporary is not None:
+        if self._has_folder():
             return self._options.create(self.folder)
         self._temporary = janitor.make(_IN_TEMPORARY / LOCK_FILE)
         try:
@@ -213,7 +219,7 @@ class LocalCluster(ScriptedCluster):
         if detach and parent is not None:
             raise ClusterError("give either detach or parent")
         outlives = detach or parent is not None
-        if outlives and self._given is None:
+        if outlives and self._given_folder is None:
             raise ClusterError("a cluster in a temporary folder ends with this program; give a folder")
         made = not self.exists
         cluster = self.init() if made else self._prepare_existing()
@@ -226,8 +232,8 @@ class LocalCluster(ScriptedCluster):
                 break
             except ClusterError:
                 # Ports are free when they are chosen, but a cluster that starts at the same time may take them first.
-                movable = (made or self._given is None) and self._options.base_port is None
-                if not (attempts_left and movable and not self.running and _lacks_a_port(cluster)):
+                movable = (made or self._given_folder is None) and self._options.base_port is None
+                if not attempts_left or not movable or self.running or not _lacks_a_port(cluster):
                     raise
                 cluster = layout.move_ports(self.folder)
         self._supervisor = None if outlives else found["supervisor"]
@@ -246,7 +252,7 @@ class LocalCluster(ScriptedCluster):
         if self.running:
             raise ClusterError(f"{self.folder}: the cluster is running; `down` first, then `up --byzantine ...`")
         return layout.set_byzantine(
-            cluster.folder, self._options.strategies([place.id for place in cluster.nodes], cluster.protocol)
+            cluster.folder, self._options.strategies([node.id for node in cluster.nodes], cluster.protocol)
         )
 
     def down(self) -> results.ClusterStopped:
@@ -283,8 +289,8 @@ class LocalCluster(ScriptedCluster):
     @property
     def folder(self) -> Path:
         """The cluster's folder. A temporary one exists from `up` until `close`."""
-        if self._given is not None:
-            return self._given
+        if self._given_folder is not None:
+            return self._given_folder
         if self._temporary is None:
             raise ClusterError(
                 "this cluster has a temporary folder, which exists only inside its `with` block, or from up() until close(); to "
@@ -293,26 +299,29 @@ class LocalCluster(ScriptedCluster):
             )
         return self._temporary / _IN_TEMPORARY
 
+    def _has_folder(self) -> bool:
+        return self._given_folder is not None or self._temporary is not None
+
     @property
     def exists(self) -> bool:
         """Whether the cluster's files have been created."""
-        return (self._given or self._temporary) is not None and (self.folder / layout.CLUSTER_FILE).exists()
+        return self._has_folder() and (self.folder / layout.CLUSTER_FILE).exists()
 
     @property
     def running(self) -> bool:
         """Whether the cluster's supervisor runs. Its nodes may be without power."""
-        return (self._given or self._temporary) is not None and Control(self.folder).running
+        return self._has_folder() and Control(self.folder).running
 
     @property
     def nodes(self) -> list[str]:
         """The names of the nodes."""
-        return [place.id for place in self._load().nodes]
+        return [node.id for node in self._load().nodes]
 
     @property
     def domains(self) -> dict[str, list[str]]:
         """Power domain -> its nodes."""
         cluster = self._load()
-        return {domain: [place.id for place in cluster.of_domain(domain)] for domain in cluster.domains}
+        return {domain: [node.id for node in cluster.of_domain(domain)] for domain in cluster.domains}
 
     def http_url(self, node: str) -> str:
         """Return the base URL of a node's HTTP interface, such as `http://127.0.0.1:23226`."""
@@ -347,7 +356,9 @@ class LocalCluster(ScriptedCluster):
         those of `clients`. It reaches nobody while that node has no power."""
         _refuse_in_trio("client")
         cluster = self._require_running()
-        to = operate.address_of(cluster if at is None else _seen_from(cluster, groups.nodes_in(self.domains, at)[0]))
+        if at is not None:
+            cluster = _seen_from(cluster, groups.nodes_in(self.domains, at)[0])
+        to = operate.address_of(cluster)
         made = SyncClient(to.members, to.tls, cluster=to.cluster, name=name, settings=settings, signing=to.signing)
         self._open_clients.append(made)
 
@@ -409,6 +420,7 @@ class LocalCluster(ScriptedCluster):
         return self._ask(Supervisor.start, node=node, wait=wait)
 
     def _ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **arguments: Arguments.kwargs) -> Answer:
+        """Call a method of the supervisor in its process, after checking the arguments that come from the user."""
         require_seconds("wait", arguments.get("wait", 0))
         for name in ("node", "domain"):
             if not isinstance(arguments.get(name, ""), str):
@@ -509,9 +521,14 @@ class LocalCluster(ScriptedCluster):
         if not (Path(backup) / surveying.BACKUP_FILE).is_file():
             raise ClusterError(f"{backup}: not a backup, because it has no {surveying.BACKUP_FILE}")
         layout.require_unused(Path(folder))
-        found = disaster.survey(Path(backup), trust=trust if isinstance(trust, str | None) else Path(trust))
-        nodes = len(found.committee.members) if found.committee else None
-        disaster.recover(found, Path(folder), *shape_of(nodes, None, BFT if found.committee else RAFT))
+        if not isinstance(trust, str | None):
+            trust = Path(trust)
+        found = disaster.survey(Path(backup), trust=trust)
+        if found.committee:
+            nodes, domains = shape_of(len(found.committee.members), None, BFT)
+        else:
+            nodes, domains = shape_of(None, None, RAFT)
+        disaster.recover(found, Path(folder), nodes, domains)
         return cls(folder)
 
     def members(self) -> results.Members:
@@ -563,7 +580,7 @@ async def _as_feed(opened: AbstractAsyncContextManager[Client], read_own_writes:
 def _seen_from(cluster: LocalClusterFolder, node: str) -> LocalClusterFolder:
     """Return the cluster with the ports of a node's own links in place of those for clients."""
     ports = {node: cluster.node(node).listen} | {receiver: port for sender, receiver, port in cluster.links if sender == node}
-    return replace(cluster, nodes=tuple(replace(place, client_port=ports[place.id]) for place in cluster.nodes))
+    return replace(cluster, nodes=tuple(replace(one, client_port=ports[one.id]) for one in cluster.nodes))
 
 
 def _lacks_a_port(cluster: LocalClusterFolder) -> bool:

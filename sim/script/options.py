@@ -151,10 +151,13 @@ class ClusterOptions:
         """Return the nodes, domains, machine and protocol of a new cluster."""
         protocol = RAFT if self.protocol is None else self.protocol
         nodes, domains = shape_of(sum(self.placement) or self.nodes, len(self.placement) or self.domains, protocol)
-        return nodes, domains, "ranking" if self.machine is None else self.machine, protocol
+        machine = "ranking" if self.machine is None else self.machine
+        return nodes, domains, machine, protocol
 
     def _new_strategies(self, nodes: int) -> dict[str, str]:
-        return self.strategies([f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)], self.protocol or RAFT)
+        # `nodes` has not been checked yet, and an absurd number must not fill the memory.
+        names = [f"n{number}" for number in range(1, min(nodes, MAX_NODES) + 1)]
+        return self.strategies(names, self.protocol or RAFT)
 
     def check_new(self) -> None:
         """Raises ClusterError if there can be no such cluster. Writes nothing."""
@@ -172,7 +175,7 @@ class ClusterOptions:
         )
         if self.leaders is not None and not abilities_of(protocol).has_leader_schedules:
             raise ClusterError(f"--leaders needs --protocol bft; {protocol} chooses its leaders itself, so leave it out")
-        with_model(self.settings or {}, machine)
+        with_model(self.settings or {}, machine)  # for its error: the table `ranking` may be wrong
 
     def create(self, folder: Path) -> LocalClusterFolder:
         """Create such a cluster. Raises ClusterError."""
@@ -187,15 +190,16 @@ class ClusterOptions:
         """Raises ClusterError if a cluster was made with other options. Its members and ports may have changed since."""
         found: dict[str, object] = {name: getattr(cluster, name) for name in ("protocol", "machine", "stop", "lie", "leaders")}
         found["nodes"] = len(cluster.founders or cluster.nodes)
-        if not cluster.founders:
-            found |= {"domains": len(cluster.domains), "witnesses": sum(place.witness for place in cluster.nodes)}
-        pairs = [(name, getattr(self, name), value) for name, value in found.items()]
+        if not cluster.founders:  # otherwise the members have changed, and their first domains and roles are not known
+            found |= {"domains": len(cluster.domains), "witnesses": sum(node.witness for node in cluster.nodes)}
+        comparisons = [(name, getattr(self, name), value) for name, value in found.items()]
         if self.placement and not cluster.founders:
-            pairs.append(("placement", self.placement, tuple(len(cluster.of_domain(name)) for name in cluster.domains)))
+            comparisons.append(("placement", self.placement, tuple(len(cluster.of_domain(name)) for name in cluster.domains)))
+        # A folder does not name the first model and the first rules, because earlier releases do not know these keys.
         tables = {**cluster.settings, "ranking": {MODEL_KEY: 1, RULES_KEY: 1, **cluster.settings.get("ranking", {})}}
         for table, values in (self.settings or {}).items():
-            pairs += [(f"{table}.{key}", value, tables.get(table, {}).get(key)) for key, value in values.items()]
-        for name, wanted, value in pairs:
+            comparisons += [(f"{table}.{key}", value, tables.get(table, {}).get(key)) for key, value in values.items()]
+        for name, wanted, value in comparisons:
             if wanted is not None and wanted != value:
                 has = f"the {name} {value}" if name in ("protocol", "machine") else f"{name}={value}, not {wanted}"
                 raise ClusterError(f"{cluster.folder}: the cluster there has {has}; give another folder for a new one")

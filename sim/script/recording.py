@@ -41,7 +41,7 @@ class Recording:
         self._bytes = 0
         self._last_success_us = -1
         self._names: dict[str, int] = {}
-        """Name of a client -> the last number that was appended to it for a namesake."""
+        """Name of a client -> the highest number that `unique_name` has appended to it, or 1 if none."""
         self._operations: list[Operation] = []
         self._unsettled: dict[int, tuple[Operation, PendingCommand]] = {}
         """The writes without an outcome, by the `id` of their operation."""
@@ -64,7 +64,7 @@ class Recording:
         """Return a copy of the operations. A write that is under way has the outcome `unknown`."""
         with self._locks.own():
             for operation, pending in self._unsettled.values():
-                operation.session, operation.seq = pending.session, pending.seq or None
+                operation.session, operation.seq = pending.session, pending.seq or None  # 0: it has no number yet
             return [copy.copy(operation) for operation in self._operations]
 
     def add(self, operation: Operation) -> bool:
@@ -73,8 +73,8 @@ class Recording:
             if not self._enabled or len(self._operations) >= MAX_OPERATIONS or self._bytes >= MAX_BYTES:
                 self.unrecorded += 1
                 return False
-            # No virtual time passes between two calls, and the checks take equal times for concurrent. They would then allow a
-            # read to miss the write before it.
+            # No virtual time passes between two calls of a script. The checks treat operations that touch in time as concurrent,
+            # and would allow a read to miss the write before it. So the later operation begins a microsecond later.
             if operation.invoke == self._last_success_us:
                 operation.invoke += 1
             self._operations.append(operation)

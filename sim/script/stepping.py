@@ -58,7 +58,10 @@ class Stepper:
         self._calls: SimpleQueue[_Call] = SimpleQueue()
         self._current: _Call
         self._token: trio.lowlevel.TrioToken | None = None
-        self.closed = self._ended = False
+        """Lets the caller's thread reach into the loop. None unless the loop runs."""
+        self.closed = False
+        self._ended = False
+        """Whether the loop takes no more calls. A violation ends it, too, before anybody has called `close`."""
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._work, name="ridethrough-virtual-time", daemon=True)
         self._thread.start()
@@ -107,7 +110,8 @@ class Stepper:
         if self._token is not None:
             with contextlib.suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(call.scope.cancel)
-        if wait([call.outcome], CANCEL_SECONDS).done and self._token is not None:
+        call_has_ended = bool(wait([call.outcome], CANCEL_SECONDS).done)
+        if call_has_ended and self._token is not None:
             self._ended = False
 
     def _why_unusable(self) -> ClusterError:
@@ -157,4 +161,4 @@ class Stepper:
                 call.outcome.set_result(result)
             else:
                 call.outcome.set_exception(failure)
-            self._current = self._calls.get()  # blocks the whole loop, on purpose
+            self._current = self._calls.get()  # this blocks the whole loop, so that no virtual time passes between calls

@@ -88,12 +88,14 @@ class Verification(AuditReport):
             return f"FAILED: {self.failed[0].name}: {self.failed[0].detail}"
         if self.void_reasons:
             return f"VOID: {'; '.join(self.void_reasons)}"
-        writes, answers = (self.checks[name].counted if name in self.checks else 0 for name in (WRITES, ANSWERS))
+        counts = {name: check.counted for name, check in self.checks.items()}
+        writes, answers = counts.get(WRITES, 0), counts.get(ANSWERS, 0)
         return f"PASSED: the logs agree up to entry {self.agreed_index:,} (writes checked: {writes:,}, answers: {answers:,})"
 
     def _explain(self) -> str:
-        left_out = f"; not checked: {', '.join(self.not_checked)}" if self.passed and self.not_checked else ""
-        return self._verdict() + left_out
+        if self.passed and self.not_checked:
+            return f"{self._verdict()}; not checked: {', '.join(self.not_checked)}"
+        return self._verdict()
 
     def __str__(self) -> str:
         lines = [self._verdict()]
@@ -109,7 +111,10 @@ def verify(evidence: Evidence) -> Verification:
     checks = {one.name: one for one in results if isinstance(one, Check) and (one.counted or not one.passed)}
     if not audit.compared:
         why = because("nothing_compared")
-        results.append(NotMade("folders_agree", why) if WRITES in checks else Void(why))
+        if WRITES in checks:  # the writes were looked for in a log, so the verdict still says something
+            results.append(NotMade("folders_agree", why))
+        else:
+            results.append(Void(why))
     not_checked: dict[str, str] = {}
     for result in results:
         if isinstance(result, NotMade):
@@ -128,19 +133,22 @@ def first_state_of(cluster: LocalClusterFolder) -> list[bytes] | None:
     if described is None:
         return None
     problems = []
-    for place in cluster.nodes:
+    for node in cluster.nodes:
         try:
-            return first_state.read(cluster.node_folder(place.id), described["root"])
+            return first_state.read(cluster.node_folder(node.id), described["root"])
         except ValueError as error:
-            problems.append(f"{place.id}: {error}")
+            problems.append(f"{node.id}: {error}")
     raise ClusterError(f"the log cannot be replayed without the cluster's first state: {'; '.join(problems)}")
 
 
 def _mistakes(status: ClusterStatus | None) -> Iterator[Check]:
-    """A real node goes on after its state machine has returned something of a wrong type, and only reports it."""
-    for name, node in status.nodes.items() if status else ():
+    """Yield a failed check for each node whose state machine has returned something of a wrong type. A real node goes on
+    after that, and only reports it in its status."""
+    if status is None:
+        return
+    for name, node in status.nodes.items():
         if node.status is not None and not node.lies and (mistake := node.status.fields.get("machine_mistake")):
-            yield Check("no_surprise", False, f"{name}: {mistake}", 1)
+            yield Check("no_surprise", passed=False, detail=f"{name}: {mistake}", counted=1)
 
 
 def _check_operations(evidence: Evidence) -> Iterator[Result]:
@@ -154,8 +162,10 @@ def _check_operations(evidence: Evidence) -> Iterator[Result]:
     checkable = [operation for operation in operations if not _lacks_commit(operation, evidence)]
     if len(checkable) < len(operations):
         why = because("commit_unknown", count=len(operations) - len(checkable))
-        # With a plugin, these writes may be lost, or may be in a journal that only the plugin can read.
-        yield Void(why) if plugins.is_plugin(evidence.protocol) else NotMade("all_operations", why)
+        if plugins.is_plugin(evidence.protocol):
+            yield Void(why)  # these writes may be lost, or may be in a journal that only the plugin can read
+        else:
+            yield NotMade("all_operations", why)
     digests = _digests(evidence)
     replay = replay_history(evidence.log, _first_state(evidence), checkable, [index for index, _ in digests.values()])
     if evidence.log.complete:
@@ -199,17 +209,19 @@ def _first_state(evidence: Evidence) -> NodeState:
 def _digests(evidence: Evidence) -> dict[str, tuple[int, bytes]]:
     """Return honest node -> (log index, digest of its state there), for the digests that the replay can reach."""
     found = {}
-    for name, node in evidence.status.nodes.items() if evidence.status else ():
+    agreed_index = evidence.log.report.agreed_index
+    nodes = evidence.status.nodes if evidence.status else {}
+    for name, node in nodes.items():
         if node.status is None or node.lies or node.status.witness:
             continue
         index, digest = node.status.fields.get("digest_index"), node.status.fields.get("digest")
-        if isinstance(index, int) and isinstance(digest, str) and index <= evidence.log.report.agreed_index:
+        if isinstance(index, int) and isinstance(digest, str) and index <= agreed_index:
             found[name] = index, bytes.fromhex(digest)
-    return found | {name: now for name, now in evidence.digests.items() if now[0] <= evidence.log.report.agreed_index}
+    return found | {name: (index, digest) for name, (index, digest) in evidence.digests.items() if index <= agreed_index}
 
 
 def _untested(operations: Sequence[Operation]) -> Iterator[NotMade]:
-    """Name what a reader takes for granted, but the script has not tried."""
+    """Name the checks that a reader of PASSED would assume, but for which the script has made no operation."""
     succeeded = [operation for operation in operations if operation.outcome == "ok"]
     if not any(operation.op == "write" for operation in succeeded):
         yield NotMade(WRITES, because("no_write"))

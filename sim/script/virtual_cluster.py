@@ -48,7 +48,8 @@ DEFAULT_SEED: Final = 1
 PICTURE: Final = "lanes.html"
 HISTORY: Final = "history.jsonl"
 FREE_LOOKS: Final = 100
-"""After this many calls of `status` at one moment, each lets a little time pass. A loop that polls would never end otherwise."""
+"""`status` takes no virtual time, so a loop that polls it without sleeping would never end. After this many calls in a row,
+each further one therefore lets a little time pass."""
 _WITH_TRIO: Final = "use client() or feed(); client.begin() starts a write without waiting, and client.run() runs trio code"
 
 
@@ -94,9 +95,11 @@ class VirtualCluster(ScriptedCluster):
         - `base_port` has no effect.
         """
         seed = DEFAULT_SEED if seed is None else require_seed(seed)
-        self._given = require_folder(folder)
-        if self._given is not None and (self._given / CLUSTER_FILE).exists():
-            raise ClusterError(f"{self._given} has a real cluster, whose files only LocalCluster can use; give another folder")
+        self._given_folder = require_folder(folder)
+        if self._given_folder is not None and (self._given_folder / CLUSTER_FILE).exists():
+            raise ClusterError(
+                f"{self._given_folder} has a real cluster, whose files only LocalCluster can use; give another folder"
+            )
         options = ClusterOptions.read(
             other_processes=False,
             nodes=nodes,
@@ -118,7 +121,7 @@ class VirtualCluster(ScriptedCluster):
         self._start_afresh()
 
     def _start_afresh(self) -> None:
-        self._world = VirtualScriptWorld(self._blueprint, self._given or Path())
+        self._world = VirtualScriptWorld(self._blueprint, self._given_folder or Path())
         self._recording.clear()
         self._recording.oracles = self._world
         self._stepper: Stepper | None = None
@@ -128,7 +131,8 @@ class VirtualCluster(ScriptedCluster):
         """(virtual time of the latest `status`, number of calls at that time)"""
 
     def __repr__(self) -> str:
-        return f"<VirtualCluster with seed={self.seed} at {self.now():.6f} s, {'running' if self._running else 'not running'}>"
+        state = "running" if self._running else "not running"
+        return f"<VirtualCluster with seed={self.seed} at {self.now():.6f} s, {state}>"
 
     # Starting and stopping
 
@@ -180,14 +184,14 @@ class VirtualCluster(ScriptedCluster):
         if wait and is_new:
             self.wait_for(lambda _: self._world.has_model(), timeout=wait, what="the first command of the log")
         return results.ClusterStarted(
-            folder=self._given or Path(),
+            folder=self._given_folder or Path(),
             cluster=CLUSTER,
             machine=self._machine,
             protocol=self._protocol,
             made=is_new,
             supervisor=FIRST_PID,
             warnings=[],
-            ended=self._ended(self.nodes),
+            ended=self._refusals_to_start(self.nodes),
             nodes=[results.NodeAddress(node.id, node.domain, "", node.lies or None) for node in self._world.nodes],
         )
 
@@ -214,9 +218,9 @@ class VirtualCluster(ScriptedCluster):
             return
         self._running, self._closed = False, True
         self._stepper.close()
-        if self._given is not None:
-            self.draw(self._given / PICTURE)
-            with HistoryWriter(self._given / HISTORY) as writer:
+        if self._given_folder is not None:
+            self.draw(self._given_folder / PICTURE)
+            with HistoryWriter(self._given_folder / HISTORY) as writer:
                 for operation in self.history:
                     writer.add(operation)
 
@@ -239,9 +243,9 @@ class VirtualCluster(ScriptedCluster):
     @property
     def folder(self) -> Path:
         """The folder that was given for the picture and the history."""
-        if self._given is None:
+        if self._given_folder is None:
             _refuse("folder", "give it one for its picture and its history, or call draw()")
-        return self._given
+        return self._given_folder
 
     @property
     def exists(self) -> bool:
@@ -265,14 +269,16 @@ class VirtualCluster(ScriptedCluster):
 
     def _domain(self, domain: str) -> DomainStatus:
         states = self._state().domains
-        if domain not in list(states):
+        if domain not in list(states):  # unlike a dict, a list can be asked for a wrong argument that has no hash
             raise ClusterError(f"there is no domain {domain!r}; there are: {', '.join(states)}")
         return states[domain]
 
     def _domains_or_all(self, domain: str) -> dict[str, DomainStatus]:
-        return self._state().domains if domain == ALL else {str(domain): self._domain(domain)}
+        if domain == ALL:
+            return self._state().domains
+        return {str(domain): self._domain(domain)}
 
-    def _ended(self, nodes: Sequence[str]) -> dict[str, str]:
+    def _refusals_to_start(self, nodes: Sequence[str]) -> dict[str, str]:
         """Return node -> why, for those that have refused to start."""
         hosts = self._world.simulation.hosts
         return {node: f"refuses to start: {hosts[node].lost or hosts[node].crashed}" for node in nodes if not hosts[node].running}
@@ -326,7 +332,8 @@ class VirtualCluster(ScriptedCluster):
         require_seconds("wait", wait)
         dark = {name: state for name, state in self._domains_or_all(domain).items() if state.power == "dark"}
         if not dark:
-            raise ClusterError(f"{'every domain' if domain == ALL else f'domain {domain}'} has power; nothing to restore")
+            which = "every domain" if domain == ALL else f"domain {domain}"
+            raise ClusterError(f"{which} has power; nothing to restore")
 
         async def restore(world: VirtualScriptWorld) -> int:
             for name in dark:
@@ -342,12 +349,12 @@ class VirtualCluster(ScriptedCluster):
             dark_us=now - min(state.since or 0 for state in dark.values()),
             pids=pids,
             ready_at={node: now if node in pids else None for node in nodes},
-            ended=self._ended(nodes),
+            ended=self._refusals_to_start(nodes),
         )
 
     def battery(self, domain: str, on: bool = True) -> results.BatterySwitched:
         """Tell a domain, or `all`, whether it runs on battery. A Raft leader on battery hands over its leadership."""
-        self._domains_or_all(domain)
+        self._domains_or_all(domain)  # for its error: there may be no such domain
         self._act(lambda world: world.battery(domain, on))
         return results.BatterySwitched(self._world.now())
 
@@ -361,6 +368,7 @@ class VirtualCluster(ScriptedCluster):
         """Shut a node down in an orderly way."""
         self._known(node)
         self._act(lambda world: world.stop(node))
+        # The world notes every end of a process as a kill.
         ended = self._world.exits[node] = dataclasses.replace(self._world.exits[node], code=0)
         return results.NodeStopped(node, killed=False, exit=ended)
 
@@ -369,7 +377,7 @@ class VirtualCluster(ScriptedCluster):
         require_seconds("wait", wait)
         self._known(node)
         started_at = self._act(lambda world: world.start(node))
-        if ended := self._ended([node]):
+        if ended := self._refusals_to_start([node]):
             raise ClusterError(f"node {node} {ended[node]}", FAILED)
         return results.NodeStarted(node, self._world.pids([node])[node], started_at, ready_at=started_at)
 
@@ -417,7 +425,9 @@ class VirtualCluster(ScriptedCluster):
     def logs(self, node: str, lines: int = 20) -> list[str]:
         """Return the last events of a node, as lines of JSON."""
         require_count("lines", lines)
-        return list(self._world.logs[self._known(node)])[-lines:] if lines else []
+        if not lines:  # the slice from -0 would have all of them
+            return []
+        return list(self._world.logs[self._known(node)])[-lines:]
 
     @property
     def trace_hash(self) -> str:
@@ -439,7 +449,8 @@ class VirtualCluster(ScriptedCluster):
         change the run."""
         if live is False and self._running:
             raise ClusterError("the cluster is running; call down() first, or leave out live=False")
-        return (self._stepper or self._require_running()).look(self._verify)
+        stepper = self._stepper or self._require_running()  # the cluster may have stopped, but it must have run
+        return stepper.look(self._verify)
 
     def _verify(self) -> Verification:
         world = self._world
@@ -447,7 +458,8 @@ class VirtualCluster(ScriptedCluster):
             folders = {node.id: Path(temporary, node.id) for node in world.nodes if not node.lies}
             for node, folder in folders.items():
                 world.write_disk(node, folder)
-            steps = world.simulation.turns
+            turns = world.simulation.turns
+            detail = world.violation or f"{turns:,} turns kept the rules"
             evidence = Evidence(
                 log=ArchivedLog(folders, source_of(self._protocol), len(world.nodes)),
                 operations=self.history,
@@ -457,7 +469,7 @@ class VirtualCluster(ScriptedCluster):
                 protocol=self._protocol,
                 machine=self._machine,
                 limits=self._blueprint.tables.limits,
-                oracles=Check("oracles_silent", not world.violation, world.violation or f"{steps:,} turns kept the rules", steps),
+                oracles=Check("oracles_silent", passed=not world.violation, detail=detail, counted=turns),
             )
             return verification.verify(evidence)
 

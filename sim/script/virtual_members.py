@@ -45,7 +45,8 @@ class MemberChange:
 
     async def add(self, domain: str | None, *, learner: bool, witness: bool, votes: int) -> dict[str, Any]:
         self._require_raft()
-        world, domain = self._world, self._usable(domain)
+        world = self._world
+        domain = self._domain_for_new_node(domain)
         name = world.add_node(domain, witness)
         self._progress(f"{name} starts in domain {domain}")
         new = Member(name, LEARNER if learner else VOTER, contact(config.Member(name, domain, ADDRESS)), votes)
@@ -76,12 +77,14 @@ class MemberChange:
                 raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out the domain")
             return await self._rejoin(node)
         self._require_raft()
-        old = {one.name: one for one in read_texts((await show(world))["members"]).members}.get(node)
+        membership = read_texts((await show(world))["members"])
+        old = next((member for member in membership.members if member.name == node), None)
         if old is None:
             raise ClusterError(f"{node} is no longer a member; use remove({node!r})")
         domain = domain or world.state().nodes[node].domain
         # The old node stays until the new one has applied the log.
-        name = (await self.add(domain, learner=True, witness=node in world.simulation.witnesses, votes=old.votes))["node"]
+        added = await self.add(domain, learner=True, witness=node in world.simulation.witnesses, votes=old.votes)
+        name = added["node"]
         new = Member(name, LEARNER if old.stage == LEARNER else VOTER, votes=old.votes)
         result = await self._change(lambda members: [*_without(members, node, name), new])
         await world.drop_node(node)
@@ -111,14 +114,14 @@ class MemberChange:
         if not abilities_of(protocol).changes_members:
             raise ClusterError(f"only the members of a Raft cluster can change; the protocol here is {protocol}")
 
-    def _usable(self, domain: str | None) -> str:
+    def _domain_for_new_node(self, domain: str | None) -> str:
         """Return the domain for a new node: the given one, or else one with the fewest nodes."""
         states = self._world.state().domains
         usable = [name for name, state in states.items() if state.power == "lit" and not state.silenced]
         domain = domain or min(usable or states, key=lambda name: len(states[name].nodes))
         if domain in states and domain not in usable:
             raise ClusterError(f"domain {domain} has no power or no network; bring it back first, or give another domain")
-        try:
+        try:  # a new domain must have a name that a real node's configuration would accept
             read_as(config.Member, {"id": "new", "domain": domain}, "the new node", address=ADDRESS)
         except ScenarioError as error:
             raise ClusterError(str(error)) from None
