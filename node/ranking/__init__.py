@@ -20,6 +20,15 @@ The packages do the machine's work. Each imports only packages below it:
     compiling/     turns the loops into machine code
     arithmetic/    the loops over integers
 
+All of them use these terms:
+
+- The *model* (1, 2 or 3) and the *rules* of model 3 (1, 2 or 3) say what commands mean. A CONFIGURE command can raise either
+  number. The code for all of them stays, because an old log must have the same effect in every release (`settings.RULES`).
+- A *slot* is the number of a user's or an item's row. A parameter `kind` is often USERS or ITEMS, and says which are meant.
+- A *version* is a set of the model's parameters: the *live* one, which learns, or a *published* copy of it.
+- A row whose user or item was removed is *vacant*. With the rules 3, it becomes *free* for another id when nothing refers to it
+  any more. An id's *birth* is its serial number, which tells it from the earlier owners of its row.
+
 The modules `commands`, `queries` and `settings` do not import numpy, so that clients start fast. Accessing `RankingMachine` loads
 numpy, and making one loads the compiled arithmetic. This package may import `consensus` and all of `node` except `node.io`.
 """

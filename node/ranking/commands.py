@@ -177,8 +177,10 @@ class Result:
         if self.ok:
             return ""
         stored_text = str(self.fields[0])
-        ways_out = [advice for words, advice in _WAYS_OUT.items() if self.status == Status.FULL and words in stored_text]
-        return ". ".join([stored_text, *ways_out])
+        if self.status != Status.FULL:
+            return stored_text
+        advice = [text for words, text in _ADVICE.items() if words in stored_text]
+        return ". ".join([stored_text, *advice])
 
 
 def decode_result(data: bytes) -> Result:
@@ -210,9 +212,10 @@ _HOW_TO_SWITCH: Final = (
 USERS_DO_NOT_FIT: Final = "new users do not fit"
 ITEMS_DO_NOT_FIT: Final = "new items do not fit"
 STATE_IS_LIMITED: Final = "the state is limited to"
-"""These words are in results with the status FULL. They must stay, too, so `Result.text` adds the advice."""
+"""These words are in results with the status FULL. Results are part of the state, so their texts can never get new advice.
+`Result.text` adds it instead, when it finds these words."""
 _OR_EXPIRE: Final = "or let idle ids expire with `ridethrough model configure rules=3 expire=1`"
-_WAYS_OUT: Final = {
+_ADVICE: Final = {
     USERS_DO_NOT_FIT: f"Raise the setting max_users, forget users, {_OR_EXPIRE}",
     ITEMS_DO_NOT_FIT: f"Raise the setting max_items, delete items, {_OR_EXPIRE}. Hidden items never expire",
     STATE_IS_LIMITED: f"Raise limits.max_state_bytes, forget users or delete items (with rules=3), {_OR_EXPIRE}",
@@ -448,6 +451,7 @@ _REQUIRED_SETTINGS: Final = tuple(ModelSettings().stored_table())
 _NAMES_IN_CONFIGURE: Final = [
     [*_REQUIRED_SETTINGS, *expire, *rules] for expire in ((), (EXPIRE_KEY,)) for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))
 ]
+"""The lists of names that CONFIGURE accepts: the required settings, then perhaps `expire`, then perhaps one key for the rules."""
 
 
 def _check_configure(fields: list[Any]) -> None:
@@ -457,9 +461,11 @@ def _check_configure(fields: list[Any]) -> None:
     if names not in _NAMES_IN_CONFIGURE or type(values) is not list or len(values) != len(names):
         raise CommandError(f"CONFIGURE takes a value for each of: {', '.join(_REQUIRED_SETTINGS)}, and perhaps expire and rules")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
-    rules = {names[-1]: values.pop()} if names[-1] in (RULES_KEY, FIRST_RULES_KEY) else {}
-    if rules and not 2 <= rules[names[-1]] <= RULES:
-        raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {rules[names[-1]]}")
+    rules = {}
+    if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
+        number = rules[names[-1]] = values.pop()  # the remaining values are those of `ModelSettings`
+        if not 2 <= number <= RULES:
+            raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {number}")
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:

@@ -33,8 +33,10 @@ _LISTED_ID: Final = 8
 """Work for entering an id in a list of `node.ranking.tables.lists`, or removing it."""
 _SWEPT_ID: Final = 2
 """With the rules 3, the work of the sweep for each id that a command names (`node.ranking.removal.turnover.ID_WORK`)."""
+_ID_FIELD: Final = {Kind.UPSERT: 1, Kind.DELETE: 1, Kind.FORGET: 1, Kind.SET: 2}
+"""Kind -> the index of the field that lists its ids, for the commands that do a step of the sweep."""
 _SMALL_MODEL: Final = 640
-"""A model with lower limits than this makes room in so many portions that these take longer than the learning."""
+"""If a full model is limited to fewer ids than this, it makes room in so many portions that these cost more than learning."""
 _VERSION: Final = 256
 """Work for beginning a version, a reset or new settings."""
 _COPIED_A_UNIT: Final = 1024
@@ -55,7 +57,8 @@ def extra_bytes(commands: Sequence[bytes], state: State, block_bytes: int) -> in
     extra, expiring = 0, _expiring(state)
     for command in commands:
         if command[:2] in _ORDINARY:
-            extra += expiring and min(expiring * len(command), block_bytes)
+            if expiring:
+                extra += min(expiring * len(command), block_bytes)
             continue
         # A command that is malformed or triggers a bug gets its result when it is applied. It must not stop the replicas here.
         with suppress(Exception):
@@ -85,7 +88,7 @@ def _work(fields: list[Any], state: State) -> int:
 
 
 def _expiring(state: State) -> int:
-    """Return how many times its length an interaction may cost in addition, because ids expire for it."""
+    """Return the additional work for each byte of a command with interactions, because ids may have to expire for it."""
     settings = state.settings
     if not isinstance(settings, ModelSettings) or not settings.expire:
         return 0
@@ -93,8 +96,11 @@ def _expiring(state: State) -> int:
 
 
 def _sweeping(fields: list[Any], state: State) -> int:
-    ids = {Kind.UPSERT: 1, Kind.DELETE: 1, Kind.FORGET: 1, Kind.SET: 2}.get(fields[0])
-    return _ERASE + _SWEPT_ID * len(fields[ids]) if ids and state.rules >= 3 else 0
+    """Return the work of the step of the sweep that follows this command."""
+    if state.rules < 3 or fields[0] not in _ID_FIELD:
+        return 0
+    ids = fields[_ID_FIELD[fields[0]]]
+    return _ERASE + _SWEPT_ID * len(ids)
 
 
 def _listing(ids: int, state: State) -> int:

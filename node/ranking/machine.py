@@ -75,7 +75,7 @@ PRODUCTS_A_TURN: Final = 16_000_000
 KEPT_SHARE: Final = 16
 KEPT_BYTES: Final = 8 << 20
 """An import slows down while the undo logs take more than the state's size divided by `KEPT_SHARE`, and more than `KEPT_BYTES`.
-The share is small because they go on growing, only more slowly."""
+The bound is low because the logs go on growing after that, only more slowly."""
 
 
 _CONFIGURE: Final = int(Kind.CONFIGURE)
@@ -151,18 +151,20 @@ class RankingMachine:
         if len(commands) > 1 and self._admission.can_join():
             for run in runs.split(commands):
                 joined = self._observe_run(run)
-                results += joined + apply_each(run.commands[len(joined) :], self._apply_one, _failed)
+                remaining = run.commands[len(joined) :]
+                results += joined + apply_each(remaining, self._apply_one, _failed)
         else:
             results = apply_each(commands, self._apply_one, _failed)
         self._learner.flush()
         return results
 
     def _observe_run(self, run: runs.Run) -> list[bytes]:
-        """Apply a run of short OBSERVE commands as one. Returns the results of those at its beginning that it has applied. The
-        others must be applied one by one, as when only some of them fit."""
+        """Apply a run of short OBSERVE commands as if it were one command. Returns the results of those at its beginning that
+        were applied. The caller must apply the remaining ones one by one. For example, a run that does not fit as a whole has no
+        effect here, though some of its commands may fit."""
         if not run.sizes or not self._admission.can_join():  # an earlier command may have changed the settings
             return []
-        before, bug = self._recorded(), ""
+        recorded, bug = self._recorded(), ""
         try:
             self._admission.collect(run.users, run.items, run.values)
         except LOCAL_ERRORS:
@@ -172,10 +174,13 @@ class RankingMachine:
         # A run may be collected in portions. Those before a bug are recorded, and must not be applied again.
         reached, results = self._recorded(), []
         for size in run.sizes:
-            if before >= reached:
+            if recorded >= reached:
                 break
-            before += size
-            results.append(self._observed(size, before) if before <= reached else _failed(bug))
+            recorded += size
+            if recorded <= reached:
+                results.append(self._observed(size, recorded))
+            else:  # the bug came in the middle of this command
+                results.append(_failed(bug))
         return results
 
     def _apply_one(self, command: bytes) -> bytes:
@@ -221,6 +226,7 @@ class RankingMachine:
         return int(self._state.counters[RECORDED]) + len(self._learner.users)
 
     def _observed(self, count: int, recorded: int) -> bytes:
+        """Return the result of a command with `count` interactions, after which the model has `recorded` in all."""
         frozen = self._state.frozen
         return encode_result(Status.OK, count, 0 if frozen else count, int(frozen), recorded)
 
@@ -266,7 +272,8 @@ class RankingMachine:
 
     def _set(self, fields: list[Any]) -> bytes:
         _, table, rows, values, add = fields
-        found = self._too_wide(rows, values) or self._admission.slots_to_write(USERS if table == Table.USER else ITEMS, rows)
+        kind = USERS if table == Table.USER else ITEMS
+        found = self._too_wide(rows, values) or self._admission.slots_to_write(kind, rows)
         if isinstance(found, bytes):
             return found
         slots, new = found
@@ -383,9 +390,12 @@ class RankingMachine:
         if RULES_KEY in named_rules and new_model < 3:
             return encode_result(Status.CONFLICT, f"later rules need model 3, not model {new_model}; nothing was changed")
         earlier, earlier_rules = state.settings, state.rules
-        rules = max(
-            earlier_rules, named_rules.get(RULES_KEY, named_rules.get(FIRST_RULES_KEY, 1) if model < 3 <= new_model else 1)
-        )
+        wanted_rules = 1
+        if RULES_KEY in named_rules:
+            wanted_rules = named_rules[RULES_KEY]
+        elif model < 3 <= new_model:
+            wanted_rules = named_rules.get(FIRST_RULES_KEY, 1)
+        rules = max(earlier_rules, wanted_rules)
         if settings.expire and rules < 3:
             return encode_result(Status.CONFLICT, f"expire needs the rules 3, not the rules {rules}; nothing was changed")
         # The few bytes that the rules 3 add to each row are never refused, because these rules are a way out of a full model.
@@ -432,7 +442,7 @@ class RankingMachine:
         if self._turnover:
             idleness, rows = self._turnover.idleness[ITEMS], np.array(changing, np.int64)
             idleness.note_uses(rows, interactions=False)  # or an item that was hidden for long would expire at once
-            idleness.let_expire(rows, not wanted)
+            idleness.let_expire(rows, can_expire=not wanted)
         changed = len(changing) + len(unused)
         state.extra[_HIDDEN] += changed if wanted else -changed
         return encode_result(Status.OK, changed, slots.count(-1))
@@ -557,6 +567,7 @@ class RankingMachine:
         state = self._state
         later = {}
         if state.rules >= 2:  # until then, the answer is the same as that of a member which runs release 0.4.0
+            # Later rules have a key of their own, for the sake of older clients (`LATER_RULES_KEY`).
             later = {RULES_KEY: 2} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
         if state.rules >= 3:
             later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}

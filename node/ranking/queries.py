@@ -201,7 +201,7 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
     if LATER_RULES_KEY in table:
         table[RULES_KEY] = table.pop(LATER_RULES_KEY)
     if table.get("model", 1) > 1 and "settings" in table:
-        table["settings"].setdefault(EXPIRE_KEY, 0)
+        table["settings"].setdefault(EXPIRE_KEY, 0)  # a node leaves it out while it is 0
     return table
 
 

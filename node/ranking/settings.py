@@ -96,7 +96,7 @@ class RankingSettings:
         table["static"] = list(self.static)
         return table
 
-    stored_table = to_table
+    stored_table = to_table  # these differ only in `ModelSettings`
 
 
 _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {

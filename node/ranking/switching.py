@@ -116,7 +116,7 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
         raise OtherModel(f"the cluster has model {stats[MODEL_KEY]}, and there is no way back to model {model}")
     present_rules = stats.get(RULES_KEY, 1)
     rules, settings = split_rules(settings, max(model, stats[MODEL_KEY]), present_rules if stats[MODEL_KEY] >= 3 else RULES)
-    if rules == 1 < present_rules:
+    if rules == 1 and present_rules > 1:
         raise OtherModel(f"the cluster has {RULES_KEY}={present_rules}, and there is no way back to {RULES_KEY}={rules}")
     if model == 1:
         if settings:

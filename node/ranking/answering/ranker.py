@@ -44,7 +44,7 @@ _BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
 SKETCHED_ITEMS: Final = 30_000
 """With fewer items, it is quicker to score them all than to use a sketch."""
 SKETCHED_SHARE: Final = 1 / 4
-"""That is also quicker if less than this share of the rows has items."""
+"""If less than this share of the rows has items, it is quicker to score these than to read a sketch of all rows."""
 SPARE_BLOCKS: Final = 4
 """A ranking of k items begins with the k blocks that have the highest bounds, and this many more."""
 MOST_LISTED: Final = 1 / 8
@@ -127,10 +127,9 @@ class Ranker:
         """Return how many users of such a query share a pass over the sketch. Returns 0 if scoring every item is quicker, or the
         only way."""
         items = version.item_count
-        if (
-            version.members(ITEMS) < max(SKETCHED_ITEMS, SKETCHED_SHARE * items)
-            or not 0 < wanted.k <= MOST_LISTED * items / BLOCK - SPARE_BLOCKS
-        ):
+        if version.members(ITEMS) < max(SKETCHED_ITEMS, SKETCHED_SHARE * items):
+            return 0
+        if not 0 < wanted.k <= MOST_LISTED * items / BLOCK - SPARE_BLOCKS:
             return 0
         if self._blend is None or wanted.candidates is not None or wanted.similar_to is not None:
             return 0
@@ -243,7 +242,7 @@ class Ranker:
         if self._state.counters[RECORDED]:
             return POPULARITY, self._popularity_scores(slots, version)
         scores = self._static_scores(wanted.candidates)
-        if wanted.candidates is None and len(slots):
+        if wanted.candidates is None and len(slots):  # `slots` are those of `State.living_items`, but all rows have scores
             scores = scores[slots]
         return STATIC, self._leave_out_hidden(self._state.live(), self._none_untrained, slots, scores)
 
@@ -378,7 +377,11 @@ class Ranker:
         state, static = self._state, self._static
         if not static:  # the order of creation
             slots = np.arange(state.item_count) if candidates is None else np.array(state.item_slots.find(candidates), np.int64)
-            ranks = state.item_count - slots if state.rules < 3 else state.extra[NEWEST[ITEMS]] + 1 - state.item_births[slots]
+            if state.rules < 3:
+                ranks = state.item_count - slots
+            else:
+                births = state.item_births[slots]  # rows are used again, so only these tell that order
+                ranks = state.extra[NEWEST[ITEMS]] + 1 - births
             return np.where(slots < 0, UNKNOWN_SCORE, ranks)
         if candidates is not None:
             places = {item: len(static) - place for place, item in enumerate(static)}

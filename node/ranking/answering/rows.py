@@ -22,7 +22,7 @@ ANSWER_BYTES: Final = 256 << 10
 """An answer has about this many bytes, so that it does not delay the node's other work."""
 TABLES: Final = ("users", "items")
 _DENSE: Final = 4
-"""If at least one in so many rows is wanted, it is quicker to decode the texts of all than to look for each."""
+"""If more than a quarter of some consecutive rows is wanted, it is quicker to decode the texts of all than to look for each."""
 
 
 @dataclass(slots=True)
@@ -61,9 +61,13 @@ def encode_rows(state: State, version: Version, table: str, first: int, details:
     of_users = table == "users"
     codes = (state.user_ids if of_users else state.item_ids)[: version.rows(table)]
     # Without details, a client continues at `first` + the number of rows that it got. So removed rows must not count.
-    remaining = np.flatnonzero(state.belong_to(version, table, 0, len(codes))) if not details and state.model > 1 else None
+    remaining = None
+    if not details and state.model > 1:
+        remaining = np.flatnonzero(state.belong_to(version, table, 0, len(codes)))
     total = len(codes if remaining is None else remaining)
-    if state.rules >= 3 and total < first <= state.extra[NEWEST[table]]:  # the table has shrunk since the last page
+    # The table may have shrunk since the client's last page, which must end the export without an error. It can never have had
+    # more rows than there were births.
+    if state.rules >= 3 and total < first <= state.extra[NEWEST[table]]:
         total = first
     if not 0 <= first <= total:
         raise QueryError(f"table {table} has {total} rows; there is no row {first}")

@@ -37,7 +37,7 @@ class Sketch:
 
     def renew(self, table: Table, version: Version, membership: tuple[Int64s, int]) -> bool:
         """Catch up with the changes of the version's table of items. Returns False if they were too many for now. `membership`:
-        `State.membership`."""
+        the result of `State.membership` for this version."""
         blocks = -(-version.item_count // BLOCK)
         if len(self._current) < blocks:
             self._current, self._notes = grown(self._current, blocks), grown(self._notes, blocks)

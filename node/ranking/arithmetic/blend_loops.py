@@ -1,5 +1,5 @@
-"""The arithmetic of models 2 and 3, which blend the factors of `loops.py` with two kinds of counts. The rules of that
-module apply.
+"""The arithmetic of models 2 and 3, which blend the factors of `loops.py` with two kinds of counts. The rules of that module
+apply.
 
     score(u, i) = factors(u, i) + neighbour_weight * (share of i among the neighbours of u's latest items)
                                 + recent_weight * (share of i in recent popularity)
@@ -75,6 +75,8 @@ LEAST_TRAFFIC: Final = ONE // 8
 """A faded interaction still lowers the loads of others like this part of one. Otherwise a site with very few users, which looks
 like a flood, would stop learning altogether."""
 _AMOUNT: Final = (1 << 32) - 1
+_CACHE_LINE: Final = 16
+"""The number of int32 in a cache line."""
 
 
 # ---------------------------------------------------------------------------------------------------------- learning
@@ -84,7 +86,7 @@ _AMOUNT: Final = (1 << 32) - 1
 def _prefetch_row(row: Any, neighbours: Any, strengths: Any) -> None:
     """Begin to load an item's neighbours, so that several rows come from memory at the same time. The row need not exist."""
     width = neighbours.shape[1]
-    for column in range(0, width, 16):  # a cache line has 16
+    for column in range(0, width, _CACHE_LINE):
         prefetch(neighbours.ctypes.data, np.int64(row) * width + column, 0)
         prefetch(strengths.ctypes.data, np.int64(row) * width + column, 0)
 
@@ -135,7 +137,8 @@ def _mark_unlearned(
     oldest_in_ring = max(total[user] - width, 0)
     for number in range(max(first, oldest_in_ring), total[user]):
         ring[user, number % width] |= UNLEARNED
-    # The list ends where the ring begins. A first round counts back to its start, and a second one sets the flags.
+    # The list of seen items ends where the ring begins, but it can be read only from its oldest entry on. So a first pass
+    # counts back to the number of that entry, and a second one sets the flags.
     number, page = oldest_in_ring, seen_last[user]
     for direction in (-1, 1):
         for start in range(0, seen_count[user], PAGE_ITEMS):
@@ -144,7 +147,8 @@ def _mark_unlearned(
                 if direction > 0 and number >= first:
                     touch(guard, page)
                     pages[page, column] |= UNLEARNED
-                number += direction * (-int(pages[page, column]) if pages[page, column] < 0 else 1)
+                interactions = -int(pages[page, column]) if pages[page, column] < 0 else 1  # n * GONE stands for n
+                number += direction * interactions
 
 
 @inlined
@@ -255,18 +259,19 @@ def learn(
     counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any, living: Any,
     living_rows: Any, births: Any,
 ) -> None:  # fmt: skip
-    """Like `loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC,
-    KNOWN_USERS, VOTES and FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither
-    `taught` nor `untrained`. The last three arrays may be empty unless the rules 3 have removed items."""
+    """Like `loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC, KNOWN_USERS, VOTES and
+    FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither `taught` nor `untrained`.
+    `living`, `living_rows` and `births` may be empty unless the rules 3 have removed items."""
     width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
     # In model 3, a dislike is no repeat of a like, so it can take that back.
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
     for event in range(users.shape[0]):
         user, item, value = users[event], items[event], values[event]
-        # Most rows of a large model are in no cache. Those of a user come first, because they name the rows of the history.
+        # Most rows of a large model are in no cache, so they are loaded in advance. A user's rows are loaded two interactions
+        # ahead, because they name the items of the history, whose rows are loaded one interaction ahead.
         if event + 2 < users.shape[0]:
             soon = users[event + 2]
-            for column in range(0, width, 16):
+            for column in range(0, width, _CACHE_LINE):
                 prefetch(ring.ctypes.data, soon * width + column, 0)
             prefetch_start(total, soon)
             prefetch_start(U, soon)
@@ -284,7 +289,9 @@ def learn(
             prefetch_start(sums, soon)
             _prefetch_row(soon, neighbours, strengths)
             _prefetch_history(users[event + 1], rule[WINDOW], P, ring, total, hidden, neighbours, strengths, sums)
-        counters[KNOWN] = max(counters[KNOWN], (np.int64(living_rows[item]) if living_rows.shape[0] else item) + 1)
+        # From its first interaction on, an item can be drawn as a negative sample.
+        living_row = np.int64(living_rows[item]) if living_rows.shape[0] else item
+        counters[KNOWN] = max(counters[KNOWN], living_row + 1)
         touch(user_guard, user)
         touch(item_guard, item)
         if is_model_3:
@@ -418,7 +425,7 @@ def _score_neighbours(
     # The user's own items are neighbours of each other, which says nothing about taking them again. Only being its own
     # neighbour counts for such an item.
     for column in range(length):
-        place = _place(ring[user, column] & SLOT, every, places) if ring[user, column] >= 0 else -1
+        place = _place(ring[user, column] & SLOT, every, places) if ring[user, column] >= 0 else -1  # GONE has no slot
         if place >= 0:
             scores[place] = 0
     share = weight << 32
@@ -467,8 +474,10 @@ def _add_recent(
             scores[slot] = SKIP if hidden[slot] else score
         for slot in range(known, scores.shape[0]):
             scores[slot] = SKIP if hidden[slot] else UNKNOWN_SCORE
-        for slot in range(known if births.shape[0] and newest < EVERY_BIRTH else 0):
-            scores[slot] = min(scores[slot], UNKNOWN_SCORE) if births[slot] > newest else scores[slot]
+        if births.shape[0] and newest < EVERY_BIRTH:
+            # Newer items may have taken rows of a published version, which does not know them. `min` keeps the score SKIP.
+            for slot in range(known):
+                scores[slot] = min(scores[slot], UNKNOWN_SCORE) if births[slot] > newest else scores[slot]
     for place in range(slots.shape[0]):
         slot = slots[place]
         if slot >= 0 and hidden[slot]:
@@ -530,7 +539,7 @@ def _apply_entries(table: Any, row: Any, start: Any, stop: Any, exclude: Any, sc
     """`apply_history` for a part of a row. A later entry overrules an earlier one."""
     for column in range(start, stop):
         entry = table[row, np.uint64(column)]
-        if entry < 0:
+        if entry < 0:  # GONE
             continue
         place = entry & SLOT if every else places[entry & SLOT] - 1
         if place >= 0 and exclude:
@@ -554,7 +563,7 @@ def apply_history(
         page = pages[page, 0]
         if left >= PAGE_ITEMS and exclude and every:  # the compiler unrolls this loop, whose length is constant
             for column in range(1, 1 + PAGE_ITEMS):
-                if pages[np.uint64(page), column] >= 0:
+                if pages[np.uint64(page), column] >= 0:  # not GONE
                     scores[pages[np.uint64(page), column] & SLOT] = SKIP
         else:
             _apply_entries(pages, page, 1, 1 + min(left, PAGE_ITEMS), exclude, scores, every, places)

@@ -39,30 +39,32 @@ UNLEARNED: Final = 1 << 26
 """Model 3: a reset has undone what the interaction taught. It still counts in rankings, but no longer in learning."""
 ENTRY_FLAGS: Final = DISLIKED | REPEATED | UNLEARNED
 GONE: Final = -1
-"""With the rules 3, this replaces the entry of a removed item. In a list of seen items, n * GONE stands for n of them in a row.
-Such an entry has all flags, so whoever skips dislikes skips it, too. Its bits SLOT are no slot."""
+"""With the rules 3, a sweep puts this in place of the entry of a removed item. In a list of seen items, n * GONE stands for n
+consecutive ones. These negative entries have all flags set, so code that skips dislikes skips them, too. Their bits SLOT must
+not be used as a slot."""
 
 # With the rules 3, the columns `user_births` and `item_births` number the owners of rows from 1, in the order of their creation.
 # A negative number marks a row whose item was removed, and that waits for a sweep (`node.ranking.removal.sweep`).
 FREE: Final = 0
 """The row has no owner, and nothing refers to it."""
 EVERY_BIRTH: Final = 1 << 62
-"""A version has the rows up to some birth. The live version has them up to this one."""
+"""A published version has only the ids up to some birth. The live version has all, and uses this value as that bound."""
 
 # An element of the columns `user_uses` and `item_uses` is (time of the last use) * 2**USES_BITS + number of interactions.
 USES_BITS: Final = 5
 MAX_USES: Final = 16
-"""Interactions are counted up to here."""
+"""The count of an id's interactions stops at this number."""
 GROUPS: Final = MAX_USES + 2
 """Ids that can expire are in the group 1 + their number of interactions. The other rows are in group 0."""
 FAN_SHIFT: Final = 6
 """A node in the index of idle ids covers 2**FAN_SHIFT rows, or as many nodes (`expiry_loops.py`)."""
 LEAVES: Final = (SLOT + 1) >> FAN_SHIFT
+"""The number of nodes in the lowest level of that index, which is enough for every possible slot."""
 ROOT: Final = LEAVES + (LEAVES >> FAN_SHIFT) + (LEAVES >> 2 * FAN_SHIFT)
-"""The levels of that index follow each other in one array, the leaves first. This is the last element."""
+"""The levels of that index follow each other in one array, the leaves first. The root is its last element."""
 
 SEGMENT: Final = 4096
-"""So many keys of deleted ids are sorted together (`node.ranking.model.deletions`)."""
+"""The keys of deleted ids are sorted in segments of this length, a power of two (`node.ranking.model.deletions`)."""
 
 # Values in the column `hidden`, other than 0.
 HIDDEN: Final = 1

@@ -82,7 +82,7 @@ INVERSE_ROOT: Final = np.array(
 )
 """1 / sqrt(n) in Q16."""
 CACHED_ITEMS: Final = 1 << 14
-"""The factors of about so many items stay in the processor's cache."""
+"""Up to about this many items, all their factors stay in the processor's cache, and need no prefetching."""
 
 
 @_part
@@ -129,7 +129,8 @@ def initialise(table: Any, rows: Any, scale: Any, stream: Any) -> None:
 
 @_inlined
 def has_item(slot: Any, births: Any, newest: Any) -> Any:
-    """Return whether a row of a version belongs to the item that now has this slot. `births`, `newest`: `State.membership`."""
+    """Return whether a row of a version belongs to the item that now has this slot. `births` is the column `item_births`, and
+    `newest` the latest birth that the version has. An empty `births` means that all rows do (`State.membership`)."""
     return births.shape[0] == 0 or 0 < births[slot] <= newest
 
 
@@ -166,7 +167,7 @@ def context_of(
 
 @_inlined
 def _drawn(draw: Any, seed: Any, known: Any, living: Any) -> Any:
-    """Return the slot of the random item with the number `draw`."""
+    """Return the slot of the item that the random draw number `draw` chooses. `living`: as for `descend`."""
     row = (mix(draw, seed) * known) >> 32
     return living[row] if living.shape[0] else row
 
@@ -199,7 +200,8 @@ def descend(
         if sample:
             target = _drawn(counters[DRAWS], rule[SEED], known, living)
             label = 0
-            # With many items, each sample would wait for memory. So one of the next interaction is fetched meanwhile.
+            # With many items, each sample would wait for memory. The draws can be computed in advance, so the corresponding
+            # sample of the next interaction is loaded meanwhile.
             if known > CACHED_ITEMS:
                 soon = _drawn(counters[DRAWS] + rule[NEGATIVES], rule[SEED], known, living)
                 prefetch_start(V, soon)
@@ -249,7 +251,8 @@ def observe(
     `rule[NEGATIVES]` random known items. `users` and `items` contain row numbers, `values` are >= 1.
     `node.ranking.model.state.State` describes the arrays from `ring` to `item_guard`, and `layout.py` describes `rule` and
     `counters`. `context` and `gradient` are buffers with one element for each factor."""
-    width, empty = ring.shape[1], total[:0]
+    width = ring.shape[1]
+    empty = total[:0]  # model 1 has neither `living` nor `births`, and a loop cannot allocate an array
     for event in range(users.shape[0]):
         user, item = users[event], items[event]
         if item >= counters[KNOWN]:
@@ -356,7 +359,8 @@ def score(
     older version, with fewer users and items than `ring` refers to. `context` and `narrow` are buffers with one element for each
     factor."""
     factors = V.shape[1]
-    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, total[:0], EVERY_BIRTH, context)
+    no_births = total[:0]
+    context_of(user, -1, DISLIKED, known, window, U, P, ring, total, no_births, EVERY_BIRTH, context)
     for f in range(factors):
         narrow[f] = context[f]
     every = slots.shape[0] == 0

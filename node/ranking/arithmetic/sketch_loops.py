@@ -52,7 +52,8 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, births: Any, newest:
     factors = V.shape[1]
     for block in blocks:
         first, stop = block * BLOCK, min(block * BLOCK + BLOCK, V.shape[0])
-        last = stop - 1  # this item stands in for the rows that have none, whose zeros would raise the bound
+        # The block's last item stands in for the rows that have no item, whose zeros would raise the bound.
+        last = stop - 1
         while last > first and not has_item(last, births, newest):
             last -= 1
         largest, lowest, highest, epoch = np.int32(0), b[last], b[last], 0
@@ -68,7 +69,8 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, births: Any, newest:
         half, widest, peak = (1 << shift) >> 1, np.int64(0), 0
         tile = np.uint64(block // TILE_BLOCKS)
         for slot in range(first, first + BLOCK):
-            row, lane = np.uint64(slot if slot < last and has_item(slot, births, newest) else last), np.uint64(slot % TILE)
+            row = np.uint64(slot if slot < last and has_item(slot, births, newest) else last)
+            lane = np.uint64(slot % TILE)
             rounded = (np.int64(b[row]) - middle + half) >> shift
             tiles[tile, factors, lane], width = rounded, abs(rounded)
             for f in range(factors):
@@ -109,8 +111,8 @@ def bound_blocks(
     users: Any, ring: Any, total: Any, window: Any, U: Any, P: Any, births: Any, newest: Any, clock: Any, recent_weight: Any,
     tiles: Any, notes: Any, context: Any, rounded: Any, scales: Any, products: Any, bounds: Any,
 ) -> None:  # fmt: skip
-    """Write to `bounds`, for each user and block, a score that `blend_loops.blend` exceeds only for the user's
-    neighbours. The four arguments before `bounds` are buffers: for each user, `rounded` gets d, and `scales` t and sum(|c|).
+    """Write to `bounds`, for each user and block, a score that `blend_loops.blend` exceeds only for the user's neighbours. The
+    four arguments before `bounds` are buffers: for each user, `rounded` gets d, and `scales` t and sum(|c|).
 
     Fetching a tile from memory takes longer than its products, so all users get their turn while it is in the cache."""
     factors, blocks = context.shape[0], bounds.shape[1]
@@ -163,8 +165,8 @@ def shortlist(
     listed: Any,
     slots: Any,
 ) -> Any:
-    """Write to `slots` the items of some blocks, and all to which `blend_loops.blend` may add something as the
-    user's neighbours. Returns their number. `listed` is a buffer of zeros with an element for each item."""
+    """Write to `slots` the items of some blocks, and all to which `blend_loops.blend` may add something as the user's neighbours.
+    Returns their number. `listed` is a buffer of zeros with an element for each item."""
     known, width, count = sums.shape[0], ring.shape[1], 0
     for block in blocks:
         for slot in range(block * BLOCK, block * BLOCK + BLOCK):

@@ -261,6 +261,7 @@ def _prepend(slot: Any, keys: Any, heads: Any, links: Any, shape: Any) -> None:
 
 @inlined
 def _add_bucket(keys: Any, heads: Any, links: Any, shape: Any) -> None:
+    """Divide the chain of one bucket between that bucket and a new one."""
     if shape[0] > shape[1]:
         shape[1] = 2 * shape[1] + 1
     divided = shape[0] & (shape[1] >> 1)
@@ -276,7 +277,7 @@ def _add_bucket(keys: Any, heads: Any, links: Any, shape: Any) -> None:
 @loop("void(int64[::1], int64[::1], int32[::1], int32[::1], int64[::1])")
 def find_slots(wanted: Any, keys: Any, heads: Any, links: Any, shape: Any) -> None:
     """Replace each key in `wanted` by its slot, or by -1."""
-    # Each step of a search waits for memory. In separate rounds, the searches wait at the same time.
+    # Each step of a search waits for memory. Two passes prefetch the first steps of all searches, so that these waits overlap.
     for place in range(wanted.shape[0]):
         prefetch_start(heads, _bucket(wanted[place], shape))
     for place in range(wanted.shape[0]):

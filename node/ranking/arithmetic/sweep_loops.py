@@ -28,17 +28,19 @@ def _sweep_list(last: Any, count: Any, hidden: Any, pages: Any, guard: Any) -> A
 
     Removed items before the first living one are dropped. Each later run of them becomes one entry, because a reset has to know
     how many interactions ago an item was taken."""
-    source = target = last
+    source = target = last  # the pages form a circle, so the first step from the newest one leads to the oldest
     kept = run = 0
-    for place in range(count + 1):
+    for place in range(count + 1):  # one more than there are entries, to write a run at the end of the list
         entry: Any = 0
         if place < count:
             if place % PAGE_ITEMS == 0:
                 source = pages[source, 0]
             entry = np.int64(pages[source, 1 + place % PAGE_ITEMS])
             if entry < 0 or hidden[entry & SLOT] == DELETED:
-                run = min(run + max(-entry, 1), SLOT)
+                removed = max(-entry, 1)  # a negative entry is a run from an earlier sweep
+                run = min(run + removed, SLOT)  # the entry of a longer run would lose its flags
                 continue
+        # Write the run that has just ended, if there is one, and then the entry.
         for value, is_written in ((run * GONE, run > 0 and kept > 0), (entry, place < count)):
             if is_written:
                 if kept % PAGE_ITEMS == 0:
@@ -113,15 +115,16 @@ def sweep_neighbours(rows: Any, hidden: Any, neighbours: Any, strengths: Any, gu
 
 @loop("void(int64[::1], int64[::1], int64, uint8[::1])")
 def find_keys(wanted: Any, keys: Any, unsorted: Any, found: Any) -> None:
-    """Set `found` to 1 for those of `wanted` that are among `keys`. Each SEGMENT of these is sorted, except the one that begins
-    at `unsorted`."""
+    """Set `found` to 1 for those of `wanted` that are among `keys`. `keys` consists of full, sorted segments, except for the one
+    that begins at `unsorted`, which is still being filled."""
     for place in range(wanted.shape[0]):
         key, matches = wanted[place], 0
         for start in range(0, keys.shape[0], SEGMENT):
             low, length = start, min(SEGMENT, keys.shape[0] - start)
+            # A binary search without branches narrows a sorted segment down to one row. The unsorted one is read as a whole.
             while length > 1 and start != unsorted:
                 length >>= 1
                 low += length * (keys[low + length] <= key)
             for row in range(low, low + length):
-                matches += keys[np.uint64(row)] == key
+                matches += keys[np.uint64(row)] == key  # an unsigned index spares numba's test for a negative one
         found[place] = matches > 0

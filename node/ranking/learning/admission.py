@@ -51,7 +51,7 @@ class Admission:
             full = self._no_room_for_new(new_users, new_items)
             if full:
                 return full
-            portion = self._expiry.portion(_need(new_users, new_items), self._state.most_bytes) if self._expiry else None
+            portion = self._expiry.portion(_need(new_users, new_items), state.most_bytes) if self._expiry else None
             if portion or len(users) > until_step:
                 self._collect_in_portions(users, items, values, portion or MAX_ROWS)
                 return None
@@ -62,11 +62,13 @@ class Admission:
 
     def can_join(self) -> bool:
         """Return whether `collect`, if it accepts the interactions of several commands, does the same as for each in turn."""
-        # Which ids expire depends on the commands, and so does the refusal when nearly all addresses for rows are taken.
+        # Which ids expire depends on how interactions are grouped into commands. So does the refusal when the items have taken
+        # nearly all of the RESERVED_ROWS. One run may add MAX_ROWS of them, and that refusal keeps as many more in reserve.
         return self._expiry is None and self._state.item_count + 2 * MAX_ROWS < RESERVED_ROWS
 
     def _collect_in_portions(self, users: list[Id], items: list[Id], values: list[int] | None, portion: int) -> None:
-        """Like `collect`, if ids must expire or a step of the sweep is due among these interactions."""
+        """Like `collect`, with at most `portion` interactions at a time. Between two portions, ids can expire, and the sweep can
+        take a step that is due."""
         state, stop = self._state, 0
         while stop < len(users):
             start, stop = stop, stop + min(portion, self._complete_steps())
@@ -80,11 +82,13 @@ class Admission:
             self._add_to_learner(user_slots, item_slots, values and values[start:stop])
 
     def _complete_steps(self) -> int:
-        """To be called before new ids get rows. Returns how many interactions can be collected before it is called again."""
+        """Do the steps of the sweep that are due, because they decide which rows new ids get. Returns how many interactions can
+        be collected before this must be called again."""
         if self._turnover is None or not self._turnover.has_work():
             return MAX_ROWS
         until_step = self._learner.complete_steps()
-        # Ask again. A replica that has applied the earlier commands in another turn has done these steps already.
+        # These steps may have finished the work. A replica that applied the earlier commands in another turn has done them
+        # before this call, and has returned MAX_ROWS above. All replicas must make the same portions.
         return until_step if self._turnover.has_work() else MAX_ROWS
 
     def _add_to_learner(self, user_slots: list[int], item_slots: list[int], values: list[int] | None) -> None:
@@ -97,7 +101,7 @@ class Admission:
 
     def _make_room(self, need: Need, user_slots: list[int], item_slots: list[int]) -> None:
         """Let ids expire if that is necessary, but not those with these slots."""
-        if self._expiry and self._expiry.is_short(need, self._state.most_bytes):
+        if self._expiry and self._expiry.lacks_room(need, self._state.most_bytes):
             self._learner.flush()
             going = self._expiry.choose(need, self._state.most_bytes, {USERS: user_slots, ITEMS: item_slots})
             if going[USERS]:
@@ -109,14 +113,19 @@ class Admission:
         """Return the slots of some users or items, and how many of them are new. Return the result FULL if there is no room for
         these, and for `more` bytes."""
         state = self._state
-        slots = (state.user_slots if kind == USERS else state.item_slots).find(ids)
+        slots = state.slots_of(kind).find(ids)
         new = unknown(ids, slots)
         users, items = (new, []) if kind == USERS else ([], new)
         full = self._no_room_for_new(users, items, more, together=slots)
         if full:
             return full
-        self._make_room(_need(users, items, more), *((slots, []) if kind == USERS else ([], slots)))
-        slots = _with_new(ids, slots, new, self._rows.add_users if kind == USERS else self._rows.add_items)
+        need = _need(users, items, more)
+        if kind == USERS:
+            self._make_room(need, user_slots=slots, item_slots=[])
+            slots = _with_new(ids, slots, new, self._rows.add_users)
+        else:
+            self._make_room(need, user_slots=[], item_slots=slots)
+            slots = _with_new(ids, slots, new, self._rows.add_items)
         # From now on, the new items can be drawn as negative samples, even before anybody has interacted with them.
         state.counters[layout.KNOWN] = state.drawable_items
         if self._turnover:
@@ -125,7 +134,7 @@ class Admission:
         return slots, len(new)
 
     def sweep_for(self, ids: list[Id]) -> None:
-        """Do the part of the sweep that a command with these ids pays for."""
+        """Do a step of the sweep, whose length grows with the number of ids that a command names."""
         if self._turnover:
             self._turnover.step(ID_WORK * len(ids))
 
@@ -140,8 +149,10 @@ class Admission:
 
     def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0, together: Sequence[int] = ()) -> bytes | None:
         """Return the result FULL if there is too little room to create these users and items, which must differ, and to store
-        `more` bytes. Else return None. `together`: the slots, or -1, of all ids of a command that needs them at the same time.
-        Interactions do not: if ids expire, these can take turns in one row."""
+        `more` bytes. Else return None.
+
+        SET and UPSERT need rows for all their ids at the same time, and pass the slots of these, or -1, as `together`.
+        Interactions leave it empty: if ids expire, their new ids can take turns in one row."""
         state, settings = self._state, self._state.settings
         for kind, words, new, bound in (
             (USERS, USERS_DO_NOT_FIT, users, settings.max_users),
@@ -149,15 +160,16 @@ class Admission:
         ):
             if not new:
                 continue
-            held, rows = state.alive(kind), state.tables[kind].rows
-            if held + len(new) > bound and self._least_needed(kind, new, together) > bound:
-                return encode_result(Status.FULL, f"{len(new)} {words}: {held} of at most {bound} exist; nothing was changed")
+            alive, rows = state.alive(kind), state.tables[kind].rows
+            if alive + len(new) > bound and self._least_needed(kind, new, together) > bound:
+                return encode_result(Status.FULL, f"{len(new)} {words}: {alive} of at most {bound} exist; nothing was changed")
             if self._turnover is None and rows + len(new) > RESERVED_ROWS:
                 return encode_result(Status.FULL, f"{rows} {kind} were created, counting removed ones; no more are possible")
-            # Items that expire leave rows that must wait. The last slot stays unused, because it is part of `layout.GONE`.
+            # An item that expires leaves a row that must wait for a sweep, so a command may need MAX_ROWS further rows. The
+            # last slot must stay unused, because an entry `layout.GONE` has all bits of a slot set.
             if self._turnover and kind == ITEMS and rows - self._turnover.free[kind].count + MAX_ROWS >= RESERVED_ROWS:
                 return encode_result(Status.FULL, f"{len(new)} {words}: all {rows} rows are taken; nothing was changed")
-        if self._expiry and not together:
+        if self._expiry and not together:  # room for one of each is enough
             users, items = users[:1], items[:1]
         more += len(users) * state.user_bytes + len(items) * state.item_bytes + _text_bytes(users + items)
         return self.too_large(more, can_expire=True)
@@ -167,10 +179,15 @@ class Admission:
         state = self._state
         if self._expiry is None:
             return state.alive(kind) + len(new)
-        hidden = sum(item in state.hidden_ids for item in new) if kind == ITEMS else 0
+        staying = self._expiry.staying(kind)
         if not together:
-            return self._expiry.staying(kind) + hidden + 1
-        return self._expiry.staying(kind) + len(new) + sum(kind == USERS or not state.hidden[slot] for slot in {*together} - {-1})
+            # New items that were hidden in advance cannot expire either. All other new ids can take turns in one row.
+            hidden = sum(item in state.hidden_ids for item in new) if kind == ITEMS else 0
+            return staying + hidden + 1
+        known = {slot for slot in together if slot >= 0}
+        if kind == ITEMS:  # `staying` has counted the hidden ones
+            known = {slot for slot in known if not state.hidden[slot]}
+        return staying + len(known) + len(new)
 
     def too_large(self, more: int, *, can_expire: bool = False) -> bytes | None:
         """Return the result FULL if the state would exceed its limit with `more` bytes. Else return None. `can_expire`: whether
@@ -216,8 +233,8 @@ def _text_bytes(ids: list[Id]) -> int:
 
 
 def _with_new(ids: list[Id], slots: list[int], new_ids: list[Id], add: Callable[[list[Id]], list[int]]) -> list[int]:
-    """Return `slots` after adding those of `ids` that are `new_ids`."""
+    """Create the `new_ids` with `add`, and return the slots of all `ids`. `slots`: the same before that, with -1 for new ids."""
     if not new_ids:
         return slots
     new = dict(zip(new_ids, add(new_ids), strict=True))
-    return list(map(new.get, ids, slots))
+    return list(map(new.get, ids, slots))  # the new slot, or else the old one

@@ -38,7 +38,8 @@ VOTES, FADED_VOTES = "votes", "faded_votes"
 _MAX_VOTES: Final = 1 << 62
 _ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
 """Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
-_WITHOUT_REMOVALS: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), np.zeros(0, np.int64))
+_NO_BIRTHS: Final = np.zeros(0, np.int64)
+_WITHOUT_REMOVALS: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), _NO_BIRTHS)
 """Stand-ins for `living`, `living_rows` and `item_births`."""
 
 
@@ -99,7 +100,8 @@ class Learner:
         self.values.clear()
 
     def _learn_in_steps(self, users: Int64s, items: Int64s, values: Int64s) -> None:
-        """Learn by the rules 2 or 3. Between two steps, these set another pace, and the latter go on with the sweep."""
+        """Learn by the rules 2 or 3. After every `regulars.STEP` interactions, the pace is set anew, and with the rules 3 the
+        sweep takes a step."""
         extra, rule, turnover = self._state.extra, self._rule, self._turnover
         recorded, start = int(self._state.counters[layout.RECORDED]), 0
         while start < len(users):
@@ -156,9 +158,11 @@ class Learner:
         return after[layout.VOTES], after[layout.FADED_VOTES]
 
     def _of_rules_3(self) -> tuple[Array, ...]:
+        """Return the arguments `living`, `living_rows` and `births` of the compiled loop."""
         state = self._state
         # Until an item is removed, the list of items has the slots 0, 1, 2, ..., and looking them up would only cost time.
         if self._turnover is None or state.extra[NEWEST[ITEMS]] == state.tables[LIVING].rows:
             return _WITHOUT_REMOVALS
         # Histories name removed items only while rows wait. Otherwise the loop need not look.
-        return state.living, state.living_rows, state.item_births if sweep.waiting(state) else _WITHOUT_REMOVALS[2]
+        births = state.item_births if sweep.waiting(state) else _NO_BIRTHS
+        return state.living, state.living_rows, births

@@ -33,7 +33,8 @@ def split(commands: Sequence[bytes]) -> Iterator[Run]:
     run = Run()
     for command in commands:
         users, items, values = _interactions(command)
-        if run.commands and (bool(users) != bool(run.users) or len(run.users) + len(users) > MAX_ROWS):
+        is_alike = bool(users) == bool(run.users)  # a run has only short OBSERVE commands, or only others
+        if run.commands and (not is_alike or len(run.users) + len(users) > MAX_ROWS):
             yield run
             run = Run()
         run.commands.append(command)

@@ -45,7 +45,7 @@ class Column:
     model: int = 1
     """The first model that has it."""
     rules: int = 1
-    """The first rules that have it."""
+    """The first rules of model 3 that have it."""
     flags: int = 0
     """Bits that model 2 may set in addition to a value within `bounds`."""
 
@@ -94,7 +94,7 @@ COLUMNS: Final = (
     Column("taught", USERS, "<i8", versioned=3, bounds=_COUNT, model=3),
     # 1 until a like of the item is learned, or it is given factors or a bias.
     Column("untrained", ITEMS, "|u1", versioned=3, bounds=(0, 1), model=3),
-    # Which owner a row has, and when and how often that one was used (`node.ranking.arithmetic.layout`).
+    # The serial number of the row's user or item, and when and how often that id was used (`node.ranking.arithmetic.layout`).
     Column("user_births", USERS, "<i8", bounds=_COUNT, model=3, rules=3),
     Column("item_births", NEIGHBOURS, "<i8", bounds=(-(1 << 62), 1 << 62), model=3, rules=3),
     Column("user_uses", USERS, "<i8", bounds=_COUNT, model=3, rules=3),
@@ -128,5 +128,5 @@ def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL,
 
 
 def kind_of(table: str) -> str:
-    """Return USERS or ITEMS for a table that has a row for each of these. Other tables are a kind of their own."""
+    """Return USERS if a table has a row for each user, ITEMS if it has one for each item, and otherwise the table's name."""
     return ITEMS if table == NEIGHBOURS else table

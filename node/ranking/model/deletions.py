@@ -17,7 +17,8 @@ from node.ranking.ids import Id
 from node.ranking.tables.store import Table
 
 CAPACITY: Final = 26 * SEGMENT
-"""While one segment is overwritten, the others have more than 100,000 keys. This is part of the log's meaning."""
+"""The number of keys in the ring. While one segment is overwritten, the others still have more than the 100,000 deletions that
+earlier rules remember. This is part of the log's meaning."""
 KEY_BYTES: Final = 8
 
 
@@ -25,21 +26,22 @@ def find(table: Table, following: int, ids: Sequence[Id]) -> list[bool]:
     """Return for each id whether it is remembered. `following`: the row that the next key takes."""
     found = np.zeros(len(ids), np.uint8)
     if table.rows:
-        compiled.find_keys(_keys(ids), _column(table)[: table.rows], following - following % SEGMENT, found)
+        unsorted_start = following - following % SEGMENT
+        compiled.find_keys(_keys(ids), _column(table)[: table.rows], unsorted_start, found)
     return [bool(one) for one in found.tolist()]
 
 
 def remember(table: Table, following: int, ids: Sequence[Id]) -> int:
     """Add ids, which take the place of the oldest ones if need be. Returns the new `following`."""
     keys = _keys(ids)
-    while len(keys):
+    while len(keys):  # each round writes to one segment
         start = following - following % SEGMENT
         stop = min(following + len(keys), start + SEGMENT)
         is_full = stop == start + SEGMENT
         if stop > table.rows:
             table.reserve(stop)
             table.append(stop - table.rows)
-        table.touch_each(np.arange(start if is_full else following, stop))
+        table.touch_each(np.arange(start if is_full else following, stop))  # sorting moves all keys of a full segment
         column = _column(table)
         column[following:stop], keys = keys[: stop - following], keys[stop - following :]
         if is_full:

@@ -52,14 +52,16 @@ def forget(extra: dict[str, Any], users: Int64s) -> None:
         rows = np.frombuffer(extra[LATEST], _ROW)
         owners = rows >> _SLOT_BITS
         # A small model that is full drops one user at a time, for which `isin` is slow.
-        extra[LATEST] = rows[owners != users[0] if len(users) == 1 else ~np.isin(owners, users)].tobytes()
+        are_kept = owners != users[0] if len(users) == 1 else ~np.isin(owners, users)
+        extra[LATEST] = rows[are_kept].tobytes()
 
 
 def drop_items(extra: dict[str, Any], hidden: Bytes) -> None:
-    """Replace the slots of removed items by one that no item has. `hidden`: that column of the state."""
+    """Replace the slots of removed items by SLOT, which no item has, so that they are not taken for the new items that get their
+    rows. `hidden`: that column of the state."""
     if LATEST in extra:
         rows = np.frombuffer(extra[LATEST], _ROW)
-        are_removed = hidden.take(rows & SLOT, mode="clip") == DELETED
+        are_removed = hidden.take(rows & SLOT, mode="clip") == DELETED  # a slot that is SLOT already is beyond the column
         extra[LATEST] = np.where(are_removed, rows | SLOT, rows).astype(_ROW, copy=False).tobytes()
 
 

@@ -73,6 +73,8 @@ CHUNK_BYTES: Final = 1 << 20
 
 _PARTS_AT_ONCE: Final = 512
 """How much of a digest is hashed between two calls of `rest`."""
+_ROWS_AT_ONCE: Final = 4096
+"""Histories are checked in portions of this many rows, because the check makes copies of them."""
 _KINDS: Final = {"<i8", "<i4", "|u1", *(np.dtype(column.kind).str for column in COLUMNS)}
 
 
@@ -99,9 +101,12 @@ def write(image: Image) -> Sequence[bytes]:
     for name, frozen in image.lists.items():
         sizes, joined = frozen.texts.to_arrays(frozen.rows)
         arrays |= {f"{name}_sizes": _constant(sizes), f"{name}_bytes": _constant(joined)}
-    stored = {kind: _whole(live[BIRTHS[kind]]) != layout.FREE for kind in TABLES_OF} if image.rules >= 3 else {}
-    arrays = {f"stored_{kind}": _constant(np.packbits(bits)) for kind, bits in stored.items()} | arrays
-    slots = {kind: np.flatnonzero(bits) for kind, bits in stored.items() if not bits.all()}
+    stored_slots: dict[str, Int64s] = {}  # for users and items, if some of their rows are left out
+    if image.rules >= 3:
+        are_stored = {kind: _whole(live[BIRTHS[kind]]) != layout.FREE for kind in TABLES_OF}
+        # The bits come first, because a reader needs them to know how long the other arrays are.
+        arrays = {f"stored_{kind}": _constant(np.packbits(bits)) for kind, bits in are_stored.items()} | arrays
+        stored_slots = {kind: np.flatnonzero(bits) for kind, bits in are_stored.items() if not bits.all()}
     head: dict[str, Any] = {
         "format": _format(image.model, image.rules),
         "settings": image.settings.stored_table(),
@@ -116,7 +121,10 @@ def write(image: Image) -> Sequence[bytes]:
         extras = [image.extra, *(version.extra for version in image.versions.values())]
         head |= {"extra": [None if extra is None else dict(sorted(extra.items())) for extra in extras], "pool": image.pool}
     manifest: bytes = msgpack.packb(head)
-    body = [_SomeRows(array, slots[_kind(name)]) if _kind(name) in slots else array for name, array in arrays.items()]
+    body: list[FrozenColumn | _SomeRows] = []
+    for name, array in arrays.items():
+        slots = stored_slots.get(_kind(name))
+        body.append(array if slots is None else _SomeRows(array, slots))
     starts = [0, *accumulate(array.rows * array.row_bytes for array in body)]
 
     def chunk(number: int) -> bytes:
@@ -135,16 +143,20 @@ def write(image: Image) -> Sequence[bytes]:
 
 
 def _format(model: int, rules: int) -> int:
+    """Models 1 to 3 have the formats 1 to 3, and the later rules of model 3 continue that count."""
     return model + rules - 1
 
 
 def _kind(name: str) -> str:
-    """Return USERS or ITEMS if the array with this name has a row for each of these, else another text."""
-    column = BY_NAME.get(name.rpartition(".")[2])
-    return ITEMS if name == "title_sizes" else kind_of(column.table) if column else ""
+    """Return USERS if the array with this name has a row for each user, ITEMS if it has one for each item, else another text."""
+    if name == "title_sizes":
+        return ITEMS
+    column = BY_NAME.get(name.rpartition(".")[2])  # without the number of a version
+    return kind_of(column.table) if column else ""
 
 
 def _whole(column: FrozenColumn) -> Array:
+    """Return a copy of a column. Other threads get their turn between its portions."""
     whole = np.empty(column.shape, column.dtype)
     for start in range(0, column.rows, column.portion):
         whole[start : start + column.portion] = column.take(np.arange(start, min(start + column.portion, column.rows)))
@@ -153,7 +165,7 @@ def _whole(column: FrozenColumn) -> Array:
 
 
 class _SomeRows:
-    """Like a frozen column that has only those of the ascending `slots` that `column` has."""
+    """Reads like a frozen column that has only the rows `slots` of `column`. They ascend, and any beyond its end are ignored."""
 
     def __init__(self, column: FrozenColumn, slots: Int64s) -> None:
         self._column = column
@@ -163,7 +175,8 @@ class _SomeRows:
 
     def read(self, start: int, stop: int) -> Array:
         first, skipped = divmod(start, self.row_bytes)
-        return as_bytes(self._column.take(self._slots[first : -(-stop // self.row_bytes)]))[skipped : skipped + stop - start]
+        slots = self._slots[first : -(-stop // self.row_bytes)]
+        return as_bytes(self._column.take(slots))[skipped : skipped + stop - start]
 
 
 def _finish(steps: Gradual) -> bytes:
@@ -202,7 +215,8 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
     model = min(manifest["format"], MODEL)
-    state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model, manifest["format"] - model + 1)
+    rules = manifest["format"] - model + 1  # the reverse of `_format`
+    state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model, rules)
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
         raise ValueError("the ranking snapshot does not begin with its live tables")
@@ -267,11 +281,12 @@ def _check(state: State, pages: int) -> None:
         if not 0 <= free <= last or pages != (last + 1 if last else 0):
             raise ValueError("the counters of pages in the ranking snapshot are wrong")
         _expect_range("links of pages", state.pages[:pages, 0], 0, last)
-        _expect_entries("seen items", state.pages[:pages, 1 : 1 + PAGE_ITEMS], max(state.item_count - 1, 0), state, -SLOT)
+        seen = state.pages[:pages, 1 : 1 + PAGE_ITEMS]
+        _expect_entries("seen items", seen, max(state.item_count - 1, 0), state, lowest=SLOT * layout.GONE)
 
 
 def _mark_free_rows(arrays: dict[str, Array]) -> None:
-    """Give the rows that a snapshot leaves out those values that are not zero."""
+    """The free rows, which a snapshot leaves out, were read as zeros. Mark them as having no user or item."""
     arrays["user_ids"][arrays["user_births"] == layout.FREE] = -1
     are_free = arrays["item_births"] == layout.FREE
     arrays["item_ids"][are_free], arrays["hidden"][are_free] = -1, layout.DELETED
@@ -285,8 +300,8 @@ def _check_turnover(state: State) -> None:
         if not np.array_equal(exists, codes[:rows] >= 0) or np.count_nonzero(exists) != state.alive(kind):
             raise ValueError(f"the births of the {kind} in the ranking snapshot do not fit their ids")
     living = state.living[: state.tables[LIVING].rows]
-    is_list = len(living) == state.alive(ITEMS) and np.array_equal(state.living_rows[living], np.arange(len(living)))
-    if not is_list or not (state.item_births[living] > 0).all():
+    is_complete = len(living) == state.alive(ITEMS) and (state.item_births[living] > 0).all()
+    if not is_complete or not np.array_equal(state.living_rows[living], np.arange(len(living))):
         raise ValueError("the list of items in the ranking snapshot is wrong")
     if not 0 <= state.extra[NEXT_DELETED] <= state.tables[DELETIONS].rows <= deletions.CAPACITY:
         raise ValueError("the deletions in the ranking snapshot are wrong")
@@ -305,6 +320,7 @@ def _arrays(listing: list[Any], chunks: Sequence[bytes]) -> tuple[dict[str, Arra
             )
         dtype, slots = np.dtype(kind), _stored_slots(arrays, name, shape[0])
         stored_rows = shape[0] if slots is None else len(slots)
+        # This comes before the array is made, so that a damaged manifest cannot take any amount of memory.
         if dtype.itemsize * stored_rows * prod(shape[1:]) > body.most_bytes or prod(shape[1:]) > CHUNK_BYTES:
             raise ValueError(f"the ranking snapshot ends inside array {name!r}")
         grows = name.removeprefix("0.") in BY_NAME
@@ -313,11 +329,13 @@ def _arrays(listing: list[Any], chunks: Sequence[bytes]) -> tuple[dict[str, Arra
         if slots is None:
             body.fill(name, array, dtype)
             continue
+        # The stored rows are spread to their slots in portions, so that no second copy of the array is needed.
         at_once = CHUNK_BYTES // max(row_bytes(array), 1) + 1
         for start in range(0, len(slots), at_once):
-            portion = np.empty((len(slots[start : start + at_once]), *shape[1:]), array.dtype)
+            some_slots = slots[start : start + at_once]
+            portion = np.empty((len(some_slots), *shape[1:]), array.dtype)
             body.fill(name, portion, dtype)
-            array[slots[start : start + at_once]] = portion
+            array[some_slots] = portion
     if excess := body.bytes_left():
         raise ValueError(f"the ranking snapshot has {excess} bytes after its last array")
     return arrays, rooms
@@ -344,7 +362,7 @@ class _Body:
 
     @property
     def most_bytes(self) -> int:
-        """At most this many are left. Unlike `bytes_left`, this reads no chunk."""
+        """An upper bound on the bytes that are left. Unlike `bytes_left`, this reads no chunk."""
         return len(self._rest) + (len(self._chunks) - self._following) * CHUNK_BYTES
 
     def bytes_left(self) -> int:
@@ -373,7 +391,7 @@ def _check_column(arrays: dict[str, Array], name: str, column: Column, count: in
         low, high = column.bounds
         high = max(rows[high] - 1, 0) if isinstance(high, str) else high
         if column.flags:
-            _expect_entries(f"the values of {name}", arrays[name], high, state, layout.GONE)
+            _expect_entries(f"the values of {name}", arrays[name], high, state, lowest=layout.GONE)
         else:
             _expect_range(f"the values of {name}", arrays[name], low, high)
 
@@ -397,6 +415,7 @@ def _version(
 def _slots(arrays: dict[str, Array], what: str, state: State) -> Slots:
     """Return the map from ids to slots. `what`: "user" or "item"."""
     codes = arrays[f"{what}_ids"]
+    # With the rules 3, the code of a text id may also contain a birth (`node.ranking.ids`).
     highest = FIRST_TEXT + len(codes) - 1 if state.rules < 3 else FIRST_UNKNOWN - 1
     _expect_range(f"{what} ids", codes, 0 if state.model == 1 else -1, highest)
     with_text = np.flatnonzero(codes >= FIRST_TEXT)
@@ -441,12 +460,12 @@ def _expect_range(what: str, array: Array, low: int, high: int) -> None:
         raise ValueError(f"{what} in the ranking snapshot are not all in {low} .. {high}")
 
 
-def _expect_entries(what: str, entries: Array, last_slot: int, state: State, most_gone: int) -> None:
-    """Raise ValueError unless all are entries of a history. `most_gone`: the lowest entry that the rules 3 allow."""
+def _expect_entries(what: str, entries: Array, last_slot: int, state: State, *, lowest: int) -> None:
+    """Raise ValueError unless all are entries of a history. `lowest`: the bound on negative entries (`layout.GONE`)."""
     flags = layout.ENTRY_FLAGS if state.model > 1 else 0
-    for start in range(0, len(entries), 4096):
-        part = entries[start : start + 4096]
+    for start in range(0, len(entries), _ROWS_AT_ONCE):
+        part = entries[start : start + _ROWS_AT_ONCE]
         if state.rules >= 3:
-            _expect_range(what, np.minimum(part, 0), most_gone, 0)
+            _expect_range(what, np.minimum(part, 0), lowest, 0)
             part = np.maximum(part, 0)
         _expect_range(what, part & ~flags, 0, last_slot)

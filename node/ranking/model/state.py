@@ -50,7 +50,7 @@ _KEPT_SETTINGS: Final = "kept_settings"
 """With the rules 2, the key of `State.extra` with version -> its values of the settings OF_A_VERSION. They are not in the
 version's own `extra`, because a version of model 1 has none."""
 _KEPT_COUNTS: Final = "kept_counts"
-"""With the rules 3, the same for version -> the latest births of a user and of an item, and its `catalogue_size`."""
+"""With the rules 3, the key of `State.extra` with version -> [latest birth of a user, of an item, its `catalogue_size`]."""
 VACANT: Final = {USERS: "forgotten", ITEMS: "deleted"}
 """From model 2 on, the keys of `State.extra` with the number of rows whose user or item was removed."""
 NEWEST: Final = {USERS: "newest_user", ITEMS: "newest_item"}
@@ -68,6 +68,7 @@ when an interaction is learned, which is too late to refuse the command."""
 ALL_ITEMS: Int64s = np.zeros(0, np.int64)
 """An empty array, which is used instead of a list of slots to mean all items."""
 _NO_BIRTHS: Final = np.zeros(0, np.int64)
+"""An empty array in place of the births tells a compiled loop that it need not check them."""
 FIRST_UNKNOWN: Final = 1 << 60
 """Codes from here on stand for unknown items with text ids: FIRST_UNKNOWN + the item's place among the candidates of a query."""
 _RANKED_WHOLE: Final = ("recent", "untrained", "biases", "items")
@@ -252,17 +253,18 @@ class State:
             version.settings = replace(present, **own)
 
     def keep_counts(self) -> None:
-        """With the rules 3, tell each published version which rows are its own. One that does not know that yet has those of the
-        ids that exist now. To be called after the switch and after a restore, because it reads all births."""
+        """With the rules 3, tell each published version which rows are its own. This reads all births, so it is called only after
+        the switch to these rules and after a restore."""
         kept = self.extra.setdefault(_KEPT_COUNTS, {})
         for name, version in self.versions.items():
+            # The switch gives each id its slot + 1 as its birth. So an older version has the births up to its number of rows.
             counts = kept.setdefault(name, [version.user_count, version.item_count, version.item_count])
             version.newest[USERS], version.newest[ITEMS], version.items_at_publish = counts
             for kind, rows in ((USERS, version.user_count), (ITEMS, version.item_count)):
                 version.vacant[kind] = rows - int(np.count_nonzero(self.belong_to(version, kind, 0, rows)))
 
     def belong_to(self, version: Version, kind: str, start: int, stop: int) -> Array:
-        """Return for some rows of a version whether they are those of a user, or of an item, that it has."""
+        """Return for each row from `start` up to `stop` - 1 whether the version has the user, or the item, that owns it now."""
         found: Array
         if self.rules < 3:
             found = (self.user_ids if kind == USERS else self.item_ids)[start:stop] >= 0
@@ -277,9 +279,10 @@ class State:
         return births
 
     def membership(self, version: Version) -> tuple[Int64s, int]:
-        """Return what a compiled loop needs to tell which rows of a version are those of its items: the births of the items, or
-        an empty array if all are, and the latest birth that it has."""
-        return self.item_births if version.vacant[ITEMS] else _NO_BIRTHS, version.newest[ITEMS]
+        """Return the arguments `births` and `newest`, by which a compiled loop tells which rows hold items of this version
+        (`loops.has_item`). `births` is empty if all rows do."""
+        births = self.item_births if version.vacant[ITEMS] else _NO_BIRTHS
+        return births, version.newest[ITEMS]
 
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
@@ -302,6 +305,16 @@ class State:
         """Number of rows in use in the item tables, including those of removed items."""
         return self.tables[ITEMS].rows
 
+    def slots_of(self, kind: str) -> Slots:
+        """Return the map from ids to slots of the users or of the items."""
+        return self.user_slots if kind == USERS else self.item_slots
+
+    def ids_at(self, kind: str, slots: Int64s) -> list[Id]:
+        """Return the ids of the users, or of the items, that have these slots."""
+        codes = (self.user_ids if kind == USERS else self.item_ids)[slots].tolist()
+        texts = self.slots_of(kind).texts
+        return [code if code < FIRST_TEXT else texts[code & SLOT] for code in codes]
+
     def alive(self, kind: str) -> int:
         """Return the number of users or of items, without removed ones."""
         vacant: int = self.extra.get(VACANT[kind], 0)
@@ -323,7 +336,7 @@ class State:
 
     def size(self) -> int:
         """Return the approximate size of the state in bytes, without the lists of seen items. Unused capacity of the tables does
-        not count, so the result is the same on every replica. With the rules 3, vacant rows are such capacity."""
+        not count, so the result is the same on every replica. With the rules 3, neither do rows without an owner."""
         users, items = self.tables[USERS].rows, self.tables[ITEMS].rows
         if self.rules >= 3:
             users, items = users - self.extra[VACANT[USERS]], items - self.extra[VACANT[ITEMS]]
@@ -363,14 +376,14 @@ class State:
         self.tables[table].touch(slot)
 
     def add_users(self, users: Sequence[Id], free: Sequence[int] = ()) -> list[int]:
-        """Create rows for new users, who must differ, and return their slots. `free`: slots for the first of them."""
-        return self._add(USERS, users, free, self.user_slots)
+        """Create rows for new users, who must differ, and return their slots. `free`: free slots, which are used first."""
+        return self._add(USERS, users, free)
 
     def add_items(self, items: Sequence[Id], free: Sequence[int] = ()) -> list[int]:
         """Like `add_users`, for items. The random initial values depend on the slot and the seed only."""
-        if free:
+        if free:  # these rows are still marked as DELETED
             self.tables[ITEMS].erase(np.array(free, np.int64))
-        slots = self._add(ITEMS, items, free, self.item_slots)
+        slots = self._add(ITEMS, items, free)
         self.initialise(np.array(slots, np.int64))
         if self.hidden_ids:
             for slot, item in zip(slots, items, strict=True):
@@ -379,19 +392,21 @@ class State:
                     self.hidden[slot] = layout.HIDDEN
         return slots
 
-    def _add(self, kind: str, ids: Sequence[Id], free: Sequence[int], slots: Slots) -> list[int]:
-        column, later = "user_ids" if kind == USERS else "item_ids", ids[len(free) :]
+    def _add(self, kind: str, ids: Sequence[Id], free: Sequence[int]) -> list[int]:
+        """Give the `free` slots to the first ids, and append rows for the remaining ones. Returns the slots of all."""
+        column = "user_ids" if kind == USERS else "item_ids"
+        slots, remaining = self.slots_of(kind), ids[len(free) :]
         if free:
             reused = np.array(free, np.int64)
             for table in TABLES_OF[kind]:
                 self.tables[table].touch_each(reused)
             getattr(self, column)[reused] = slots.reuse(ids[: len(free)], free)
             self.extra[VACANT[kind]] -= len(free)
-        if not later:
+        if not remaining:
             return list(free)
         for table in TABLES_OF[kind]:
-            appended = self.append(table, len(later))
-        getattr(self, column)[appended.start : appended.stop] = self._codes(later, slots, kind)
+            appended = self.append(table, len(remaining))
+        getattr(self, column)[appended.start : appended.stop] = self._codes(remaining, slots, kind)
         return [*free, *appended]
 
     def initialise(self, slots: Int64s) -> None:
@@ -450,7 +465,7 @@ class State:
         return slots
 
     def erase_items(self, slots: Int64s) -> None:
-        """Leave nothing in these rows but the signs that they have no item, also in published versions."""
+        """Set these rows to zero, also in published versions, and mark them as having no item."""
         self._erase(ITEMS, slots)
         self._erase(NEIGHBOURS, slots)
         self.item_ids[slots] = -1
@@ -468,7 +483,7 @@ class State:
             self.tables[table].shrink(rows)
         for version in self.versions.values():
             version.shrink(kind, rows)
-        (self.user_slots if kind == USERS else self.item_slots).shrink(rows)
+        self.slots_of(kind).shrink(rows)
 
     def is_sparse(self) -> bool:
         """Return whether so many rows of items are vacant that a ranking is quicker with `living_items` than with all rows."""
@@ -476,7 +491,7 @@ class State:
 
     def living_items(self) -> tuple[Int64s, Int64s]:
         """Like `candidates`, for the items that exist. Needs the rules 3."""
-        # An empty array would be ALL_ITEMS. If there are no items, this is the vacant slot 0.
+        # An empty array would mean ALL_ITEMS. So a model without items gives slot 0, which is DELETED and never ranked.
         slots = self.living[: max(self.tables[LIVING].rows, 1)]
         return self.item_ids[slots], slots
 
@@ -523,7 +538,8 @@ class State:
         """Store the latest deletions as the rules 3 do. To be called once, at the switch."""
         texts, following = self.deleted_ids.texts(), self.extra.get(NEXT_DELETED, 0)
         self.deleted_ids, self.extra[NEXT_DELETED] = IdList(), 0
-        self.remember_deleted([text for text in texts[following:] + texts[:following] if text])
+        oldest_first = texts[following:] + texts[:following]
+        self.remember_deleted([text for text in oldest_first if text])
 
     def item_id(self, code: int, candidates: list[Id] | None) -> Id:
         """Return the id of an item. `code`: the item's code in the result of the method `candidates`. `candidates`: the ids that
@@ -671,8 +687,11 @@ class State:
             later = np.arange(version.item_count, self.item_count)
         else:
             later = np.flatnonzero(self.item_births[: self.item_count] > version.newest[ITEMS])
-            for name in ("items", "untrained") if len(later) else ():
-                self._values(name).erase(later)  # or the copy would overwrite them
+            if len(later):
+                # Newer items may have rows that the version has, too. Erasing marks these as copied, so that the copy from the
+                # version does not overwrite what `initialise` writes.
+                self._values("items").erase(later)
+                self._values("untrained").erase(later)
         self.initialise(later)
 
     # ------------------------------------------------------------------------------------------------ digest
@@ -697,6 +716,7 @@ class State:
 
 def _copy_of(value: Any) -> Any:
     """Return a deep copy of `State.extra`, or of one of its values. `copy.deepcopy` takes several times as long."""
+    # Most elements are integers, for which the test spares a call.
     if type(value) is dict:
         return {key: inner if type(inner) is int else _copy_of(inner) for key, inner in value.items()}
     if type(value) is list:

@@ -33,9 +33,10 @@ class Version:
         self.settings: ModelSettings | None = None
         """The settings with which it ranks, if it keeps its own (`State.settings_of`)."""
         self.newest = dict.fromkeys(TABLES_OF, EVERY_BIRTH)
-        """With the rules 3, the latest birth of a user and of an item that it can have. Its row is zero for a later one."""
+        """With the rules 3, the latest birth of a user and of an item that it can have. If a later id has taken one of its
+        rows, that row is zero here."""
         self.vacant = dict.fromkeys(TABLES_OF, 0)
-        """With the rules 3, how many of its rows belong to none of its users, and to none of its items."""
+        """With the rules 3, how many of its rows of users, and of items, have no owner that belongs to this version."""
         self.items_at_publish: int | None = None
         """With the rules 3, the `catalogue_size` of a published version. Its scores must not change when it loses items."""
         self._bytes_of_rows: dict[str, int] | None = None
@@ -143,7 +144,7 @@ class PublishedVersion(Version):
             self.item_count = rows
         self.vacant[kind] -= dropped
         self.root = []
-        for column in BY_NAME:
+        for column in BY_NAME:  # the views that `__getattr__` has kept are too long now
             self.__dict__.pop(column, None)
 
     def forget_hashes(self) -> None:

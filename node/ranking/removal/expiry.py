@@ -8,26 +8,27 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from node.ranking.arithmetic.layout import SLOT
-from node.ranking.ids import FIRST_TEXT, Id
+from node.ranking.ids import Id
 from node.ranking.model.columns import ITEMS, TABLES_OF, USERS
 from node.ranking.removal.turnover import Turnover
 
 EXPIRED: Final = {USERS: "expired_users", ITEMS: "expired_items"}
 """The keys of `State.extra` with the numbers of ids that have expired."""
 _OTHER: Final = {USERS: ITEMS, ITEMS: USERS}
-_CATCHING_UP: Final = 256
-"""A model that is above a limit, because that was lowered, drops up to this many ids more than it gets."""
-_AHEAD_SHARE: Final = 128
-_MOST_AHEAD: Final = 256
-"""Dropping some ids takes hardly longer than dropping one. So one id in _AHEAD_SHARE goes early, but no more than these."""
-_PORTION_SHARE: Final = 8
-"""New ids come in portions of at most this part of the model. Then the visitors of one command push out each other, and not the
-regulars, who make up four fifths at most."""
-_SPARE_BYTES_SHARE: Final = 64
-"""This part of the limit on bytes stays free, for hidden ids and the counts of imports."""
-_LEAST_BYTES_SHARE: Final = 4
-"""At the limit on bytes, users make room for users and items for items, unless they have less than this part of the bytes."""
+_MAX_CATCH_UP: Final = 256
+"""After a limit was lowered, the model drops up to this many ids more than it gets, so that it shrinks gradually."""
+_EARLY_DIVISOR: Final = 128
+_MAX_EARLY: Final = 256
+"""Dropping many ids takes hardly longer than dropping one. So whenever some must go, a further 1/_EARLY_DIVISOR of all ids is
+dropped early, but no more than _MAX_EARLY."""
+_PORTION_DIVISOR: Final = 8
+"""New ids are admitted in portions of at most an eighth of the model. Then the visitors of one command push out each other, and
+not the regulars, who make up four fifths at most."""
+_SPARE_BYTES_DIVISOR: Final = 64
+"""1/64 of the limit on bytes stays free, for hidden ids and the counts of imports."""
+_LEAST_BYTES_DIVISOR: Final = 4
+"""At the limit on bytes, users make room for users and items for items. But if the users or the items take less than a quarter
+of the bytes, the other kind makes room for them."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -51,7 +52,7 @@ class Expiry:
         self._version_bytes = state.live().bytes_of_rows()
 
     def can_free_bytes(self, wanted: int) -> bool:
-        """Return whether the ids that can expire take at least so many bytes."""
+        """Return whether the ids that can expire take at least `wanted` bytes."""
         return sum(self._idleness[kind].expirable * self._live_bytes[kind] for kind in TABLES_OF) >= wanted
 
     def staying(self, kind: str) -> int:
@@ -59,58 +60,68 @@ class Expiry:
         return self._state.alive(kind) - self._idleness[kind].expirable
 
     def portion(self, need: Need, most_bytes: int) -> int | None:
-        """Return for how many interactions at a time room must be made, or None if there is room for all."""
+        """Return how many of a command's interactions may be admitted at a time, or None if no id has to expire for them."""
         kinds = [kind for kind, count in self._excess(need, most_bytes).items() if count]
         if not kinds:
             return None
-        return max(min(self._idleness[kind].expirable for kind in kinds) // _PORTION_SHARE, 1)
+        return max(min(self._idleness[kind].expirable for kind in kinds) // _PORTION_DIVISOR, 1)
 
-    def is_short(self, need: Need, most_bytes: int) -> bool:
-        """Return whether `choose` would name some ids."""
+    def lacks_room(self, need: Need, most_bytes: int) -> bool:
+        """Return whether ids must expire to make this room."""
         return any(self._excess(need, most_bytes).values())
 
-    def choose(self, need: Need, most_bytes: int, spared: Mapping[str, list[int]]) -> dict[str, list[Id]]:
+    def choose(self, need: Need, most_bytes: int, needed: Mapping[str, list[int]]) -> dict[str, list[Id]]:
         """Return the users and the items that expire, which the caller must remove. All collected interactions must have been
-        learned. `spared`: the slots that the command uses."""
+        learned. `needed`: the slots that the command uses, which must stay."""
         state = self._state
         going: dict[str, list[Id]] = {USERS: [], ITEMS: []}
         for kind, count in self._excess(need, most_bytes).items():
             if count:
-                ahead = min(state.alive(kind) // _AHEAD_SHARE, _MOST_AHEAD)
-                slots = self._idleness[kind].take_idlest(count + ahead, spared[kind], max(need.new[kind] - count, 0))
-                codes, texts = (state.user_ids, state.user_texts) if kind == USERS else (state.item_ids, state.item_texts)
-                going[kind] = [code if code < FIRST_TEXT else texts[code & SLOT] for code in codes[slots].tolist()]
+                early = min(state.alive(kind) // _EARLY_DIVISOR, _MAX_EARLY)
+                growth = max(need.new[kind] - count, 0)
+                slots = self._idleness[kind].take_idlest(count + early, needed[kind], growth)
+                going[kind] = state.ids_at(kind, slots)
                 state.extra[EXPIRED[kind]] = state.extra.get(EXPIRED[kind], 0) + len(slots)
         return going
 
     def _excess(self, need: Need, most_bytes: int) -> dict[str, int]:
-        """Return how many users and items must go."""
+        """Return how many users and how many items must go, because of the limits on their numbers and on bytes."""
         state = self._state
+        alive = {kind: state.alive(kind) for kind in TABLES_OF}
+        excess = dict.fromkeys(need.new, 0)
+        for kind, new in need.new.items():
+            if new:  # a model that is above a limit shrinks only when it gets new ids of that kind
+                above_limit = max(alive[kind] + new - self._limits[kind], 0)
+                excess[kind] = min(above_limit, new + _MAX_CATCH_UP)
+
         # A PUBLISH could not drop enough ids in its turn. So each id is charged for all versions that there can be.
         versions = max(state.settings.max_versions, len(state.versions))
-        each = {kind: self._live_bytes[kind] + versions * self._version_bytes[kind] for kind in TABLES_OF}
-        alive = {kind: state.alive(kind) for kind in TABLES_OF}
-        excess = {
-            kind: min(max(alive[kind] + new - self._limits[kind], 0), new + _CATCHING_UP) if new else 0
-            for kind, new in need.new.items()
-        }
-        held = {kind: (alive[kind] - excess[kind]) * each[kind] for kind in TABLES_OF}
-        added = {kind: new * each[kind] for kind, new in need.new.items()}
-        added[ITEMS if need.new[ITEMS] or not need.new[USERS] else USERS] += need.text_bytes
-        lacking = (
-            sum(held.values()) + sum(added.values()) + state.size_of_texts() - (most_bytes - most_bytes // _SPARE_BYTES_SHARE)
-        )
-        if lacking <= 0:
+        bytes_per_id = {kind: self._live_bytes[kind] + versions * self._version_bytes[kind] for kind in TABLES_OF}
+        kept_bytes = {kind: (alive[kind] - excess[kind]) * bytes_per_id[kind] for kind in TABLES_OF}
+        added_bytes = {kind: new * bytes_per_id[kind] for kind, new in need.new.items()}
+        has_only_users = need.new[USERS] and not need.new[ITEMS]
+        added_bytes[USERS if has_only_users else ITEMS] += need.text_bytes
+        usable_bytes = most_bytes - most_bytes // _SPARE_BYTES_DIVISOR
+        lacking_bytes = sum(kept_bytes.values()) + sum(added_bytes.values()) + state.size_of_texts() - usable_bytes
+        if lacking_bytes <= 0:
             return excess
-        for kind, size in added.items():
-            if size > 0:
-                payer = self._payer(kind, held)
-                share = -(-lacking * size // sum(max(one, 0) for one in added.values()))
-                excess[payer] += min(-(-share // each[payer]), -(-size // each[payer]) + _CATCHING_UP)
+
+        # The lacking bytes are divided between new users and new items in proportion to what each adds. Shorter titles can
+        # make that negative.
+        growing = {kind: size for kind, size in added_bytes.items() if size > 0}
+        for kind, size in growing.items():
+            payer = self._payer(kind, kept_bytes)
+            share = _divide_up(lacking_bytes * size, sum(growing.values()))
+            most = _divide_up(size, bytes_per_id[payer]) + _MAX_CATCH_UP
+            excess[payer] += min(_divide_up(share, bytes_per_id[payer]), most)
         return excess
 
-    def _payer(self, kind: str, held: Mapping[str, int]) -> str:
+    def _payer(self, kind: str, kept_bytes: Mapping[str, int]) -> str:
         """Return whether users or items make room for the bytes of new ones of this kind."""
         other = _OTHER[kind]
-        has_its_share = self._idleness[kind].expirable and _LEAST_BYTES_SHARE * held[kind] >= sum(held.values())
+        has_its_share = self._idleness[kind].expirable and _LEAST_BYTES_DIVISOR * kept_bytes[kind] >= sum(kept_bytes.values())
         return other if self._idleness[other].expirable and not has_its_share else kind
+
+
+def _divide_up(amount: int, divisor: int) -> int:
+    return -(-amount // divisor)

@@ -3,8 +3,8 @@
 A new id gets the first free row. The row of a user is free as soon as the user is removed, and that of an item after a sweep
 (`sweep.py`). Free rows at the end of a table are dropped. Rows never move, because an export reads them page by page.
 
-Published versions share the slots of the live one. So that a new id does not pass for its row's former owner there, each id has a
-*birth*, and each version knows the latest birth that it has."""
+Published versions share the slots of the live one, and must not take a new id for the former owner of its row. So each id gets a
+serial number, its *birth*, and each version knows the latest birth that it has."""
 
 from __future__ import annotations
 
@@ -23,13 +23,15 @@ from node.ranking.removal.idleness import Idleness
 from node.ranking.tables.free_rows import FreeRows
 
 STEP_WORK: Final = 1 << 17
-"""The sweep's work after each `regulars.STEP` interactions. Like the next three, this is part of the log's meaning."""
+"""The sweep's work after each `regulars.STEP` interactions, in entries read. All four constants here are part of the meaning of
+old logs, and must never change."""
 ID_WORK: Final = 1 << 10
 """The work that other commands add for each id that they name, so that a model without interactions frees its rows, too."""
 _MOST_DROPPED: Final = 1024
 """A step drops up to this many rows from the end of a table."""
 _BIRTHS_IN_CODES: Final = 1 << 35
-"""The code of an item with a text id has its birth modulo this (`node.ranking.ids`)."""
+"""The code of an item with a text id contains its birth modulo this (`node.ranking.ids`). That keeps all such codes below
+`state.FIRST_UNKNOWN`."""
 
 
 def begin(state: State) -> None:
@@ -48,15 +50,18 @@ def begin(state: State) -> None:
 
 
 def of(state: State, present: Turnover | None = None) -> Turnover | None:
-    """Return the `Turnover` of a state, or None before the rules 3. `present`: the one that it had with other settings."""
+    """Return the `Turnover` of a state, or None before the rules 3. `present`: the one that the state had before its
+    settings changed. It is kept if possible, because making a new one reads all rows."""
     if state.rules < 3:
         return None
     expires = bool(state.settings_of(state.live()).expire)
-    return present if present is not None and present.expires == expires else Turnover(state, expires=expires)
+    if present is not None and present.expires == expires:
+        return present
+    return Turnover(state, expires=expires)
 
 
 class Turnover:
-    """The users and items of a state with the rules 3. Making one reads a column of each. `expires`: the setting `expire`."""
+    """Adds and removes the users and items of a state with the rules 3. `expires`: the setting `expire`."""
 
     def __init__(self, state: State, *, expires: bool) -> None:
         self.state = state
@@ -72,7 +77,7 @@ class Turnover:
         slots = self.state.add_users(users, self._take_free(USERS, len(users)))
         rows = np.array(slots, np.int64)
         self._give_births(USERS, rows)
-        self.idleness[USERS].let_expire(rows, True)
+        self.idleness[USERS].let_expire(rows, can_expire=True)
         return slots
 
     def add_items(self, items: Sequence[Id]) -> list[int]:
@@ -82,11 +87,13 @@ class Turnover:
         rows = np.array(slots, np.int64)
         self._give_births(ITEMS, rows)
         if state.item_texts:
-            texts = rows[state.item_ids[rows] >= FIRST_TEXT]
-            state.item_ids[texts] += state.item_births[texts] % _BIRTHS_IN_CODES * (SLOT + 1)
+            # Of two items with equal scores, the one with the lower code comes first. That must be the older one, whichever row
+            # it has. So the birth goes into the bits above the slot.
+            with_text = rows[state.item_ids[rows] >= FIRST_TEXT]
+            state.item_ids[with_text] += state.item_births[with_text] % _BIRTHS_IN_CODES * (SLOT + 1)
         _add_living(state, rows)
         if self.expires:
-            self.idleness[ITEMS].let_expire(rows[state.hidden[rows] == 0], True)
+            self.idleness[ITEMS].let_expire(rows[state.hidden[rows] == 0], can_expire=True)
         return slots
 
     def _take_free(self, kind: str, most: int) -> list[int]:
@@ -102,7 +109,7 @@ class Turnover:
         slots = np.array(self.state.user_slots.find(users), np.int64)
         self._withdraw(USERS, slots)
         self.state.remove_users(users)
-        self.free[USERS].note(slots, 1)
+        self.free[USERS].add(slots)
         return slots
 
     def remove_items(self, items: Sequence[Id]) -> Int64s:
@@ -117,8 +124,9 @@ class Turnover:
         return slots
 
     def _withdraw(self, kind: str, slots: Int64s) -> None:
-        """Do what needs the rows of ids that are about to be erased."""
-        self.idleness[kind].let_expire(slots, False)
+        """Take ids out of the index of idle ids, and out of the counts of the published versions that have them. This needs their
+        rows, so it comes before these are erased."""
+        self.idleness[kind].let_expire(slots, can_expire=False)
         births = self.state.births(kind)[slots]
         for version in self.state.versions.values():
             version.vacant[kind] += int(np.count_nonzero(births <= version.newest[kind]))
@@ -128,18 +136,22 @@ class Turnover:
         return sweep.is_due(self.state) or self._ends_free(USERS) or self._ends_free(ITEMS)
 
     def _ends_free(self, kind: str) -> bool:
+        """Return whether the last row of the users, or of the items, is free."""
         return bool(self.free[kind].count and self._births(kind)[-1] == FREE)
 
     def step(self, work: int = STEP_WORK) -> None:
         """Do a portion of the work that frees and drops rows."""
-        self.free[ITEMS].note(sweep.step(self.state, work), 1)
+        self.free[ITEMS].add(sweep.step(self.state, work))
         for kind in TABLES_OF:
             if self._ends_free(kind):
-                births = self._births(kind)
-                first = max(len(births) - _MOST_DROPPED, 0)
-                rows = first + len(np.trim_zeros(births[first:], "b"))
-                self.free[kind].note(np.arange(rows, len(births)), -1)
-                self.state.shrink(kind, rows)
+                self._drop_free_end(kind)
+
+    def _drop_free_end(self, kind: str) -> None:
+        births = self._births(kind)
+        first = max(len(births) - _MOST_DROPPED, 0)
+        rows = first + len(np.trim_zeros(births[first:], trim="b"))  # FREE is zero, and "b" trims the back
+        self.free[kind].remove(np.arange(rows, len(births)))
+        self.state.shrink(kind, rows)
 
 
 def _add_living(state: State, slots: Int64s) -> None:
@@ -154,6 +166,7 @@ def _remove_living(state: State, slots: Int64s) -> None:
     table = state.tables[LIVING]
     length = table.rows - len(slots)
     rows = state.living_rows[slots].astype(np.int64)
+    # The list loses its last len(slots) rows. The items in them that stay are exactly as many as the gaps before them.
     stays = np.ones(len(slots), np.bool_)
     stays[rows[rows >= length] - length] = False
     gaps, moved = rows[rows < length], state.living[length : table.rows][stays]

@@ -19,7 +19,7 @@ IN_DICTIONARY: Final = 1 << 15
 _AT_ONCE: Final = 4096
 """Slots that are entered in one call, which keeps the interpreter lock."""
 _MANY: Final = 16
-"""So many ids of a large table are hardly ever all in the dictionary."""
+"""This many ids of a large table are hardly ever all in the dictionary, so `find` goes to the index at once."""
 _NO_TEXTS: Final = bytes(BLOCK)
 
 
@@ -126,7 +126,7 @@ class Slots:
         get = self._first.get
         if self._rows > IN_DICTIONARY and len(ids) >= _MANY and (found := _integers(ids)) is not None:
             compiled.find_slots(found, *self._index)
-            return list(map(get, ids, found.tolist()))
+            return list(map(get, ids, found.tolist()))  # the slot in the dictionary, or else the one from the index
         slots = [get(identity, -1) for identity in ids]
         return self._search(ids, slots) if self._rows > IN_DICTIONARY and -1 in slots else slots
 
@@ -172,9 +172,11 @@ class Slots:
     def reuse(self, ids: Sequence[Id], slots: Sequence[int]) -> list[int]:
         """Like `extend`, with slots whose ids were removed."""
         for identity, slot in zip(ids, slots, strict=True):
-            if slot >= IN_DICTIONARY:
-                self._index[0][slot] = _key(identity)
-            if slot < IN_DICTIONARY or compiled.link_slots(slot, slot + 1, *self._index) == slot:
+            if slot < IN_DICTIONARY:
+                self._first[identity] = slot
+                continue
+            self._index[0][slot] = _key(identity)
+            if compiled.link_slots(slot, slot + 1, *self._index) == slot:  # another text has the same key
                 self._first[identity] = slot
         return self._codes(ids, slots)
 

@@ -41,6 +41,7 @@ PORTION_BYTES: Final = 256 << 10
 MAX_DEPTH: Final = 4
 """Maximum length of a column's chain of sources. Each keeps a column and an undo log in memory, and every read passes it."""
 _LITTLE_ENDIAN: Final = "<|=" if sys.byteorder == "little" else "<|"
+"""The values of `dtype.byteorder` that mean little-endian on this machine."""
 _NO_FLAGS: Final = np.zeros(0, np.uint8)
 _NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
@@ -80,8 +81,9 @@ def grown(array: Array, rows: int) -> Array:
 def _release(array: Array, start: int, stop: int) -> None:
     """Give the memory of these rows back to the system. They must be zero, and so must all later rows."""
     memory: Any = array
-    while isinstance(memory, np.ndarray):
+    while isinstance(memory, np.ndarray):  # find the `mmap` behind the views; a small array has none
         memory = memory.base
+    # Both ends are rounded up to whole pages. That spares the rows before `start`, and those after `stop` are zero anyway.
     first, last = (-(-row * row_bytes(array) // mmap.PAGESIZE) * mmap.PAGESIZE for row in (start, stop))
     if isinstance(memory, memoryview) and isinstance(memory.obj, mmap.mmap) and first < last:
         with contextlib.suppress(AttributeError, OSError):
@@ -138,7 +140,7 @@ class Values:
             self.may_differ = True
 
     def erase_row(self, row: int) -> None:
-        """Like `erase`. numpy needs a quarter of the time for a number that it needs for an array of one."""
+        """Like `erase`, for one row. numpy indexes with a number four times as fast as with an array of one number."""
         self.raw[row] = 0
         if self.source is not None:
             if row < self.source.rows:
@@ -287,7 +289,7 @@ class Table:
 
     def erase(self, rows: Int64s) -> None:
         """Set some rows to zero."""
-        if len(rows) == 1:  # as in a small model that is full
+        if len(rows) == 1:  # worth a quicker way, because a small model that is full drops one id at a time
             row = rows.item()
             self.touch(row)
             for values in self.columns.values():
@@ -303,7 +305,7 @@ class Table:
         for values in self.columns.values():
             _release(values.raw, rows, self.rows)
         self.rows = rows
-        if rows:  # the hash of the last group covers fewer blocks now
+        if rows:  # the digest must hash the last group of blocks again, because that may have lost some
             self._marks[(rows - 1) >> MARK_SHIFT] = CHANGED
 
     def touch_all(self) -> None:
@@ -317,7 +319,7 @@ class Table:
         used = self._marks[: len(changed)]
         np.bitwise_and(used, reader, out=changed[: len(used)])
         used &= CHANGED ^ reader
-        return changed.view(f"u{marks}").nonzero()[0]
+        return changed.view(f"u{marks}").nonzero()[0]  # reads all marks of a block as one integer
 
     def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:
         """Return some columns, or all, as they are now."""
