@@ -599,8 +599,11 @@ MOVED: Final = {
     "sim.virtual.cluster:Machine": "sim.virtual.drills.drill_world:VirtualNode",
     "sim.virtual.cluster:VirtualDrillCluster": "sim.virtual.drills.drill_world:VirtualDrillWorld",
     "sim.virtual.disk.rot:Place": "sim.virtual.hosts.disk.rot:FileRegion",
+    "sim.virtual.disk.rot:places": "sim.virtual.hosts.disk.rot:regions",
     "sim.virtual.environment:Environment": "sim.virtual.context:RunContext",
     "sim.virtual.hidden_forks:Witness": "sim.explore.hidden_forks:FreshCore",
+    "sim.crash.recording.hazards:Place": "sim.crash.recording.hazards:HazardPlace",
+    "sim.virtual.environment:Verdict": "sim.virtual.context:RunFailed",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If
 something moves again, change the right side. A path that still exists cannot have a line of its own: list the names that have

@@ -12,7 +12,7 @@ from typing import Final
 from sim.crash.choose.priority import Favoured
 from sim.crash.explain.advice import Trial, find_advice
 from sim.crash.record.added_syncs import Proposal
-from sim.crash.recording.hazards import Place, patterns_of
+from sim.crash.recording.hazards import HazardPlace, patterns_of
 from sim.crash.recording.trace import Trace, load_trace
 from sim.crash.report.verdict import verdict
 from sim.crash.steps import CrashTest
@@ -44,7 +44,7 @@ def try_advice(test: CrashTest, write_back: bool, seconds: float) -> None:
         advice.doubt = f"the program could not be run again: {str(error).splitlines()[0]}"
 
 
-def _trial(test: CrashTest, places: Sequence[Place], write_back: bool, deadline: float) -> Trial:
+def _trial(test: CrashTest, places: Sequence[HazardPlace], write_back: bool, deadline: float) -> Trial:
     earlier, folder = test.evidence, test.evidence.folder / _FOLDER
     guilty = frozenset(one for inquiry in earlier.inquiries for one in inquiry.occurrences.values())
     features = frozenset(feature for outcome in earlier.outcomes() if outcome.failed for feature in outcome.cut.features)

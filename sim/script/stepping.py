@@ -20,7 +20,7 @@ from node.admin.blocking import result_of
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io import fork
 from sim.exception_groups import first
-from sim.virtual.context import Verdict
+from sim.virtual.context import RunFailed
 from sim.virtual.determinism.trio_clock import TaskOrder, TimelineClock
 
 T = TypeVar("T")
@@ -151,7 +151,7 @@ class Stepper:
             try:
                 with call.scope:
                     result = await call.function()
-            except Verdict:
+            except RunFailed:
                 raise
             except Exception as error:
                 failure = error

@@ -166,7 +166,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         """It exists before any client uses it, so that it has all faults that began earlier."""
         endpoint = self.simulation.network.beside[node] = f"at {node}"
         self.simulation.connect(endpoint)
-        self._diallers[endpoint] = Dialler(self.simulation, endpoint)
+        self._diallers[endpoint] = Dialler(self.simulation, self.simulation.hosts, endpoint)
         self._diallers[endpoint].clock = self.clock
 
     def _links_of_clients_in(self, domain: str) -> list[Link]:

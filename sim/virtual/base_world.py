@@ -9,14 +9,19 @@ from typing import Any
 
 from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
-from sim.virtual.clients.client import Client, ClientWorld
-from sim.virtual.context import ActiveFault, Course
+from sim.virtual.clients.client import Client
+from sim.virtual.context import ActiveFault, Course, RunContext
 from sim.virtual.hosts.describe import describe_host
+from sim.virtual.hosts.host import Host, leader_among
+from sim.virtual.net.network import Network
 
 
-class BaseWorld(ClientWorld):
+class BaseWorld(RunContext):
     """The hosts, links, clients and faults of a run. `World` creates them."""
 
+    network: Network
+    hosts: dict[str, Host]
+    clients: list[Client]
     running: list[ActiveFault]
     """The faults of the schedule and the injected ones, whether or not they are active."""
 
@@ -25,7 +30,7 @@ class BaseWorld(ClientWorld):
         if self.protocol.client is not None:
             made: Client = self.protocol.client(self, name)
             return made
-        return Client(self, name, self.plan.load)
+        return Client(self, self.hosts, name, self.plan.load)
 
     def any_clients(self) -> list[Any]:
         """Returns `clients` for code that also runs while they are endpoints of the project's client, which only have `name`,
@@ -108,13 +113,7 @@ class BaseWorld(ClientWorld):
 
     def leader(self) -> str | None:
         """Returns the node that leads in the highest term, according to the nodes themselves, or None."""
-        if self.protocol.leader is not None:
-            return self.protocol.leader(self)
-        best, found = -1, None
-        for host in self.hosts.values():
-            if host.view is not None and host.view.role == "leader" and host.view.term > best:
-                best, found = host.view.term, host.name
-        return found
+        return leader_among(self.hosts, self)
 
     def core(self, name: str) -> Core | None:
         """Returns the consensus core of a node, or None if the node does not run."""
@@ -139,7 +138,7 @@ class BaseWorld(ClientWorld):
 
     def able_to_serve(self) -> list[str]:
         """Returns the nodes with a correct state: not lost, not diverged, and no witnesses."""
-        unable = {*self.lost(), *self.diverged, *self.witnesses}
+        unable = {*self.lost(), *self.damage.diverged, *self.witnesses}
         return [name for name in self.names if name not in unable and self.hosts[name].judged]
 
     def explain(self) -> str:

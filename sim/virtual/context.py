@@ -20,6 +20,7 @@ from sim.virtual.determinism.streams import Streams
 from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.plan import Plan
 from sim.virtual.power import PowerTree
+from sim.virtual.records.damage import DamageRecord
 from sim.virtual.records.observers import Observers
 from sim.virtual.records.trace import Trace
 
@@ -28,11 +29,11 @@ Course = Generator[int, None, None]
 everything in a `finally` block. The simulated cluster closes it when the fault's time is over."""
 
 
-class Verdict(Exception):
+class RunFailed(Exception):
     """Base class of the exceptions that end a run with a failure."""
 
 
-class CoreFailed(Verdict):
+class CoreFailed(RunFailed):
     """A node's core, replica or state machine raised an unexpected exception. `exception`: as in `RunResult`."""
 
     def __init__(self, text: str, exception: str = "") -> None:
@@ -91,21 +92,7 @@ class RunContext:
         self.overrides = Overrides()
         self.unplanned_faults: dict[int, str] = {}
         """Number -> kind of the active faults that a drill or a script has caused. They are not in `World.running`."""
-        self.excused: dict[str, str] = {}
-        """Nodes with permanent damage because of a fault -> what was damaged. Oracles accept that such a node refuses to start or
-        to serve."""
-        self.diverged: dict[str, int] = {}
-        """Nodes whose state was made to diverge from the log -> the index from which on it is wrong. Clients ignore their
-        replies."""
-        self.harmed: dict[str, int] = {}
-        """Like `diverged`, but entries are never removed: snapshots that a node sent before it was repaired may still be in
-        use."""
-        self.divergence_noticed = False
-        """Whether the nodes have found states to differ since `diverged` was last empty."""
-        self.at_risk: tuple[int, int] | None = None
-        """(term, index) of the last committed entry before a blackout, if an older disk has left it on too few nodes."""
-        self.loss_excused = False
-        """Whether a leader was elected without that entry, and no node could have prevented it."""
+        self.damage = DamageRecord()
         self.snapshots: dict[str, int] = {}
         """Node -> index of its last log entry when its newest snapshot became durable."""
         self.byzantine: dict[str, str] = {}
@@ -147,23 +134,6 @@ class RunContext:
         self.phase, self.phase_began = name, self.timeline.now
         if self.trace is not None:
             self.trace.tell(self.timeline.now, "phase", name=name, text=text)
-
-    def note_divergence(self, node: str, index: int, why: str) -> None:
-        """Note that a node's state is wrong from `index` on. `why`: for `excused`."""
-        if not self.diverged:
-            self.divergence_noticed = False  # what the nodes found before was repaired
-        self.diverged.setdefault(node, index)
-        self.harmed.setdefault(node, index)
-        self.excused[node] = why
-
-    def state_replaced(self, node: str, index: int) -> None:
-        """Update `diverged` after a node has installed a snapshot up to `index`. The new state is wrong if the sender's was."""
-        self.diverged.pop(node, None)
-        # It is not known who sent the snapshot. So every other node whose state was ever wrong at that index counts as a possible
-        # sender.
-        senders = [other for other, harmed in self.harmed.items() if harmed <= index and other != node]
-        if senders:
-            self.note_divergence(node, index, f"it may have installed a snapshot from {senders[0]}, whose state had diverged")
 
 
 class ActiveFault:

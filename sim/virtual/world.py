@@ -20,7 +20,7 @@ from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.fault import Fault
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.context import ActiveFault, CoreFailed, Course
+from sim.virtual.context import ActiveFault, CoreFailed, Course, RunContext
 from sim.virtual.determinism.timeline import Clock, Timeline
 from sim.virtual.faults import catalogue
 from sim.virtual.hosts.host import Host
@@ -39,6 +39,9 @@ from sim.virtual.records.observers import Observer, Observers
 from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
 from sim.virtual.records.trace import Trace
 
+ClientFactory = Callable[[RunContext, dict[str, Host], str], Any]
+"""(world, its hosts, a name) -> what takes the place of a client, such as a `sim.virtual.clients.dialling.Dialler`."""
+
 
 class World(BaseWorld):
     """The simulated cluster. The module docstring describes a run.
@@ -56,13 +59,13 @@ class World(BaseWorld):
 
     def __init__(
         self, plan: Plan, oracles: Sequence[type[Observer]], trace: Trace | None = None, on_crash: str = "stop",
-        timeline: Timeline | None = None, make_client: Callable[[Any, str], Any] | None = None,
+        timeline: Timeline | None = None, make_client: ClientFactory | None = None,
     ) -> None:  # fmt: skip
         """`oracles` check the run; `oracles_of` chooses those that a plan asks for. `trace`: records every event.
         `on_crash`: what happens if a core, replica or state machine raises an exception. With `stop` the run ends. With `go_on`
         only that node's process ends, as on a real node, and the run may still find a violation. `timeline`: runs the events;
-        None for a new one. A debugger passes its own. `make_client`: makes each client of the plan from this world and a name;
-        None for the clients that the plan asks for.
+        None for a new one. A debugger passes its own. `make_client`: makes the clients; None for those that
+        the plan asks for.
 
         Raises SubjectError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
@@ -81,7 +84,7 @@ class World(BaseWorld):
         for host in self.hosts.values():
             host.listen(self.network)
         if make_client is not None:
-            self.clients = [make_client(self, name) for name in clients]
+            self.clients = [make_client(self, self.hosts, name) for name in clients]
         elif plan.project_client:
             from sim.virtual.phases.project_clients import endpoints  # other runs need not load trio and the client
 
@@ -141,9 +144,9 @@ class World(BaseWorld):
         self._run_faults()
         for running in self.running:
             self.end_fault(running)
-        if self.at_risk is not None:
+        if self.damage.at_risk is not None:
             wait_for_fate_of_entries(self)
-        if self.loss_excused:
+        if self.damage.loss_excused:
             check_evidence_is_kept(self)
             return
         healing = Healing(self)
@@ -197,9 +200,9 @@ class World(BaseWorld):
     def settle(self) -> None:
         """End every fault, repair everything, wait until all nodes have the same state, and check the whole run. Raises one of
         `verdicts` if a check fails."""
-        if self.at_risk is not None:
+        if self.damage.at_risk is not None:
             wait_for_fate_of_entries(self)
-        if self.loss_excused:
+        if self.damage.loss_excused:
             check_evidence_is_kept(self)
             return
         self._make_all_members()

@@ -1,8 +1,8 @@
 """Two linearizability checks in polynomial time, for histories in which the value of a read shows which operations it saw.
 
 *Zones* (Gibbons and Korach 1997, section 4) is for registers without compare-and-set. Each value may be written only once,
-and the initial value never. A value's *cluster* consists of its write and the reads of it. Its zone lies
-between the first return and the last invocation in the cluster. If the return comes first, the zone is *forward*: the
+and the initial value never. A value's *group* consists of its write and the reads of it. Its zone lies
+between the first return and the last invocation in the group. If the return comes first, the zone is *forward*: the
 register must contain the value during the whole zone. Otherwise it is *backward*: one moment within the zone is enough.
 The history is linearizable if and only if no read returned before the write of its value was invoked, no two forward
 zones overlap, and no backward zone lies within a forward one.
@@ -130,7 +130,7 @@ def fits_zones(ops: Sequence[Op], initial: Any = None) -> bool:
 
 
 @dataclass(slots=True)
-class _Cluster:
+class _ValueGroup:
     write: int
     """Number of the operation that wrote the value; -1 for the initial value."""
     members: list[int]
@@ -142,22 +142,22 @@ class _Cluster:
 
 def _zones(ops: Sequence[Op], initial: Any) -> _Answer:
     """Apply the check for registers (*zones*, see the module docstring). Returns a linearization, or None if there is none."""
-    clusters: dict[Any, _Cluster] = {typed(initial): _Cluster(-1, [], float("-inf"), float("-inf"), float("-inf"))}
+    groups: dict[Any, _ValueGroup] = {typed(initial): _ValueGroup(-1, [], float("-inf"), float("-inf"), float("-inf"))}
     for number, op in enumerate(ops):
         if op.kind == WRITE:
             end = float("inf") if op.returned is None else op.returned
-            clusters[typed(op.value)] = _Cluster(number, [number], end, op.invoke, op.invoke)
+            groups[typed(op.value)] = _ValueGroup(number, [number], end, op.invoke, op.invoke)
     for number, op in enumerate(ops):
         if op.kind != READ or op.returned is None:
             continue
-        cluster = clusters.get(typed(op.value))
-        if cluster is None or op.returned < cluster.written:
+        group = groups.get(typed(op.value))
+        if group is None or op.returned < group.written:
             return None
-        cluster.members.append(number)
-        cluster.first_return = min(cluster.first_return, op.returned)
-        cluster.last_invoke = max(cluster.last_invoke, op.invoke)
+        group.members.append(number)
+        group.first_return = min(group.first_return, op.returned)
+        group.last_invoke = max(group.last_invoke, op.invoke)
     # Writes without an answer whose value was never read need not have happened.
-    zones = [cluster for cluster in clusters.values() if cluster.first_return != float("inf") and cluster.members]
+    zones = [group for group in groups.values() if group.first_return != float("inf") and group.members]
     forward = sorted((zone for zone in zones if zone.first_return < zone.last_invoke), key=lambda zone: zone.first_return)
     for one, other in pairwise(forward):
         if other.first_return < one.last_invoke:

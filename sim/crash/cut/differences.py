@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from node.wording import counted
-from sim.crash.recording.hazards import Hazard, Place
+from sim.crash.recording.hazards import Hazard, HazardPlace
 from sim.crash.recording.trace import NAMING, Op
 from sim.crash.recording.view import File, Piece, View
 from sim.crash.wording import listed
@@ -97,7 +97,7 @@ class Comparison:
         self.differences = [*self._names(), *self._contents(), *self._unseen()]
         self.differences += self._attributes({one.name for one in self.differences})
 
-    def reached(self) -> frozenset[Place]:
+    def reached(self) -> frozenset[HazardPlace]:
         """Returns the places at which this disk really has a step, and lacks the change before it."""
         places = set()
         for difference in self._of_calls():

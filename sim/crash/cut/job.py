@@ -12,7 +12,7 @@ from sim.crash.cut import second_cut
 from sim.crash.cut.differences import QUICK_LOOK, Comparison, Difference, one_of_each_kind
 from sim.crash.cut.replay import Replay, Unmountable
 from sim.crash.cut.second_cut import RecoveryRecorder
-from sim.crash.recording.hazards import Place
+from sim.crash.recording.hazards import HazardPlace
 from sim.crash.recording.recorded_run import NumberedCut
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
 from sim.foreign.recorded_disk.recording import Cut
@@ -30,7 +30,7 @@ class Outcome:
     """The `Log.fingerprint` of what the cut has left."""
     differences: tuple[Difference, ...] | None = None
     """Between the folder and what the program saw, one of each kind. None: they are not known."""
-    reached: frozenset[Place] = frozenset()
+    reached: frozenset[HazardPlace] = frozenset()
     """The places at which the cut has kept a step, and lost the change before it."""
     seconds: float = 0.0
     """How long the subject took to judge it."""

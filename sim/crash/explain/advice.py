@@ -12,7 +12,7 @@ from node.wording import counted
 from sim.crash.explain.diagnosis import Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import ANY, AddedSync, Additions, covers, covers_step
-from sim.crash.recording.hazards import Act, Occurrence, Part, Place, Step
+from sim.crash.recording.hazards import Act, HazardPlace, Occurrence, Part, Step
 from sim.crash.recording.trace import in_words, pattern
 from sim.crash.wording import listed, step_in_words
 
@@ -38,17 +38,17 @@ class Advice:
 
     doubt: str
     """Why no syncs are confirmed."""
-    syncs: dict[Place, list[AddedSync]] = field(default_factory=dict)
+    syncs: dict[HazardPlace, list[AddedSync]] = field(default_factory=dict)
     """With all of these the program has passed."""
     passed_cuts: int = 0
     diagnoses: list[Diagnosis] = field(default_factory=list)
     """Of the trials that have failed."""
-    lines: dict[Place | Occurrence, list[str]] = field(default_factory=dict)
+    lines: dict[HazardPlace | Occurrence, list[str]] = field(default_factory=dict)
     missing_tool: str = ""
 
 
 def find_advice(
-    advice: Advice, inquiries: Sequence[Inquiry], try_syncs: Callable[[Sequence[Place]], Trial], prints: bool
+    advice: Advice, inquiries: Sequence[Inquiry], try_syncs: Callable[[Sequence[HazardPlace]], Trial], prints: bool
 ) -> None:
     """Fills `advice`, so that the lines stay if `try_syncs` raises. Without places, that only looks for lines. `prints`: the
     program acknowledges by printing. Otherwise the tracer does not see acknowledgements, and syncs right after a change."""
@@ -78,12 +78,12 @@ def _is_hopeless(inquiries: Sequence[Inquiry]) -> bool:
     return any(one.is_beyond_syncs for inquiry in inquiries for one in inquiry.diagnoses)
 
 
-def _places(inquiries: Sequence[Inquiry], prints: bool) -> list[Place]:
+def _places(inquiries: Sequence[Inquiry], prints: bool) -> list[HazardPlace]:
     places = [one.place for inquiry in inquiries for one in inquiry.diagnoses if one.place]
     return [one._replace(step=Step(Act.GO_ON)) if one.step.act is Act.ACKNOWLEDGE and not prints else one for one in places]
 
 
-def _extended(places: Sequence[Place], needed: Iterable[Place]) -> list[Place]:
+def _extended(places: Sequence[HazardPlace], needed: Iterable[HazardPlace]) -> list[HazardPlace]:
     """If a trial lacks the same kind of sync for another name, the names vary, and so the next trial ignores them."""
     extended = list(places)
     for new in needed:
@@ -92,11 +92,11 @@ def _extended(places: Sequence[Place], needed: Iterable[Place]) -> list[Place]:
         alike = [old for old in extended if (old.part, old.step.act) == (new.part, new.step.act)]
         files = new.pattern if all(old.pattern == new.pattern for old in alike) else ANY
         step = new.step if all(old.step == new.step for old in alike) else Step(new.step.act, ANY)
-        extended = [*(old for old in extended if old not in alike), Place(new.part, files, step)]
+        extended = [*(old for old in extended if old not in alike), HazardPlace(new.part, files, step)]
     return extended
 
 
-def _conclude(advice: Advice, places: Sequence[Place], trial: Trial) -> None:
+def _conclude(advice: Advice, places: Sequence[HazardPlace], trial: Trial) -> None:
     """A proposed sync that was never made is dropped, because an earlier one has left nothing for it to do."""
     made = [sync for additions in trial.additions for sync in additions.syncs]
     taken = {Step(Act.ACKNOWLEDGE), Step(Act.GO_ON), *(step for additions in trial.additions for step in additions.steps)}

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from sim.crash.cut.differences import Comparison, Damage, Difference
-from sim.crash.recording.hazards import ADDING, Act, Hazard, Part, Place, Step, find_hazards
+from sim.crash.recording.hazards import ADDING, Act, Hazard, HazardPlace, Part, Step, find_hazards
 from sim.crash.recording.trace import CHANGING, NAMING, Call, FileType, Op
 from sim.crash.recording.view import View
 from sim.crash.subjects.subject import Kind
@@ -20,7 +20,7 @@ class Diagnosis:
     text: str
     calls: tuple[Call, ...] = ()
     """Those at fault."""
-    place: Place | None = None
+    place: HazardPlace | None = None
     """Where a sync may help."""
     is_beyond_syncs: bool = False
     """No sync in the run can help."""
@@ -41,13 +41,13 @@ def without_any_loss(view: View) -> Diagnosis:
 
 
 def diagnose(
-    difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[Place], tuple[float, int]]
+    difference: Difference, comparison: Comparison, kind: Kind, danger: Callable[[HazardPlace], tuple[float, int]]
 ) -> list[Diagnosis]:
     """`kind`: what the check has found. `danger`: how likely a cut that reaches a place is to fail."""
     view, pattern = comparison.view, difference.key.pattern
     if difference.key.damage is Damage.ATTRIBUTES:
         text = f"{difference.name} has its content, but {difference.text}. An fdatasync does not cover such a change."
-        return [Diagnosis(pattern, text, place=Place(Part.ATTRIBUTES, pattern, Step(Act.GO_ON)))]
+        return [Diagnosis(pattern, text, place=HazardPlace(Part.ATTRIBUTES, pattern, Step(Act.GO_ON)))]
     hazards = list(_hazards_of(difference, view))
     suspects = [one for one in hazards if comparison.has_kept_step(one) and not _is_for_another_client(one, view, kind)]
     found = []
@@ -145,7 +145,7 @@ def _of_interruption(difference: Difference, comparison: Comparison) -> Diagnosi
     # The second of two writes in a row is no hazard, because most programs write a record in pieces. But it may be a commit mark.
     later = [number for number in comparison.survivors if number > difference.call and calls[number].file == lost.file]
     if later and lost.op == Op.WRITE:
-        place = Place(Part.DATA, view.history.patterns.of(lost.name), Step(Act.GO_ON))
+        place = HazardPlace(Part.DATA, view.history.patterns.of(lost.name), Step(Act.GO_ON))
         return Diagnosis(subject, _overtaken(lost, calls[min(later)]), (lost, calls[min(later)]), place)
     if damage is Damage.ZEROS:
         zeros = "ends in zeros" if difference.reaches_end else "has a range of zeros"

@@ -21,7 +21,7 @@ from sim.crash.cut.replay import Replay, Unmountable
 from sim.crash.explain import archive
 from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis, diagnose, share_a_mistake, without_any_loss
 from sim.crash.explain.repair import repair
-from sim.crash.recording.hazards import Occurrence, Place, occurrences
+from sim.crash.recording.hazards import HazardPlace, Occurrence, occurrences
 from sim.crash.recording.view import View
 from sim.crash.subjects.subject import DATA, Finding, Kind, Subject
 
@@ -45,7 +45,7 @@ class Suspicion:
         self.failed = self.passed = 0
         self.in_failed: Counter[Key] = Counter()
         self.in_passed: Counter[Key] = Counter()
-        self._reached: Counter[tuple[Place, bool]] = Counter()
+        self._reached: Counter[tuple[HazardPlace, bool]] = Counter()
         for outcome in outcomes:
             self._reached.update((place, outcome.failed and outcome.second_cut is None) for place in outcome.reached)
             if outcome.failed and outcome.differences is not None and outcome.second_cut is None:
@@ -64,7 +64,7 @@ class Suspicion:
 
         return sorted(differences, key=rank, reverse=True)
 
-    def danger(self, place: Place) -> tuple[float, int]:
+    def danger(self, place: HazardPlace) -> tuple[float, int]:
         """Returns the share of failures among the cuts that have reached a place, and their number. The cut at hand counts once
         more, because the quick look after a cut may have overlooked the place."""
         failed = self._reached[place, True] + 1

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sim.crash.record import stacks
-from sim.crash.recording.hazards import Act, Hazard, Occurrence, Part, Place, Step, Unsynced
+from sim.crash.recording.hazards import Act, Hazard, HazardPlace, Occurrence, Part, Step, Unsynced
 from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Patterns, folder_of
 
 ANY: Final = "/"
@@ -21,14 +21,14 @@ class Proposal:
     """The syncs that an advice proposes. The program is run again with them, to see whether they remove its failures."""
 
     patterns: Patterns
-    places: tuple[Place, ...]
+    places: tuple[HazardPlace, ...]
     """Where the hazards are to be removed."""
     guilty: frozenset[Occurrence]
     """The calls that have caused a failure. Their lines of source code are wanted for the report."""
 
 
 class AddedSync(NamedTuple):
-    proposed: Place
+    proposed: HazardPlace
     hazard: Hazard
 
 
@@ -39,7 +39,7 @@ class Additions:
     syncs: list[AddedSync] = field(default_factory=list)
     steps: Counter[Step] = field(default_factory=Counter)
     """How often the program took each step."""
-    lines: dict[Place | Occurrence, list[str]] = field(default_factory=dict)
+    lines: dict[HazardPlace | Occurrence, list[str]] = field(default_factory=dict)
     missing_tool: str = ""
     """What must be installed to get lines."""
 
@@ -48,7 +48,7 @@ def covers_step(proposed: Step, step: Step) -> bool:
     return proposed.act is step.act and proposed.pattern in (ANY, step.pattern)
 
 
-def covers(proposed: Place, place: Place) -> bool:
+def covers(proposed: HazardPlace, place: HazardPlace) -> bool:
     if proposed.part is not place.part or not covers_step(proposed.step, place.step):
         return False
     if proposed.part is Part.NAME and folder_of(proposed.pattern) == folder_of(place.pattern):
@@ -91,7 +91,7 @@ class SyncAdder:
             self._sync_at(proposed, [self._right_after(call)])
 
     def after_attributes(self, thread: int, name: str) -> None:
-        place = Place(Part.ATTRIBUTES, self._unsynced.pattern(name), Step(Act.GO_ON))
+        place = HazardPlace(Part.ATTRIBUTES, self._unsynced.pattern(name), Step(Act.GO_ON))
         # The trace has no `Call` for a change of attributes, so one is made up.
         hazard = Hazard(place, change=Call(Op.UNSEEN, position=0, time_us=0, name=name), name=name, call=None)
         for proposed in self._proposal.places:
@@ -101,10 +101,10 @@ class SyncAdder:
     def _right_after(self, call: Call) -> Hazard:
         """Returns the hazard that a sync right after this change would remove."""
         part = Part.NAME if call.op in NAMING else Part.DATA
-        place = Place(part, self._unsynced.pattern(call.name), Step(Act.GO_ON))
+        place = HazardPlace(part, self._unsynced.pattern(call.name), Step(Act.GO_ON))
         return Hazard(place, change=call, name=call.name, call=None)
 
-    def _sync_at(self, proposed: Place, hazards: Iterable[Hazard]) -> bool:
+    def _sync_at(self, proposed: HazardPlace, hazards: Iterable[Hazard]) -> bool:
         """Make the syncs that remove those of the hazards that are at the proposed place. Returns whether there were any."""
         by_name = {hazard.to_sync: hazard for hazard in hazards if covers(proposed, hazard.place)}
         for name, hazard in by_name.items():
@@ -113,7 +113,7 @@ class SyncAdder:
                 self.additions.syncs.append(AddedSync(proposed, hazard))
         return bool(by_name)
 
-    def _note_lines(self, key: Place | Occurrence, thread: int) -> None:
+    def _note_lines(self, key: HazardPlace | Occurrence, thread: int) -> None:
         if key not in self.additions.lines:
             self.additions.lines[key] = stacks.source_lines(thread)
             self.additions.missing_tool = self.additions.missing_tool or stacks.missing_tool(thread)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Sequence
 from functools import cache
 from typing import Final, NamedTuple
 
-from sim.crash.recording.hazards import OVERWRITING, Hazard, Part, Place, find_hazards, overtaken_by_sync, patterns_of
+from sim.crash.recording.hazards import OVERWRITING, Hazard, HazardPlace, Part, find_hazards, overtaken_by_sync, patterns_of
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.recording.trace import CHANGING, NAMING, Call, Op, Trace
 
@@ -30,7 +30,7 @@ class _Series(NamedTuple):
 class _Hold(NamedTuple):
     """The changes of a series with the numbers from `first` to `last` stay in memory until the program comes to `place`."""
 
-    place: Place
+    place: HazardPlace
     first: int
     last: int
 
@@ -84,13 +84,13 @@ def _is_counted(call: Call) -> bool:
     return call.op in CHANGING or call.op == Op.UNSEEN
 
 
-def _visits_by_place(hazards: Sequence[Hazard], trace: Trace) -> dict[Place, dict[int, list[Hazard]]]:
+def _visits_by_place(hazards: Sequence[Hazard], trace: Trace) -> dict[HazardPlace, dict[int, list[Hazard]]]:
     """Returns the hazards that need provoking, by their place and then by the time of their step.
 
     The first run has already shown what an acknowledgement can lose, and what the program's own syncs overtake. The exception is
     the content of a renamed file, because ext4 protects a file that replaces another."""
     shown = {id(hazard) for hazard, _ in overtaken_by_sync(hazards, trace) if hazard.place.part is not Part.RENAMED}
-    visits: dict[Place, dict[int, list[Hazard]]] = {}
+    visits: dict[HazardPlace, dict[int, list[Hazard]]] = {}
     for hazard in hazards:
         # Only an overwrite can be made to overtake a name. The other steps need a commit, which makes that name durable, too.
         can_overtake = hazard.change.op not in NAMING or hazard.place.step.act in OVERWRITING
@@ -99,7 +99,9 @@ def _visits_by_place(hazards: Sequence[Hazard], trace: Trace) -> dict[Place, dic
     return visits
 
 
-def _hazards_to_hold(place: Place, visits: dict[int, list[Hazard]], acknowledged_us: list[int]) -> Iterator[tuple[Hazard, int]]:
+def _hazards_to_hold(
+    place: HazardPlace, visits: dict[int, list[Hazard]], acknowledged_us: list[int]
+) -> Iterator[tuple[Hazard, int]]:
     """Yields hazards of one place, each with the time from which its series of changes is held."""
     visits_us = list(visits)
     for number in _visits_to_hold(place, len(visits)):
@@ -112,7 +114,7 @@ def _hazards_to_hold(place: Place, visits: dict[int, list[Hazard]], acknowledged
             yield hazard, min(round_began_us, change_us)
 
 
-def _visits_to_hold(place: Place, count: int) -> set[int]:
+def _visits_to_hold(place: HazardPlace, count: int) -> set[int]:
     """Returns the numbers, from 0, of those visits to a place before which changes are held.
 
     A change that is held cannot overtake others, so every other visit is left free for that. A file that is about to be renamed

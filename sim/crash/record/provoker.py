@@ -24,7 +24,7 @@ from random import Random
 from typing import Final
 
 from sim.crash.record.plan import Plan
-from sim.crash.recording.hazards import LATEST, OVERWRITING, Hazard, Part, Place, Step, Unsynced
+from sim.crash.recording.hazards import LATEST, OVERWRITING, Hazard, HazardPlace, Part, Step, Unsynced
 from sim.crash.recording.recorded_run import KernelActivity, Provocation, Provoked
 from sim.crash.recording.trace import CHANGING, Call, Op
 from sim.crash.subjects.subject import DATA
@@ -95,7 +95,7 @@ class _DirtyFile:
     """The latest of these writes."""
     step: Step
     size_on_disk: int
-    hazards: dict[Place, Hazard] = field(default_factory=dict)
+    hazards: dict[HazardPlace, Hazard] = field(default_factory=dict)
     """The hazards whose step is one of these writes. To write this file back would overtake their changes."""
     is_awaited: bool = False
     """Whether the plan has held a change for one of these hazards."""
@@ -124,7 +124,7 @@ class Provoker:
         """The files by their identity, in the order of their latest writes."""
         self._last_written = ""
         """The identity of the file, if the latest change was a write."""
-        self._provoked: set[Place] = set()
+        self._provoked: set[HazardPlace] = set()
         """The places at which a step has already overtaken a change."""
         self._mapped: dict[str, Call] = {}
         self._truncated: set[str] = set()
@@ -217,7 +217,7 @@ class Provoker:
         elif call.op == Op.UNSEEN:
             self._uses_async_io = True
 
-    def _dirty_places(self, hazards: Iterable[Hazard], of_file: str | None = None) -> list[Place]:
+    def _dirty_places(self, hazards: Iterable[Hazard], of_file: str | None = None) -> list[HazardPlace]:
         """Returns the places of those hazards whose earlier change is data that is still only in memory, and so can be overtaken.
         `of_file`: only changes of the file with this identity count."""
         return [
@@ -242,7 +242,7 @@ class Provoker:
                 self._write_back(file, only_latest=False)
                 self._commit_for(Provocation.OVERTAKE, file.write)
 
-    def _must_wait(self, file: _DirtyFile, places: Sequence[Place]) -> bool:
+    def _must_wait(self, file: _DirtyFile, places: Sequence[HazardPlace]) -> bool:
         """Whether a file must stay in memory, although it could overtake others at these places. A file cannot both overtake
         and be held for a later step. So it waits the first time that an untried place comes up, and overtakes the second."""
         if not self._plan.holds(file.write):

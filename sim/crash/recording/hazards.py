@@ -58,7 +58,7 @@ class Part(StrEnum):
     """The content of the very file or folder to which the step gives a new name."""
 
 
-class Place(NamedTuple):
+class HazardPlace(NamedTuple):
     part: Part
     pattern: str
     """Of what is not synced. It is empty for `Part.RENAMED`."""
@@ -66,7 +66,7 @@ class Place(NamedTuple):
 
 
 class Hazard(NamedTuple):
-    place: Place
+    place: HazardPlace
     change: Call
     """The latest one of that file or name that is not synced."""
     name: str
@@ -139,18 +139,18 @@ class Unsynced:
         step = self.step_of(call)
         renamed = list(self._in_renamed(call)) if call else []
         for name, change in renamed:
-            yield Hazard(Place(Part.RENAMED, "", step), change, name, call)
+            yield Hazard(HazardPlace(Part.RENAMED, "", step), change, name, call)
         # What a step removes or replaces is not needed afterwards.
         settled = {name for name, _ in renamed} | ({call.name, call.source} if call and call.op in NAMING else set())
         for file in islice(reversed(self._files), latest):
             if file.changes[-1].time_us < since_us:
                 break
             if file.name in self._by_name and file.name not in settled and _can_overtake_data(call, file):
-                yield Hazard(Place(Part.DATA, self.pattern(file.name), step), file.changes[-1], file.name, call)
+                yield Hazard(HazardPlace(Part.DATA, self.pattern(file.name), step), file.changes[-1], file.name, call)
         if step.act not in ADDING:
             for name, change in islice(reversed(self._names.items()), latest):
                 if change.time_us >= since_us and name not in settled and _can_overtake_name(call, name, change):
-                    yield Hazard(Place(Part.NAME, self.pattern(name), step), change, name, call)
+                    yield Hazard(HazardPlace(Part.NAME, self.pattern(name), step), change, name, call)
 
     def new_hazards(self, call: Call | None, time_us: int) -> Iterator[Hazard]:
         """Like `hazards`, but a change counts only once at each place."""

@@ -11,7 +11,7 @@ from sim.crash.explain.advice import Advice, confirmation, recipe
 from sim.crash.explain.diagnosis import Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import covers
-from sim.crash.recording.hazards import Act, Place
+from sim.crash.recording.hazards import Act, HazardPlace
 from sim.crash.report.result import CrashCause
 from sim.crash.report.verdict import Evidence
 from sim.crash.wording import call_in_words
@@ -22,7 +22,7 @@ _SENTENCES: Final = 3
 @dataclass(slots=True, eq=False)
 class _Group:
     inquiries: list[Inquiry]
-    places: list[Place] = field(default_factory=list)
+    places: list[HazardPlace] = field(default_factory=list)
     """Of its confirmed syncs."""
     cuts: list[int] = field(default_factory=list)
 
@@ -72,7 +72,7 @@ def _groups(inquiries: Sequence[Inquiry], advice: Advice) -> list[_Group]:
     return groups
 
 
-def _mends(confirmed: Place, diagnosis: Diagnosis) -> bool:
+def _mends(confirmed: HazardPlace, diagnosis: Diagnosis) -> bool:
     if diagnosis.place is None:
         return False
     step = confirmed.step if confirmed.step.act is Act.GO_ON else diagnosis.place.step

@@ -13,7 +13,7 @@ from sim.crash.cut import second_cut
 from sim.crash.cut.job import Outcome
 from sim.crash.explain.advice import Advice
 from sim.crash.explain.inquiry import Inquiry
-from sim.crash.recording.hazards import ADDING, Hazard, Part, Place
+from sim.crash.recording.hazards import ADDING, Hazard, HazardPlace, Part
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.report import validity
 from sim.crash.report.result import RESULT, CrashCause, CrashFailure, CrashResult
@@ -43,7 +43,7 @@ class TriedRun:
     outcomes: list[Outcome] = field(default_factory=list)
     states: int | None = None
     """How many crash states it has, unless its cuts are drawn at random."""
-    hazards: dict[Place, Hazard] = field(default_factory=dict)
+    hazards: dict[HazardPlace, Hazard] = field(default_factory=dict)
     """One for each place."""
 
 

@@ -4,6 +4,7 @@ Byzantine, a client accepts a result only when r + 1 nodes have reported it, bec
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
@@ -28,10 +29,11 @@ from node.requests.signed import KEYS_A_CONNECTION
 from node.state.signed_requests import SUFFIXES, open_statement, submit_statement
 from sim.check.history import Operation
 from sim.faults.byzantine.keys import Notary, Signer
-from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client, ClientWorld
+from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client
 from sim.virtual.clients.connection import SimulatedConnection
+from sim.virtual.context import RunContext
 from sim.virtual.determinism.streams import pick
-from sim.virtual.hosts.host import CLUSTER
+from sim.virtual.hosts.host import CLUSTER, Host
 from sim.virtual.plan import Load
 
 QUERY_ATTEMPTS: Final = 4
@@ -66,10 +68,15 @@ class QueryAttempt:
 
 class BftClient(Client):
     """Sends a query to all nodes. Sends any other request to one node, and to several if it is not answered. Accepts a result
-    when several nodes have reported the same one (`enough`: how many)."""
+    when several nodes have reported the same one (`enough`: how many). `all_clients` returns the clients of the run, whose
+    sessions and connections some invalid requests misuse."""
 
-    def __init__(self, world: ClientWorld, name: str, load: Load, notary: Notary, enough: int) -> None:
-        super().__init__(world, name, load)
+    def __init__(
+        self, world: RunContext, hosts: dict[str, Host], name: str, load: Load, notary: Notary, enough: int,
+        all_clients: Callable[[], list[Client]],
+    ) -> None:  # fmt: skip
+        super().__init__(world, hosts, name, load)
+        self._all_clients = all_clients
         self._notary = notary
         self.signer = notary.client(name)
         self.enough = enough
@@ -214,7 +221,7 @@ class BftClient(Client):
         if len(self._old_requests) > 8:
             choices.append(self._old_requests[0])
         # Write in another client's session, with a sequence number that it will need soon.
-        theirs = [client for client in self.world.clients if client is not self and client.session is not None]
+        theirs = [client for client in self._all_clients() if client is not self and client.session is not None]
         if theirs:
             victim = rng.choice(theirs)
             seqs = [victim.low + rng.randint(1, 12)]
@@ -225,7 +232,7 @@ class BftClient(Client):
             for _ in range(KEYS_A_CONNECTION + 1):
                 connection.to_node(Introduce(rng.randbytes(32)))
         elif draw < 0.1:
-            for client in self.world.clients:
+            for client in self._all_clients():
                 client._connection(connection.host.name).to_node(Introduce(stranger.public))
         elif draw < 0.3:
             for _ in range(4):

@@ -29,8 +29,7 @@ from sim.virtual.clients.connection import CONNECT, HANG_UP, SimulatedConnection
 from sim.virtual.clients.tunnel import SimulatedTunnel
 from sim.virtual.context import ActiveFault, RunContext
 from sim.virtual.determinism.streams import below, between, pick
-from sim.virtual.hosts.host import Host
-from sim.virtual.net.network import Network
+from sim.virtual.hosts.host import Host, leader_among
 from sim.virtual.plan import Load
 
 NO_QUORUM: Final = int(Code.NO_QUORUM)
@@ -49,23 +48,12 @@ UNUSED_SEQ: Final = 60_000
 CONSISTENCIES: Final = ("any", "bounded", "linearizable")
 
 
-class ClientWorld(RunContext):
-    """The part of `World` that clients use."""
-
-    network: Network
-    hosts: dict[str, Host]
-    clients: list[Client]
-
-    def leader(self) -> str | None:
-        """Returns the node that leads, if there is one."""
-        raise NotImplementedError
-
-
 class Client:
-    """One client. `load` says how it behaves, and may be changed during the run."""
+    """One client. `load` says how it behaves, and may be changed during the run. `hosts`: the hosts by name."""
 
-    def __init__(self, world: ClientWorld, name: str, load: Load) -> None:
+    def __init__(self, world: RunContext, hosts: dict[str, Host], name: str, load: Load) -> None:
         self.world, self.name, self.load = world, name, load
+        self._hosts = hosts
         self.rng = world.streams.of(f"client/{name}")
         self.workload = world.machine.workload(name, self.rng)
         self.connections: dict[str, SimulatedConnection] = {}
@@ -102,8 +90,8 @@ class Client:
         self.detoured_by: list[ActiveFault] = []
         """The active faults during which the client writes through followers."""
         self._tunnel: SimulatedTunnel | None = None
-        for node in world.names:
-            world.network.links[node, name].deliver = self.hear
+        for host in hosts.values():
+            host.network.links[host.name, name].deliver = self.hear
         self._turn = 0
         """Identifies the latest scheduled call of `act`. Older scheduled calls do nothing."""
         world.timeline.after(below(self.rng, 20_000), self.act, 0)
@@ -179,7 +167,7 @@ class Client:
         return self._record("query", consistency=CONSISTENCIES[consistency], max_age_us=limit, query=query, node=node)
 
     def _connection(self, name: str) -> SimulatedConnection:
-        host = self.world.hosts[name]
+        host = self._hosts[name]
         old = self.connections.get(name)
         if old is not None and old.life == host.life:
             return old
@@ -201,8 +189,8 @@ class Client:
     def _open_tunnel(self) -> SimulatedTunnel:
         # Without pings, a simulated client could only guess which route works, so it is told.
         world = self.world
-        leader = world.leader() or self.leader
-        reachable = [name for name in world.names if name != leader and world.hosts[name].running]
+        leader = leader_among(self._hosts, world) or self.leader
+        reachable = [name for name in world.names if name != leader and self._hosts[name].running]
         follower = pick(self.rng, reachable or world.names)
         number = 1 if self._tunnel is None else self._tunnel.number + 1
         tunnel = self._tunnel = SimulatedTunnel(self._connection(follower), leader, number)
@@ -352,7 +340,7 @@ class Client:
 
     def write_in_future_sessions(self) -> None:
         """Write in sessions that do not exist yet. Their ids can be guessed, because they follow from the length of the log."""
-        reached = max(host.applied for host in self.world.hosts.values())
+        reached = max(host.applied for host in self._hosts.values())
         for index in range(reached + 1, reached + 1 + 4 * STOLEN_SEQS):
             session = index * PLACES
             # One of these ids may become this client's own session, so its next sequence numbers must stay unused.

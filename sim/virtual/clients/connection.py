@@ -53,7 +53,7 @@ class SimulatedConnection:
     def to_client(self, message: Any) -> None:
         """Send a message from the node to the client. Outcomes and answers are dropped if a fault has damaged the node's state,
         because no replicated log can guarantee them."""
-        if self.host.name in self.host.world.diverged and type(message) in (Outcome, Answer):
+        if self.host.name in self.host.world.damage.diverged and type(message) in (Outcome, Answer):
             return
         self._back.send((self, message))
 

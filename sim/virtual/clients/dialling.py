@@ -17,10 +17,10 @@ from node.io.net.frames import SLOW_BYTES
 from node.io.security.direct import Direct
 from node.protocol import Answer, Hello, Outcome, Ping, Pong, QueryRefused, Refused, SessionOpened, SignedOpen, SignedSubmit
 from sim.faults.byzantine.committee import notary
-from sim.virtual.clients.client import ClientWorld
 from sim.virtual.clients.connection import HANG_UP, SimulatedConnection
+from sim.virtual.context import RunContext
 from sim.virtual.determinism.trio_clock import TimelineClock
-from sim.virtual.hosts.host import CLUSTER
+from sim.virtual.hosts.host import CLUSTER, Host
 
 ADDRESS: Final = Address("virtual", 1)
 """Simulated nodes are found by their names, so all have the same address."""
@@ -126,10 +126,11 @@ class Dialler:
     """The network endpoint of one client: opens connections to nodes and passes their messages on. In `World.clients` it takes
     the place of a `sim.virtual.clients.client.Client`."""
 
-    def __init__(self, world: ClientWorld, name: str, *, repeats_lies: bool = False) -> None:
+    def __init__(self, world: RunContext, hosts: dict[str, Host], name: str, *, repeats_lies: bool = False) -> None:
         """`repeats_lies`: each reply of a Byzantine node arrives so often that it convinces a client that counts replies
         instead of nodes."""
         self.world, self.name = world, name
+        self._hosts = hosts
         self._copies_of_lie = world.may_lie + 1 if repeats_lies else 1
         self.clock: TimelineClock
         """Runs the client's tasks on virtual time. Must be woken when a message has arrived for one of them. Set by the code that
@@ -138,8 +139,8 @@ class Dialler:
         self.done = 0
         """Number of acknowledged writes, if the user of this class counts them."""
         self._open: dict[SimulatedConnection, Frames] = {}
-        for node in world.names:
-            link = world.network.links[node, name]
+        for host in hosts.values():
+            link = host.network.links[host.name, name]
             link.deliver, link.deliver_part = self._hear, self._hear_part
 
     def members(self) -> list[Member]:
@@ -171,7 +172,7 @@ class Dialler:
     async def dial(self, member: Member) -> Frames:
         """Connect to a node. Waits forever if the node does not answer, for example because it has no power. See
         `node.io.client.link.Dial`."""
-        connection = SimulatedConnection(self.name, self.world.hosts[member.id])
+        connection = SimulatedConnection(self.name, self._hosts[member.id])
         frames = self._open[connection] = Frames(self, connection)
         try:
             connection.to_node(Ping(0))  # one round trip, like the handshake on a real connection

@@ -477,18 +477,18 @@ class VirtualDrillWorld:
         if place is None:
             raise NoTarget(f"the journal of {node} is too short to be damaged")
         name, offset = place
-        self.simulation.excused[node] = "its journal was damaged"
+        self.simulation.damage.excused[node] = "its journal was damaged"
         overwrite(disk, name, offset, bytes([disk.contents(name)[offset] ^ 1 << rng.randrange(8)]), "damage")
 
     async def erase(self, node: str) -> None:
         """Delete all files of a node that does not run."""
-        self.simulation.excused[node] = "its disk was erased"
+        self.simulation.damage.excused[node] = "its disk was erased"
         self.simulation.hosts[node].wipe()
 
     async def declare_lost(self, node: str) -> None:
         """Tell a BFT member that does not run that its disk was lost."""
         host = self.simulation.hosts[node]
-        self.simulation.excused.setdefault(node, "its disk was declared lost")
+        self.simulation.damage.excused.setdefault(node, "its disk was declared lost")
         host.disk.restart()
         forgetting.declare_lost(host.disk)
         host.lost = ""
@@ -547,7 +547,7 @@ class VirtualDrillWorld:
         world = self.simulation
         name = f"x{len(self.schedule) + 1}"
         world.connect(name)
-        dialler = Dialler(world, name)
+        dialler = Dialler(world, world.hosts, name)
         dialler.clock = self.clock
         workload = world.machine.workload(name, world.streams.of(f"client/{name}"))
         query, command = workload.query(), KV_COMMAND if world.plan.machine == "kv" else workload.command(0, 0)

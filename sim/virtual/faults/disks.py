@@ -16,7 +16,7 @@ from sim.virtual.faults.power import draw_node, victim
 from sim.virtual.faults.rejoining import can_spare, must_rejoin, start_with_cuts
 from sim.virtual.hosts.disk.faults import DiskFault, FullDisk, MisdirectedWrite, ReadError, SyncError, WriteError, overwrite
 from sim.virtual.hosts.disk.memory_disk import UNLIMITED_SPACE
-from sim.virtual.hosts.disk.rot import in_window, places
+from sim.virtual.hosts.disk.rot import in_window, regions
 from sim.virtual.hosts.host import Host
 
 # -------------------------------------------------------------------------------------------------------- slow disks
@@ -169,9 +169,9 @@ def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     pace = 2_000 if running.fault.params["variant"] == "older segment" else 50_000
     for _ in range(2_000_000 // pace):  # wait until such a part exists
         found = [
-            place
-            for place in places(host.disk, [running.fault.params["variant"]])
-            if not in_window(host.disk, place.name, place.start, place.stop)
+            region
+            for region in regions(host.disk, [running.fault.params["variant"]])
+            if not in_window(host.disk, region.name, region.start, region.stop)
         ]
         if rejoins and not can_spare(world, host):
             found = []
@@ -181,18 +181,18 @@ def _rot(world: BaseWorld, running: ActiveFault) -> Course:
     if not found:
         return
     host.cut_power()
-    place = running.rng.choice(found)
-    if place.name not in host.disk.listing() or place.stop > host.disk.file(place.name).promised:
+    region = running.rng.choice(found)
+    if region.name not in host.disk.listing() or region.stop > host.disk.file(region.name).promised:
         host.boot()
         return
-    at = running.rng.randrange(place.start, place.stop)
-    data = bytes([host.disk.file(place.name).data[at] ^ 1 << running.rng.randrange(8)])
-    if in_window(host.disk, place.name, at, at + 1):
+    at = running.rng.randrange(region.start, region.stop)
+    data = bytes([host.disk.file(region.name).data[at] ^ 1 << running.rng.randrange(8)])
+    if in_window(host.disk, region.name, at, at + 1):
         host.boot()
         return
-    world.excused[host.name] = f"rot in {place.name}"
-    overwrite(host.disk, place.name, at, data, f"rot ({place.part})")
-    running.took_effect(f"rotten {place.part}")
+    world.damage.excused[host.name] = f"rot in {region.name}"
+    overwrite(host.disk, region.name, at, data, f"rot ({region.part})")
+    running.took_effect(f"rotten {region.part}")
     if rejoins:
         host.forgot = True  # from now on, although it may stay without power for long before it finds the damage
         yield from start_with_cuts(running, host)
@@ -215,7 +215,7 @@ def _errors(kind: type[WriteError | SyncError | ReadError]) -> Callable[[BaseWor
 
 def _misdirected(running: ActiveFault, host: Host) -> DiskFault:
     """Parts of snapshots are written to wrong places. As with `_rot`, damage that looks like a torn write is avoided."""
-    running.world.excused[host.name] = "misdirected writes"
+    running.world.damage.excused[host.name] = "misdirected writes"
     fault = MisdirectedWrite(running.rng, running.fault.params["rate"], ("snapshot",), running.took_effect)
     fault.spares = partial(in_window, before_cut=True)
     return fault
@@ -244,7 +244,7 @@ def _memory(world: BaseWorld, running: ActiveFault) -> Course:
             if machine.digest() == before:
                 yield 1_000  # the command changed nothing, for example a compare-and-set that failed
                 continue
-            world.note_divergence(host.name, replica.state.applied_index, "its memory was at fault")
+            world.damage.note_divergence(host.name, replica.state.applied_index, "its memory was at fault")
             running.took_effect("rogue commands")
             yield running.fault.params["rest"]
         else:

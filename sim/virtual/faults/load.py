@@ -56,13 +56,13 @@ def _draw_storm(rng: Random, topology: Topology) -> Params:
     return {"variant": rng.choice(STORMS)}
 
 
-def _links_to(client: Client) -> list[Link]:
-    return [link for link in client.world.network.links.values() if link.dest == client.name]
+def _links_to(world: BaseWorld, client: Client) -> list[Link]:
+    return [link for link in world.network.links.values() if link.dest == client.name]
 
 
 def _deaf(world: BaseWorld, running: ActiveFault) -> Course:
     """A client receives no messages until the fault ends. Then all of them arrive."""
-    links = _links_to(world.clients[running.fault.params["client"] % len(world.clients)])
+    links = _links_to(world, world.clients[running.fault.params["client"] % len(world.clients)])
     try:
         for link in links:
             link.lay(Condition("clog", running, running.rng))
@@ -103,7 +103,7 @@ def _never_reads(world: BaseWorld, running: ActiveFault, client: Client) -> None
     client.workload.sizes("long results")
     if client.session is None:
         return
-    for link in _links_to(client):
+    for link in _links_to(world, client):
         if not any(condition.by is running for condition in link.conditions):
             link.lay(Condition("clog", running, running.rng))
 
@@ -169,7 +169,7 @@ def _hostile(world: BaseWorld, running: ActiveFault) -> Course:
         client.quit()
         if victim is not None:
             victim.quit()
-        for link in _links_to(client):
+        for link in _links_to(world, client):
             link.lift(running)
 
 

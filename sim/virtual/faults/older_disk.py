@@ -75,7 +75,7 @@ def _leading_core(world: BaseWorld, name: str, term: int) -> RaftCore | None:
 
 def _settled(world: BaseWorld, host: Host) -> _Follower | None:
     core = _idle_core(host)
-    if core is None or host.hears_only is not None or host.name in world.harmed:
+    if core is None or host.hears_only is not None or host.name in world.damage.harmed:
         return None
     view = core.observe()
     if view.leader is None or view.lost_up_to or is_quorum(voters_of(view.membership), [host.name]):
@@ -165,7 +165,7 @@ def _after_a_blackout(world: BaseWorld, running: ActiveFault) -> Course:
             if found is not None:
                 break
             start(world.names)
-        world.at_risk, acknowledged = found
+        world.damage.at_risk, acknowledged = found
         cut(world.names)
         host.restore(older, (then.leader, then.term, acknowledged))
         running.took_effect("restored in a blackout")

@@ -328,7 +328,7 @@ def _wipe(world: BaseWorld, running: ActiveFault) -> Course:
         return
     yield 0
     host.cut_power(running)
-    world.excused[host.name] = "wiped"
+    world.damage.excused[host.name] = "wiped"
     host.wipe()
     running.took_effect("wiped")
     yield 50_000
@@ -347,7 +347,7 @@ def _gone(world: BaseWorld, running: ActiveFault) -> Course:
     yield 0
     host.cut_power(running)
     world.power.cut(host.name)
-    world.excused[host.name] = "gone for good"
+    world.damage.excused[host.name] = "gone for good"
     host.lost = "gone for good"
     running.took_effect("gone")
 

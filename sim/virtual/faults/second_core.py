@@ -11,7 +11,7 @@ from node.storage.disk_contents import read_disk
 from node.storage.journal import JournalError
 from node.storage.snapshot import SnapshotError
 from sim.faults.byzantine.base import Send
-from sim.virtual.context import Verdict
+from sim.virtual.context import RunFailed
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 from sim.virtual.hosts.host import Host
 from sim.virtual.hosts.recovery import RESERVE_BYTES
@@ -53,7 +53,7 @@ class SecondCore:
             while out.records:
                 out.records.clear()
                 core.persisted(out.ticket, local, out)
-        except Verdict:
+        except RunFailed:
             raise
         except Exception as error:
             self._stop(error)

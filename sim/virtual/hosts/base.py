@@ -1,4 +1,4 @@
-"""A simulated machine as its parts see it."""
+"""A host as its parts see it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Input = tuple[int, Any, Any]
 
 
 class BaseHost(Receiver):
-    """The state of a machine, and the actions that its parts can ask for. `sim.virtual.hosts.host.Host` implements these."""
+    """The state of a host, and the actions that its parts can ask for. `sim.virtual.hosts.host.Host` implements these."""
 
     def __init__(self, world: RunContext, name: str, clock: Clock) -> None:
         self.world = world

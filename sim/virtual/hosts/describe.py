@@ -1,4 +1,4 @@
-"""Says in words what a simulated machine is doing, for the report of a failure and for the debugger."""
+"""Says in words what a host is doing, for the report of a failure and for the debugger."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Performs the disk jobs of a simulated machine, and decides how long they take."""
+"""Performs the disk jobs of a host, and decides how long they take."""
 
 from __future__ import annotations
 

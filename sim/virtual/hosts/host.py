@@ -1,8 +1,8 @@
-"""A simulated machine: its clock, disk, power and CPU time, and the process with the node's replica that runs on it.
+"""A simulated computer: its clock, disk, power and CPU time, and the process with the node's replica that runs on it.
 
 The replica works in turns, as on a real node. Messages that arrive while the CPU is busy or paused wait for the next turn. A
 fault can end the process before, between and after the writes and messages of a turn (`sim.faults.catalogue.TRAPS`).
-The parts of a machine are in `sim.virtual.hosts`.
+Its parts are the other modules of this package.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from node.replica.replica import Replica
 from node.storage import forgetting
 from node.storage.journal import Journal, JournalError
 from node.storage.snapshot import SnapshotError
-from sim.virtual.context import ActiveFault, CoreFailed, RunContext, Verdict
+from sim.virtual.context import ActiveFault, CoreFailed, RunContext, RunFailed
 from sim.virtual.determinism.timeline import Clock
 from sim.virtual.hosts.base import CLUSTER as CLUSTER
 from sim.virtual.hosts.base import TURN_US as TURN_US
@@ -44,7 +44,7 @@ _BAD_PIECE: Final = "a snapshot's piece was not what had been announced"
 
 
 class Host(BaseHost):
-    """One machine. `replica` is None while its process does not run. `lost` says why the node can never start again; it is empty
+    """One host. `replica` is None while its process does not run. `lost` says why the node can never start again; it is empty
     if the node can start. All times are virtual, in microseconds.
 
     These members are public, for faults, oracles and tests of your own. All others belong to the simulator and may change,
@@ -118,14 +118,14 @@ class Host(BaseHost):
         self.lanes.restart()
         self.view = None
         self.applied = replica.state.applied_index
-        if self.applied < world.diverged.get(self.name, 0):
+        if self.applied < world.damage.diverged.get(self.name, 0):
             # The node has loaded a snapshot from before its state diverged, and replaying the log gives the correct state.
-            del world.diverged[self.name]
+            del world.damage.diverged[self.name]
         self.turn_queue.free_at = self.paused_until = now = world.timeline.now
         local = self.clock.read(now)
         try:
             replica.start(local)
-        except Verdict:
+        except RunFailed:
             raise  # a violation, found by an oracle
         except Exception as error:
             self.core_failed(error)
@@ -133,7 +133,7 @@ class Host(BaseHost):
         self._turn(now, local)
 
     def restart_after_disk_error(self) -> None:
-        """End the process, and start it again a little later. The machine reboots meanwhile, unless `no_reboot` is set."""
+        """End the process, and start it again a little later. The host reboots meanwhile, unless `no_reboot` is set."""
         if self.no_reboot is None:
             self.cut_power()
         else:
@@ -281,7 +281,7 @@ class Host(BaseHost):
     # ----------------------------------------------------------------------------------- incoming messages and timer
 
     def listen(self, network: Network) -> None:
-        """Register this machine as the receiver of all links that lead to it."""
+        """Register this host as the receiver of all links that lead to it."""
         self.network = network
         links = network.links
         for other in self.world.names:
@@ -323,7 +323,7 @@ class Host(BaseHost):
             replica.receive_peer(sender, message, local)
         except SnapshotError:
             self.world.count(_BAD_PIECE)
-        except Verdict:
+        except RunFailed:
             raise  # a violation, found by an oracle
         except Exception as error:
             self.core_failed(error)
@@ -384,7 +384,7 @@ class Host(BaseHost):
                     replica.receiving(source, local)
                 else:  # the source is a client's connection
                     source.pass_on(payload, replica, local)
-        except Verdict:
+        except RunFailed:
             raise  # a violation, found by an oracle
         except Exception as error:
             self.core_failed(error)
@@ -393,13 +393,13 @@ class Host(BaseHost):
 
     def _turn(self, now: int, local: int) -> None:
         """Let the replica act on the inputs that it has received, and perform what it returns: disk jobs, messages, replies.
-        `now`: virtual time. `local`: the same moment on this machine's clock."""
+        `now`: virtual time. `local`: the same moment on this host's clock."""
         replica = self.replica
         assert replica is not None
         world = self.world
         try:
             effects = replica.turn(local)
-        except Verdict:
+        except RunFailed:
             raise  # a violation, found by an oracle
         except Exception as error:
             self.core_failed(error)
@@ -410,10 +410,10 @@ class Host(BaseHost):
         if replica.view is not self.view:
             self.view = replica.view
             self._changed()
-        if effects.events and world.harmed:
+        if effects.events and world.damage.harmed:
             for name, fields in effects.events:
                 if name == "installed":  # before any message is sent that depends on the new state
-                    world.state_replaced(self.name, fields["index"])
+                    world.damage.state_replaced(self.name, fields["index"])
         applied = replica.state.applied_index
         moved = applied != self.applied
         if moved:
@@ -473,7 +473,7 @@ class Host(BaseHost):
         if name == "machine_mistake":
             raise CoreFailed(f"{self.name}: {fields['reason']}", "MachineMistake")
         if name == "diverged":
-            self.world.divergence_noticed = True
+            self.world.damage.divergence_noticed = True
         if name == "snapshot" and self.replica is not None:
             self.world.snapshots[self.name] = self.replica.core.observe().last_index
         for hook in self.world.observers.event:
@@ -502,3 +502,14 @@ class Host(BaseHost):
         if self.sender.lies is not None:
             self.sender.lies.end()
             self.sender.lies = None
+
+
+def leader_among(hosts: dict[str, Host], world: RunContext) -> str | None:
+    """Returns the node that leads in the highest term, according to the nodes themselves, or None."""
+    if world.protocol.leader is not None:
+        return world.protocol.leader(world)
+    best, found = -1, None
+    for host in hosts.values():
+        if host.view is not None and host.view.role == "leader" and host.view.term > best:
+            best, found = host.view.term, host.name
+    return found

@@ -1,4 +1,4 @@
-"""Creates the replica of a simulated machine from its disk."""
+"""Creates the replica of a host from its disk."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sends the messages of a simulated machine, and shows them to the oracles."""
+"""Sends the messages of a host, and shows them to the oracles."""
 
 from __future__ import annotations
 
@@ -104,4 +104,4 @@ class WatchedSender:
         host = self._host
         for hook in host.world.observers.replied:
             hook(host, reply)
-        return host.name not in host.world.diverged
+        return host.name not in host.world.damage.diverged

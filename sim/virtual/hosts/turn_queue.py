@@ -1,4 +1,4 @@
-"""When the replica of a simulated machine gets its next turn, and with which inputs."""
+"""When the replica of a host gets its next turn, and with which inputs."""
 
 from __future__ import annotations
 

@@ -66,7 +66,7 @@ class Checkpoints(Oracle):
         if type(message) is DigestReport:
             self._marks[message.index] = None
             return
-        if host.name in self.world.harmed:
+        if host.name in self.world.damage.harmed:
             return
         body = message.checkpoint
         if not self._reader.signed(host.name, CHECKPOINT, sha256(body).digest(), message.signature):

@@ -80,7 +80,7 @@ class CatchingUp(Oracle):
     def _is_calm(self) -> bool:
         """Whether Byzantine members are the only fault at present."""
         world = self.world
-        if world.phase != "faults" or world.diverged:
+        if world.phase != "faults" or world.damage.diverged:
             return False
         if any(kind != "byzantine" for kind in world.unplanned_faults.values()):
             return False

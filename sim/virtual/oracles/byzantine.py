@@ -107,7 +107,7 @@ class TrueAges(Oracle):
             self._highest.append(index)
 
     def replied(self, host: Host, message: Any) -> None:
-        if type(message) is not Answer or message.age is None or host.lied or host.name in self.world.diverged:
+        if type(message) is not Answer or message.age is None or host.lied or host.name in self.world.damage.diverged:
             return
         # The node measures the age with its own clock, which may run slowly.
         age = message.age * MILLION // (MILLION + host.clock.slowest) + 2

@@ -13,12 +13,12 @@ from typing import Any, NoReturn
 from consensus.core import CoreView, Record
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.context import Verdict
+from sim.virtual.context import RunFailed
 from sim.virtual.hosts.host import Host
 from sim.virtual.records.observers import Forgotten, Observer
 
 
-class Violation(Verdict):
+class Violation(RunFailed):
     """A safety property was violated. `oracle` names the oracle that found it; `nodes` are the nodes involved."""
 
     def __init__(self, oracle: str, text: str, nodes: Sequence[str] = ()) -> None:

@@ -19,11 +19,11 @@ BINDS_FOR_TIMEOUTS: Final = 19
 
 
 def entry_at_risk(world: BaseWorld) -> tuple[int, int] | None:
-    """Returns `world.at_risk`, or None if a later entry has been committed since: a majority then has this one again."""
+    """Returns `world.damage.at_risk`, or None if a later entry has been committed since: a majority then has this one again."""
     for oracle in world.observers.oracles:
-        if world.at_risk is not None and isinstance(oracle, RaftLog) and len(oracle.log()) > world.at_risk[1]:
-            world.at_risk = None
-    return world.at_risk
+        if world.damage.at_risk is not None and isinstance(oracle, RaftLog) and len(oracle.log()) > world.damage.at_risk[1]:
+            world.damage.at_risk = None
+    return world.damage.at_risk
 
 
 class AnnouncedCommits(Oracle):
@@ -69,7 +69,7 @@ class AnnouncedCommits(Oracle):
             self.violated(text, host.name)
 
     def heard(self, host: Host, sender: str, message: Any) -> None:
-        if self.world.at_risk is None or host.replica is None:
+        if self.world.damage.at_risk is None or host.replica is None:
             return
         if type(message) is RequestVote:
             if not self._informers(host, message.last_term, message.last_index):
@@ -101,5 +101,5 @@ class AnnouncedCommits(Oracle):
             self.violated(f"{loss}, although {informers[0]} had told it that its log is too short", host.name)
         if not is_quorum(voters_of(view.membership), [host.name, *self._uninformed.get((host.name, view.term), [])]):
             self.violated(f"{loss}, with the vote of a node that had been told that this log is too short", host.name)
-        world.loss_excused = True
+        world.damage.loss_excused = True
         world.observers.silence()

@@ -81,7 +81,7 @@ class Monotonic(Oracle):
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         life = (host.name, host.life)
         # A node whose state diverged may replace it with an older, correct one.
-        if index < self._applied.get(life, 0) and host.name not in self.world.harmed:
+        if index < self._applied.get(life, 0) and host.name not in self.world.damage.harmed:
             self.violated(f"{host.name} went back from index {self._applied[life]} to {index}", host.name)
         self._applied[life] = index
 
@@ -110,7 +110,7 @@ class OneHistory(Oracle):
             )
 
     def said(self, host: Host, dest: str, message: Any) -> None:
-        if host.name in self.world.diverged:
+        if host.name in self.world.damage.diverged:
             return
         index = message.index
         known, other = self._digests.setdefault(index, (message.digest, host.name))
@@ -137,7 +137,7 @@ class Replies(Oracle):
         """(index, place within the entry) -> command."""
 
     def replied(self, host: Host, message: Any) -> None:
-        if type(message) is not Outcome or host.name in self.world.diverged:
+        if type(message) is not Outcome or host.name in self.world.damage.diverged:
             return
         for seq, place, result in zip(message.seqs, message.places, message.results, strict=True):
             command = (message.session, seq)
@@ -263,7 +263,7 @@ class ResultsFitIntoMemory(Oracle):
         self._most = limit // 4 + ONE_REQUEST_BYTES if limit <= MANY_RESULTS_BYTES else 0
 
     def applied(self, host: Host, index: int, chain: bytes) -> None:
-        if not self._most or index % 32 or host.replica is None or host.name in self.world.diverged:
+        if not self._most or index % 32 or host.replica is None or host.name in self.world.damage.diverged:
             return
         for session, _low, _high, _last_index, results, *_ in msgpack.unpackb(host.replica.state.sessions.dump()):
             size = sum(len(result) for *_, result in results)
@@ -290,11 +290,11 @@ class UndamagedStart(Oracle):
                     )
 
     def forgot(self, host: Host) -> None:
-        if not host.forgot and host.name not in self.world.excused:
+        if not host.forgot and host.name not in self.world.damage.excused:
             self.violated(f"{host.name} gives up its disk, though it was not damaged", host.name)
 
     def lost(self, host: Host, why: str) -> None:
-        if host.name not in self.world.excused:
+        if host.name not in self.world.damage.excused:
             self.violated(f"{host.name} refuses to start, though its disk was not damaged: {why}", host.name)
 
 
@@ -446,7 +446,9 @@ class IdleSessions(Oracle):
             if now - reached[-1] > SLOW_US:  # nothing could be written, for example because all disks were full
                 self._leads = dict.fromkeys(self._leads, now)
             reached.append(now)
-        if now < self._next_check or host.name not in self._leads or host.replica is None or host.name in self.world.diverged:
+        if now < self._next_check or host.name not in self._leads:
+            return
+        if host.replica is None or host.name in self.world.damage.diverged:
             return
         self._next_check = now + self._ttl // 8
         # A leader looks at the sessions at least twice per time to live, and counts idle time from the first look after the last

@@ -73,7 +73,7 @@ def check_state_records(world: BaseWorld) -> None:
 def check_stalled_run(world: BaseWorld) -> None:
     """Check what the clients were told in a run that has stopped making progress, so that the stall does not hide a wrong answer.
     Raises Violation."""
-    if world.harmed or world.at_risk is not None:
+    if world.damage.harmed or world.damage.at_risk is not None:
         return  # a fault may excuse wrong answers, which only the rest of the run could have shown
     log = committed(world)
     if log is not None:
@@ -144,11 +144,11 @@ def _check_states(world: BaseWorld, state: NodeState, last: int) -> None:
         replica = host.replica
         if replica is None or replica.state.applied_index != last or not host.judged:
             continue
-        if host.name in (*world.diverged, *world.witnesses):
+        if host.name in (*world.damage.diverged, *world.witnesses):
             continue
         if replica.state.digest() != digest:
             raise Violation("final states", f"{host.name} does not have the state that results from the log", [host.name])
-        if replica.quarantined and host.name not in world.excused:
+        if replica.quarantined and host.name not in world.damage.excused:
             raise Violation("final states", f"{host.name}: {replica.quarantined}", [host.name])
 
 
@@ -176,7 +176,9 @@ def _overdue(world: BaseWorld, log: list[bytes]) -> dict[str, tuple[int, int]]:
         return found
     for host in world.hosts.values():
         replica = host.replica
-        if replica is None or replica.quarantined or host.name in world.diverged or replica.abilities.snapshots_at_checkpoints:
+        if replica is None or replica.abilities.snapshots_at_checkpoints:
+            continue
+        if replica.quarantined or host.name in world.damage.diverged:
             continue
         reached = world.snapshots.get(host.name, 0)
         size = sum([min(len(entry), LONG_ENTRY_BYTES) for entry in log[reached:]])

@@ -37,7 +37,7 @@ class ForwardingRound:
         world = self._world
         if not any(fault.kind == OUT_OF_REACH for fault in world.plan.schedule):
             return False
-        return world.protocol.changes_members and not world.diverged and len(world.names) - len(world.lost()) > 1
+        return world.protocol.changes_members and not world.damage.diverged and len(world.names) - len(world.lost()) > 1
 
     def run(self) -> None:
         world = self._world

@@ -15,7 +15,7 @@ from node.io.config.plugins import is_plugin
 from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
-from sim.virtual.context import Verdict
+from sim.virtual.context import RunFailed
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.hosts.host import TURN_US
@@ -36,15 +36,15 @@ HEAD_START_US: Final = 500_000
 """Microseconds between the start of the attack and the first query."""
 
 
-class Stuck(Verdict):
+class Stuck(RunFailed):
     """The cluster makes no progress although the protocol promises it. The text says what each node and client waits for."""
 
 
 class Healing:
     """Checks liveness after the scheduled faults have ended. Its methods raise Stuck or Violation if a check fails.
 
-    *Diverged* nodes (`World.diverged`) have a wrong state because a fault damaged their memory, or because they have installed
-    the snapshot of such a node."""
+    *Diverged* nodes (`World.damage.diverged`) have a wrong state because a fault damaged their memory, or because they have
+    installed the snapshot of such a node."""
 
     def __init__(self, world: BaseWorld) -> None:
         self._world = world
@@ -57,8 +57,8 @@ class Healing:
         node's snapshot before a comparison of state hashes reveals the error."""
         world = self._world
         # With BFT, nodes accept a snapshot only if a quorum has signed it, so a diverged leader alone does no harm.
-        leader_diverged = not world.protocol.byzantine and world.leader() in world.diverged
-        return len(world.diverged) > world.budget or leader_diverged
+        leader_diverged = not world.protocol.byzantine and world.leader() in world.damage.diverged
+        return len(world.damage.diverged) > world.budget or leader_diverged
 
     def heal_and_await_divergence_alarm(self) -> bool:
         """Repair everything, and return whether the nodes then detect that a state has diverged. If they do not, a later write
@@ -67,12 +67,12 @@ class Healing:
         world = self._world
         self.heal()
         world.enter_phase("healed", "a diverged state has spread; the nodes must detect it")
-        world.timeline.run_until(world.timeline.now + world.plan.patience, lambda: world.divergence_noticed)
-        if world.divergence_noticed:
+        world.timeline.run_until(world.timeline.now + world.plan.patience, lambda: world.damage.divergence_noticed)
+        if world.damage.divergence_noticed:
             self.finish_operations()
             world.notes["runs in which a diverged state spread, and was noticed"] += 1
             return True
-        world.diverged.clear()
+        world.damage.diverged.clear()
         return False
 
     def heal(self) -> None:
@@ -166,7 +166,7 @@ class Healing:
             )
         # Progress is only promised for a majority of correct nodes. A node that has noticed its wrong state still votes, but
         # never leads.
-        correct = [name for name in remaining if name not in world.diverged and name not in world.byzantine]
+        correct = [name for name in remaining if name not in world.damage.diverged and name not in world.byzantine]
         if len(correct) < need:
             return 0
         vital = world.names[: world.protocol.vital]
@@ -464,7 +464,7 @@ class LastingAttack:
                 or replica.quarantined
                 or host.paused_until > now
                 or name in world.byzantine
-                or name in world.diverged
+                or name in world.damage.diverged
             ):
                 continue
             found.append(name)

@@ -56,7 +56,7 @@ class LastingRounds:
     def run(self) -> None:
         """Run all rounds. Does nothing if a node's state was ever wrong: clients then ignore nodes that may have copied it."""
         world = self._world
-        if world.harmed:
+        if world.damage.harmed:
             return
         self._healing.heal()
         self._healing.wait_for_lost_entries()

@@ -26,7 +26,7 @@ def wait_for_fate_of_entries(world: BaseWorld) -> None:
     """Repair everything, and run until the entries at risk are safe or lost. If neither happens, the later checks say why."""
     healing = Healing(world)
     healing.heal()
-    healing.wait(lambda: world.loss_excused or entry_at_risk(world) is None)
+    healing.wait(lambda: world.damage.loss_excused or entry_at_risk(world) is None)
 
 
 def check_evidence_is_kept(world: BaseWorld) -> None:

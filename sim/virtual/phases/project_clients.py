@@ -46,7 +46,7 @@ def endpoints(world: BaseWorld, names: list[str]) -> list[Any]:
             raise FaultError(f"fault {fault.number}: {fault.kind} is impossible with project_client; remove one of them")
     if plan.weather.loss or not plan.weather.ordered:
         raise FaultError("project_client needs links like TCP: set weather.loss to 0 and weather.ordered to true")
-    return [Dialler(world, name, repeats_lies=True) for name in names]
+    return [Dialler(world, world.hosts, name, repeats_lies=True) for name in names]
 
 
 def play(world: BaseWorld, result: RunResult) -> bool:

@@ -53,7 +53,7 @@ class SickRounds:
     def run(self) -> None:
         """Run all rounds. Skips them if a node's state was ever wrong, because such a node may refuse to lead."""
         world = self._world
-        if world.harmed:
+        if world.damage.harmed:
             world.notes[SKIPPED] += len(world.plan.sick_rounds)
             return
         rounds = {

@@ -60,7 +60,8 @@ def new_request(members: Sequence[NodeId], plan: Plan, rng: Random) -> tuple[int
 def client(world: BaseWorld, name: str) -> BftClient:
     """Returns a client that accepts a result after r + 1 nodes have reported it, if r nodes may be Byzantine."""
     keys = notary(tuple(world.names), world.plan.clients)
-    return BftClient(world, name, world.plan.load, keys, world.may_lie + 1)
+    enough = world.may_lie + 1
+    return BftClient(world, world.hosts, name, world.plan.load, keys, enough, all_clients=lambda: world.clients)
 
 
 def leader(world: BaseWorld) -> NodeId | None:

@@ -304,7 +304,7 @@ def corrupted_cluster(seed: int, role: str, machine: type[Corrupting]) -> tuple[
 
     host = next(host for host in world.hosts.values() if host.view.role == role)
     host.replica.state.machine.left = 0
-    world.note_divergence(host.name, host.applied, "its machine corrupts values")
+    world.damage.note_divergence(host.name, host.applied, "its machine corrupts values")
     return world, host, world.observers.oracles[0].seen
 
 

@@ -33,7 +33,7 @@ def diverged_member(patch: pytest.MonkeyPatch) -> tuple[World, Host, Host]:
     for peer in world.hosts.values():
         patch.setattr(peer.replica._snapshots, "offer", lambda *_, peer=peer: asked.append(peer))
     victim.replica.state.machine.apply([put(b"not in", b"the log")])
-    world.note_divergence(victim.name, victim.applied, "its memory was at fault")
+    world.damage.note_divergence(victim.name, victim.applied, "its memory was at fault")
     run_until(world, lambda: asked and victim.applied <= asked[0].applied <= victim.replica._backlog.last_index)
 
     return world, victim, asked[0]

@@ -155,7 +155,7 @@ class ShufflingClient(Client):
 
 class WorldWithShufflingClients(World):
     def make_client(self, name: str) -> Client:
-        return ShufflingClient(self, name, self.plan.load)
+        return ShufflingClient(self, self.hosts, name, self.plan.load)
 
 
 def run_and_count(seed: int) -> Counter[str]:

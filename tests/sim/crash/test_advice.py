@@ -8,28 +8,28 @@ from sim.crash.explain.advice import Advice, Trial, find_advice
 from sim.crash.explain.diagnosis import IN_RECOVERY, Diagnosis
 from sim.crash.explain.inquiry import Inquiry
 from sim.crash.record.added_syncs import ANY, AddedSync, Additions
-from sim.crash.recording.hazards import Act, Part, Place, Step
+from sim.crash.recording.hazards import Act, HazardPlace, Part, Step
 from sim.crash.subjects.subject import Kind
 
-LATE = Place(Part.DATA, "log", Step(Act.ACKNOWLEDGE))
-EARLY = Place(Part.DATA, "log", Step(Act.RENAME, "head"))
+LATE = HazardPlace(Part.DATA, "log", Step(Act.ACKNOWLEDGE))
+EARLY = HazardPlace(Part.DATA, "log", Step(Act.RENAME, "head"))
 
 
-def blaming(*places: Place, also=()) -> list[Inquiry]:
+def blaming(*places: HazardPlace, also=()) -> list[Inquiry]:
     diagnoses = (*(Diagnosis(place.pattern, "It is lost.", place=place) for place in places), *also)
     return [Inquiry(cut=1, kind=Kind.LOST, keys=frozenset(), diagnoses=diagnoses)]
 
 
-def failing(place: Place) -> Trial:
+def failing(place: HazardPlace) -> Trial:
     return Trial(additions=[], passed_cuts=0, failed=True, inquiries=blaming(place), doubt="")
 
 
-def passing(*made: Place, doubt="") -> Trial:
+def passing(*made: HazardPlace, doubt="") -> Trial:
     additions = Additions([AddedSync(place, None) for place in made], Counter(place.step for place in made))
     return Trial(additions=[additions], passed_cuts=20, failed=False, inquiries=[], doubt=doubt)
 
 
-def advise(inquiries, *trials, prints=True) -> tuple[list[Place], list[list[Place]]]:
+def advise(inquiries, *trials, prints=True) -> tuple[list[HazardPlace], list[list[HazardPlace]]]:
     """Returns the confirmed places, and those that each trial got."""
     advice, asked = Advice(""), []
 

@@ -395,7 +395,7 @@ class Latency:
 
 
 class Halt(DiskFault):
-    """A disk fault: the machine stops at the `count`-th operation that changes the disk. `halted`: whether this has happened."""
+    """A disk fault: the host stops at the `count`-th operation that changes the disk. `halted`: whether this has happened."""
 
     ops: tuple[type, ...] = (Create, Reserve, Append, Sync, SyncDirectory, Rename, Remove, Truncate)
 

@@ -1,6 +1,6 @@
 """Bit rot: damage to synced data, in a chosen part of a journal or snapshot.
 
-`places` finds the parts of the files, so that short parts such as headers are damaged as often as long ones. `in_window` tells
+`regions` finds the parts of the files, so that short parts such as headers are damaged as often as long ones. `in_window` tells
 whether a single node would mistake damage for a torn write (docs/explanation/durability.md, "Damage that a single node cannot
 recognise"). The idea is from Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 """
@@ -65,8 +65,8 @@ class Rot:
     window: bool
 
 
-def places(disk: MemoryDisk, parts: Collection[str] = PARTS) -> list[FileRegion]:
-    """Returns every place in the files that is one of `parts`. Raises ValueError for an unknown part."""
+def regions(disk: MemoryDisk, parts: Collection[str] = PARTS) -> list[FileRegion]:
+    """Returns every region of the files that is one of `parts`. Raises ValueError for an unknown part."""
     unknown = [part for part in parts if part not in PARTS]
     if unknown:
         raise ValueError(f"unknown part of a file {unknown[0]!r}; known: {', '.join(PARTS)}")
@@ -82,37 +82,37 @@ def places(disk: MemoryDisk, parts: Collection[str] = PARTS) -> list[FileRegion]
         elif name in snapshots:
             found += _of_snapshot(disk, name, name == snapshots[-1])
     wanted = []
-    for place in found:
-        stop = min(place.stop, disk.file(place.name).promised)
-        if place.part in parts and place.start < stop:
-            wanted.append(FileRegion(place.name, place.part, place.start, stop))
+    for region in found:
+        stop = min(region.stop, disk.file(region.name).promised)
+        if region.part in parts and region.start < stop:
+            wanted.append(FileRegion(region.name, region.part, region.start, stop))
     return wanted
 
 
 def rot(disk: MemoryDisk, rng: Random, parts: Collection[str] = PARTS, bits: int = 1, sector: bool = False) -> Rot | None:
-    """Damage one place of the disk: flip bits within 32 bytes (`bits`: how many), or with `sector` replace a whole sector by
+    """Damage one region of the disk: flip bits within 32 bytes (`bits`: how many), or with `sector` replace a whole sector by
     random bytes. All `parts` that exist are equally likely. Returns None if none exists."""
-    found = places(disk, parts)
+    found = regions(disk, parts)
     if not found:
         return None
-    part = rng.choice(sorted({place.part for place in found}))
-    place = rng.choice([place for place in found if place.part == part])
-    at = rng.randrange(place.start, place.stop)
-    promised = disk.file(place.name).promised
+    part = rng.choice(sorted({region.part for region in found}))
+    region = rng.choice([region for region in found if region.part == part])
+    at = rng.randrange(region.start, region.stop)
+    promised = disk.file(region.name).promised
     if sector:
         start, stop = at // SECTOR * SECTOR, min(at // SECTOR * SECTOR + SECTOR, promised)
         data = bytearray(rng.randbytes(stop - start))
         # Make sure that byte `at` changes.
-        data[at - start] ^= data[at - start] == disk.file(place.name).data[at]
+        data[at - start] ^= data[at - start] == disk.file(region.name).data[at]
     else:
-        start, stop = at, min(at + 32, place.stop)
-        data = bytearray(disk.file(place.name).data[start:stop])
+        start, stop = at, min(at + 32, region.stop)
+        data = bytearray(disk.file(region.name).data[start:stop])
         for bit in rng.sample(range(8 * len(data)), min(bits, 8 * len(data))):
             data[bit // 8] ^= 1 << bit % 8
-    window = in_window(disk, place.name, start, stop)
-    overwrite(disk, place.name, start, bytes(data), f"rot ({part})")
+    window = in_window(disk, region.name, start, stop)
+    overwrite(disk, region.name, start, bytes(data), f"rot ({part})")
     disk.effects[f"rot: {part}"] += 1
-    return Rot(place.name, part, start, stop, window)
+    return Rot(region.name, part, start, stop, window)
 
 
 def in_window(disk: MemoryDisk, name: str, start: int, stop: int, before_cut: bool = False) -> bool:
@@ -151,8 +151,8 @@ def _of_segment(disk: MemoryDisk, name: str, newest: bool) -> list[FileRegion]:
     if segment is None or segment.header is None:
         return []
     found = [FileRegion(name, "segment header", 0, segment.header_size)]
-    for place, batch in enumerate(segment.batches):
-        if place == 0:
+    for number, batch in enumerate(segment.batches):
+        if number == 0:
             found.append(FileRegion(name, "segment state", batch.offset, batch.end))
             continue
         inner = batch.offset + BATCH_HEADER_SIZE

@@ -107,7 +107,7 @@ def test_a_stream_that_a_lost_packet_has_stalled_is_silent(world: World) -> None
 
 
 def test_a_client_knows_that_its_long_message_is_getting_through(world: World) -> None:
-    frames = Frames(Dialler(world, "c1"), SimulatedConnection("c1", world.hosts["n1"]))
+    frames = Frames(Dialler(world, world.hosts, "c1"), SimulatedConnection("c1", world.hosts["n1"]))
     narrowed(world.network.links["c1", "n1"])
     with pytest.raises(StopIteration):  # `send` never waits
         frames.send([wire.encode(LONG)]).send(None)
@@ -122,7 +122,7 @@ def test_a_client_knows_that_its_long_message_is_getting_through(world: World) -
 
 
 def test_a_client_reads_the_parts_of_a_long_answer(world: World) -> None:
-    dialler, connection = Dialler(world, "c1"), SimulatedConnection("c1", world.hosts["n1"])
+    dialler, connection = Dialler(world, world.hosts, "c1"), SimulatedConnection("c1", world.hosts["n1"])
     frames = dialler._open[connection] = Frames(dialler, connection)
     narrowed(world.network.links["n1", "c1"])
 

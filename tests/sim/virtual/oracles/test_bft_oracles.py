@@ -27,6 +27,7 @@ from sim.virtual.oracles.bft import BftLog, Blame, Checkpoints, TrueAges
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.oracle import Oracle, Violation
+from sim.virtual.records.damage import DamageRecord
 
 NAMES = ["n1", "n2", "n3", "n4"]
 HERE = committee(NAMES)
@@ -38,7 +39,7 @@ def world(*byzantine: str) -> Any:
     """Returns the parts of a simulated cluster that the oracles use."""
     made = SimpleNamespace(
         names=NAMES, plan=SimpleNamespace(clients=2, committee=None), may_lie=1, timeline=Timeline(),
-        byzantine=dict.fromkeys(byzantine, "x"), harmed={}, diverged={}, signed={}, count=lambda what: None,
+        byzantine=dict.fromkeys(byzantine, "x"), damage=DamageRecord(), signed={}, count=lambda what: None,
     )  # fmt: skip
     made.hosts = {
         name: SimpleNamespace(name=name, lied=name in byzantine, life=1, replica=None, clock=Clock(), world=made)

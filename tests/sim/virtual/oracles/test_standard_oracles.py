@@ -22,6 +22,7 @@ from sim.virtual.oracles.standard import (
     IdleSessions,
     QueriesInTime,
 )
+from sim.virtual.records.damage import DamageRecord
 
 TTL = 1_000_000
 """After this many idle microseconds, a session expires."""
@@ -29,7 +30,9 @@ TTL = 1_000_000
 
 def world() -> Any:
     """Returns the parts of a simulated cluster that these oracles use."""
-    made = SimpleNamespace(timeline=Timeline(), diverged={}, budget=2, settings=SimpleNamespace(session_ttl=TTL), hosts={})
+    made = SimpleNamespace(
+        timeline=Timeline(), damage=DamageRecord(), budget=2, settings=SimpleNamespace(session_ttl=TTL), hosts={}
+    )
     for name in ("n1", "n2", "n3", "n4", "n5"):
         state = SimpleNamespace(applied_index=0, sessions=SimpleNamespace(last_used=dict))
         replica = SimpleNamespace(state=state)

@@ -28,13 +28,13 @@ def begun() -> World:
 def test_a_divergence_that_was_noticed_and_repaired_does_not_count_as_the_detection_of_a_later_one() -> None:
     world = begun()
     first, second = world.hosts["n1"], world.hosts["n2"]
-    world.note_divergence(first.name, 3, "test")
+    world.damage.note_divergence(first.name, 3, "test")
     second.replica_event("diverged", {"node": "n1", "index": 5, "forked": False})
     assert Healing(world).heal_and_await_divergence_alarm()
-    world.diverged.clear()
-    world.note_divergence(second.name, 9, "test")
+    world.damage.diverged.clear()
+    world.damage.note_divergence(second.name, 9, "test")
     assert not Healing(world).heal_and_await_divergence_alarm()
-    assert not world.diverged
+    assert not world.damage.diverged
 
 
 def quarantined() -> tuple[World, Host, list[tuple[Any, Any]]]:

@@ -16,7 +16,7 @@ from node.storage.snapshot import SnapshotCorrupt, make_manifest, newest, snapsh
 from sim.faults.fault import Fault
 from sim.virtual.hosts.disk.faults import LostWrite, LyingSync, MisdirectedWrite, overwrite
 from sim.virtual.hosts.disk.memory_disk import Condition, MemoryDisk
-from sim.virtual.hosts.disk.rot import PARTS, in_window, places, rot
+from sim.virtual.hosts.disk.rot import PARTS, in_window, regions, rot
 from sim.virtual.plan import Plan
 from sim.virtual.world import observed
 
@@ -116,8 +116,8 @@ def test_rot_can_damage_every_part_and_flips_as_many_bits_as_requested() -> None
             after = node.disk.contents(name)
             flipped += sum((x ^ y).bit_count() for x, y in zip(data, after, strict=True))
             assert name == done.name or data == after
-            changed = [place for place, (x, y) in enumerate(zip(data, after, strict=True)) if x != y]
-            assert all(done.start <= place < done.stop for place in changed)
+            changed = [at for at, (x, y) in enumerate(zip(data, after, strict=True)) if x != y]
+            assert all(done.start <= at < done.stop for at in changed)
         assert flipped == 3
         node.disk.file(done.name).data[:] = before[done.name][: len(node.disk.file(done.name).data)]
 
@@ -127,10 +127,10 @@ def test_rot_damages_nothing_on_a_disk_without_synced_journals_and_snapshots() -
     assert rot(disk, Random(1)) is None
     disk.perform([*Journal.create_ops(ME, 4096)[:2], Create("other"), Append("other", b"x"), Sync("other")])
     assert rot(disk, Random(1)) is None
-    assert places(disk) == []
+    assert regions(disk) == []
     assert disk.effects == {}
     with pytest.raises(ValueError, match="unknown part of a file 'cable'"):
-        places(disk, ["cable"])
+        regions(disk, ["cable"])
 
 
 @pytest.mark.parametrize("part", ["snapshot head", "manifest", "chunk length", "chunk"])
@@ -178,7 +178,7 @@ def test_writes_that_never_arrived_are_noticed_unless_they_were_the_newest(make:
             continue
         assert found == node.promised[: len(found)]
         assert node.disk.damaged
-        opening = places(node.disk, ["batch header"])[-1]  # written by recovery at the end of the intact part
+        opening = regions(node.disk, ["batch header"])[-1]  # written by recovery at the end of the intact part
         assert not proven(before, opening.start, int(name[8:24])), f"seed {seed}: a silent loss"
         seen["short"] += 1
     assert seen["corrupt"] > 40
@@ -208,7 +208,7 @@ def test_proven_finds_the_batch_header_that_proves_a_sync() -> None:
     for _ in range(3):
         node.append(100)
     name, data = "journal-0000000000000001.seg", node.disk.contents("journal-0000000000000001.seg")
-    *_, before, last = places(node.disk, ["batch header"])
+    *_, before, last = regions(node.disk, ["batch header"])
     assert proven(data, before.start, 1)
     assert not proven(data, last.start, 1)
     assert not proven(data, before.start, 2), f"a batch of {name} proves nothing elsewhere"
@@ -274,7 +274,7 @@ def test_the_window_is_what_no_later_batch_header_covers() -> None:
     node.rotate()
     for _ in range(3):
         node.append(100)
-    *_, before, last = [place for place in places(node.disk, ["batch records"]) if place.name == NEWEST]
+    *_, before, last = [region for region in regions(node.disk, ["batch records"]) if region.name == NEWEST]
     assert in_window(node.disk, NEWEST, last.start, last.start + 1)
     assert not in_window(node.disk, NEWEST, before.start, before.start + 1)
     assert in_window(node.disk, NEWEST, before.start, last.stop), "this damage also destroys the header that would prove it"
@@ -287,7 +287,7 @@ def test_before_a_power_cut_only_a_synced_batch_of_the_same_segment_takes_damage
     for _ in range(3):
         node.append(100)
     older = "journal-0000000000000001.seg"
-    *_, before, last = [place for place in places(node.disk, ["batch records"]) if place.name == older]
+    *_, before, last = [region for region in regions(node.disk, ["batch records"]) if region.name == older]
     assert not in_window(node.disk, older, before.start, before.stop, before_cut=True)
     node.disk.file(older).synced = last.start
     assert not in_window(node.disk, older, before.start, before.stop)
