@@ -628,6 +628,18 @@ def current(module: str) -> str:
     return module
 
 
+def current_file(file: str) -> str:
+    """Returns the path that a source file has now. Both are relative to the root of the project."""
+    ending = "/__init__.py" if file.endswith("/__init__.py") else ".py"
+    old = file.removesuffix(ending).replace("/", ".")
+    new = current(old)
+    if ending == ".py":  # a package may have taken the module's path
+        new = current(_old_names().get(new, {}).get("*", new))
+    if new == old:
+        return file
+    return new.replace(".", "/") + ending
+
+
 @cache
 def _old_names() -> dict[str, dict[str, str]]:
     """Returns module -> attribute that it has no longer -> where that is now."""

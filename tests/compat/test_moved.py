@@ -8,6 +8,7 @@ import textwrap
 from pathlib import Path
 
 import pytest
+from release_samples import RELEASES
 
 from consensus import moved
 
@@ -46,6 +47,35 @@ def test_no_line_of_the_table_hides_a_file_or_a_name():
             path = ROOT.joinpath(*module.split("."))
             assert not path.with_suffix(".py").exists(), old
             assert not (path / "__init__.py").exists(), old
+
+
+@pytest.mark.medium
+def test_every_module_of_the_latest_release_is_found_under_its_old_path():
+    line = ["git", "ls-tree", "-r", "--name-only", RELEASES[-1], "consensus", "node", "sim", "ridethrough"]
+    listed = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
+    if listed.returncode:
+        pytest.skip("needs a clone with the commit of the release")
+    gone = [file for file in listed.stdout.splitlines() if file.endswith(".py") and not (ROOT / file).exists()]
+
+    assert gone
+    for file in gone:
+        assert (ROOT / moved.current_file(file)).is_file(), file
+        importlib.import_module(file.removesuffix(".py").removesuffix("/__init__").replace("/", "."))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("sim/virtual/host.py", "sim/virtual/hosts/host.py"),
+        ("sim/virtual/disk/rot.py", "sim/virtual/hosts/disk/rot.py"),  # its package has moved
+        ("sim/virtual/disk/__init__.py", "sim/virtual/hosts/disk/__init__.py"),
+        ("sim/virtual/disk.py", "sim/virtual/hosts/disk/memory_disk.py"),  # a package took its path, and moved later
+        ("consensus/core.py", "consensus/core.py"),
+        ("../no.such/file.txt", "../no.such/file.txt"),
+    ],
+)
+def test_the_path_of_a_file_leads_to_where_it_is_now(old, new):
+    assert moved.current_file(old) == new
 
 
 def test_a_pickle_with_an_old_path_and_name_is_loaded():

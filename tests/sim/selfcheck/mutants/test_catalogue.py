@@ -157,6 +157,17 @@ def test_an_unknown_mutant_is_refused_with_the_nearest_name() -> None:
         load("paxos")
 
 
+@pytest.mark.parametrize(
+    ("file", "module"),
+    [("sim/virtual/network.py", "sim.virtual.net.network"), ("node/ranking/turnover.py", "node.ranking.removal.turnover")],
+)
+def test_a_users_mutant_may_name_a_file_by_its_path_in_an_earlier_release(file: str, module: str, tmp_path: Path) -> None:
+    own = tmp_path / "mine.toml"
+    own.write_text(f"[[mutant]]\nname = 'a'\nremoves = 'b'\nfile = '{file}'\nold = 'from __future__'\nnew = '# gone'\n")
+
+    assert Finder(pick([str(own)])).modules == [module]
+
+
 def test_a_mutant_whose_old_text_is_not_in_the_source_is_refused() -> None:
     known = MUTANTS["votes-twice"]
     edit = type(known.edits[0])(known.edits[0].file, "this stands nowhere", "")
