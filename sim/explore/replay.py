@@ -36,7 +36,7 @@ FAILURES: Final = {VIOLATION: "violation", CRASH: "crash", LIVENESS: "liveness f
 
 @dataclass(slots=True)
 class TracedRun:
-    """A run with its trace. `world` is the simulated cluster after the run. It is None if it could not be created or the run was
+    """A run with its trace. `world` is the simulated world after the run. It is None if it could not be created or the run was
     abandoned."""
 
     request: Request

@@ -198,7 +198,7 @@ def check_plan(request: Request, plan: Plan) -> None:
 
 
 def create_world(request: Request, plan: Plan, trace: Trace | None = None, timeline: Timeline | None = None) -> World:
-    """Returns the simulated cluster (the world) in which `World.run` carries out a plan. `trace`: records every event.
+    """Returns the world in which `World.run` carries out a plan. `trace`: records every event.
     `timeline`: see `World`. Raises SubjectError and FaultError if the plan cannot be run."""
     prepare(request)
     return observed(request.suited(plan), trace, request.on_crash, timeline)

@@ -1,17 +1,26 @@
-"""A simulated cluster: virtual time, network, disks, power and clients. Its nodes run the code of real nodes, except for the
+"""The simulated world: virtual time, network, disks, power and clients. Its nodes run the code of real nodes, except for the
 parts that use sockets, files or threads.
 
-Start with `world.py`, then read `host.py`, a simulated machine with its node. Each layer imports only those below it:
+Start with `world.py`, then read `hosts/host.py`. Each line imports only from the lines below it:
 
-- `world` assembles a run and carries it out. `stock/` has the built-in protocols and machines.
-- `healing`, `lasting_rounds` and `final_checks` are the parts of a run after the scheduled faults.
-- `faults/` act on the cluster, and `oracles/` watch it.
-- `base_world` is the cluster as all of these see it.
-- `clients/`, `host` with its `host_parts/`, `network` and `disk/` are its parts.
-- `environment` is what the parts share: a `plan` with its `subjects`, the `timeline`, random `streams`, `power`, the `trace`, and
-  the `observers`.
+    drills/        lets drills and scripts run in a `World`; campaigns do not use it
+    world.py       `World` assembles a run from its plan, and carries it out
+    phases/        the course of a run after the scheduled faults: healing, further rounds, the final checks
+    stock/         the built-in protocols and state machines
+    faults/        act on the cluster
+    oracles/       watch the cluster
+    base_world.py  `BaseWorld` is the world as phases, faults and oracles see it: hosts, links, clients and active faults
+    clients/       simulated clients, and the connections of the project's own client
+    hosts/         simulated computers, each with a disk and a node
+    net/           the links between hosts and clients
+    context.py     `RunContext` is what hosts, links and clients share: the plan, the time, and the records
+    subjects.py    loads the protocol and the state machine that a plan names
+    records/       what a run writes down: events for the oracles, damage, the trace, the result
+    plan.py        the description of a run
+    power.py       the power supply
+    determinism/   virtual time and random streams
 
-`cluster` and `scenario_plan` are not part of a campaign. They let drills and scripts use a simulated cluster.
+A run has a single world object. Its class has two base classes only so that the lower layers can name what they use of it.
 
 The same seed gives the same run for these reasons:
 
@@ -20,7 +29,7 @@ The same seed gives the same run for these reasons:
   removing one fault does not change the random choices of the others. Shrinking depends on that.
 - Nothing depends on the order of a set, or on the `hash` of a string.
 - Nothing in a run reads the real clock, the environment, or data that an earlier run has left in the process. The one exception
-  comes after the run: the general checker has a time limit (`final_checks.GENERAL_BUDGET_S`).
+  comes after the run: the general checker has a time limit (`phases.final_checks.GENERAL_BUDGET_S`).
 
 Each run has a *trace hash*, which covers every delivered message and the complete history of the clients. Tests check that it is
 the same in a fresh process, after other seeds, with another `PYTHONHASHSEED`, and with or without recording a trace.

@@ -1,5 +1,5 @@
-"""The simulated cluster as oracles, faults and the checks of liveness see it: everything of `World` except assembling and running
-it. They cannot depend on `World`, because it depends on them.
+"""The simulated world as phases, faults and oracles see it: everything of `World` except assembling and running it.
+They cannot depend on `World`, because it depends on them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """What the parts of a simulated run share: the plan, virtual time, random streams, and the records of the run and of its faults.
 
-Links and hosts know the world only as an `RunContext`.
+Hosts, links and clients know the world only as a `RunContext`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from sim.virtual.records.trace import Trace
 
 Course = Generator[int, None, None]
 """The generator of a running fault: it injects the fault, yields the microseconds to wait before it continues, and undoes
-everything in a `finally` block. The simulated cluster closes it when the fault's time is over."""
+everything in a `finally` block. The world closes it when the fault's time is over."""
 
 
 class RunFailed(Exception):

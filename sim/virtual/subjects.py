@@ -91,7 +91,7 @@ class ProtocolSubject(ProtocolDescription):
     themes: Themes | None = None
     """Combinations of faults for this protocol (`sim.faults.themes`). None: those of Raft."""
     client: Callable[[Any, str], Any] | None = None
-    """(world, name) -> a client. `world` is the simulated cluster. None: the standard client."""
+    """(`World`, name) -> a client. None: the standard client."""
     requests: Callable[[Plan], RequestCheck] | None = None
     """Creates the check with which nodes reject requests that are not signed correctly. None: requests are not signed."""
     leader: Callable[[Any], NodeId | None] | None = None

@@ -1,10 +1,9 @@
-"""A simulated cluster on virtual time: nodes, clients, links, power and faults. Oracles watch every step.
+"""The world in which a cluster runs on virtual time: hosts, clients, links, power and faults. Oracles watch every step.
 
 `World(plan, oracles).run()` depends only on the plan and the code: the same plan gives the same `RunResult.trace_hash` in any
 process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
 nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
-state. (`sim.virtual.phases.healing` has the last two parts. Between them, a plan may have `sim.virtual.phases.lasting_rounds` and
-`sim.virtual.phases.sick_rounds`, and after them a `sim.virtual.phases.forwarding_round`.)
+state. The last two parts are in `sim.virtual.phases`, with the further rounds that a plan may have between and after them.
 """
 
 from __future__ import annotations
@@ -44,12 +43,12 @@ ClientFactory = Callable[[RunContext, dict[str, Host], str], Any]
 
 
 class World(BaseWorld):
-    """The simulated cluster. The module docstring describes a run.
+    """The simulated world of one run. The module docstring describes a run.
 
     These members are public, for faults, oracles and tests of your own. All others belong to the simulator and may change,
     although they have no underscore.
 
-    - The cluster: `plan`, `names`, `hosts`, `clients`, `network`, `power`, `timeline`.
+    - Its parts: `plan`, `names`, `hosts`, `clients`, `network`, `power`, `timeline`.
     - Its state: `leader`, `core`, `lost`, `explain`, `history`, `running`.
     - To act on it: `run`, `begin`, `inject`, `start`, `end_fault`, `connect`, `asked`, `count`.
     """
@@ -64,8 +63,8 @@ class World(BaseWorld):
         """`oracles` check the run; `oracles_of` chooses those that a plan asks for. `trace`: records every event.
         `on_crash`: what happens if a core, replica or state machine raises an exception. With `stop` the run ends. With `go_on`
         only that node's process ends, as on a real node, and the run may still find a violation. `timeline`: runs the events;
-        None for a new one. A debugger passes its own. `make_client`: makes the clients; None for those that
-        the plan asks for.
+        None for a new one. A debugger passes its own. `make_client`: makes the clients; None for those that the plan asks
+        for.
 
         Raises SubjectError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
@@ -256,6 +255,6 @@ def oracles_of(plan: Plan) -> list[type[Observer]]:
 
 
 def observed(plan: Plan, trace: Trace | None = None, on_crash: str = "stop", timeline: Timeline | None = None) -> World:
-    """Returns a simulated cluster with the oracles of `oracles_of(plan)`. The other parameters and the errors are those of
+    """Returns a world with the oracles of `oracles_of(plan)`. The other parameters and the errors are those of
     `World`."""
     return World(plan, oracles_of(plan), trace, on_crash, timeline)

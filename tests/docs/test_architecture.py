@@ -68,7 +68,9 @@ def test_the_tree_shows_every_package_in_the_order_of_the_import_contracts():
         shown.setdefault(".".join(above[:-1]), []).append(name)
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     layers = {one["containers"][0]: " | ".join(one["layers"]).split(" | ") for one in contracts if "containers" in one}
-    assert set(layers) == {"sim", "sim.crash", "node", "node.io", "node.ranking"}
+    assert set(layers) == {"sim", "sim.crash", "sim.virtual", "node", "node.io", "node.ranking"}
     for package, names in layers.items():
-        assert shown[package] == names
-        assert set(names) == {path.parent.name for path in (root / package.replace(".", "/")).glob("*/__init__.py")}
+        folder = root / package.replace(".", "/")
+        packages = [name for name in names if not (folder / f"{name}.py").exists()]  # the tree shows no single modules
+        assert shown[package] == packages
+        assert set(packages) == {path.parent.name for path in folder.glob("*/__init__.py")}

@@ -1,7 +1,7 @@
 """A small cluster of scripted nodes, for tests of the client. The nodes speak `node.protocol` over memory streams.
 
-All nodes share one `World`: the current leader, and a log that applies each (session, sequence number) once, as real replicas do.
-A test can replace a node's reaction to one kind of message by a script.
+All nodes share one `PeerWorld`: the current leader, and a log that applies each (session, sequence number) once, as real replicas
+do. A test can replace a node's reaction to one kind of message by a script.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ Script = Callable[["Peer", Any], list[Any] | None]
 """(node, message) -> the node's replies, or None for those of a correct node."""
 
 
-class World:
+class PeerWorld:
     """The state that all nodes share."""
 
     def __init__(self, *domains: str) -> None:
@@ -99,7 +99,7 @@ class World:
 class Peer:
     """One scripted node."""
 
-    def __init__(self, world: World, name: str, domain: str) -> None:
+    def __init__(self, world: PeerWorld, name: str, domain: str) -> None:
         self.world = world
         self.name = name
         self.domain = domain
@@ -203,7 +203,7 @@ class Peer:
 
 @asynccontextmanager
 async def client_of(
-    world: World, events: list[Event] | None = None, signing: Signing | None = None, **settings: Any
+    world: PeerWorld, events: list[Event] | None = None, signing: Signing | None = None, **settings: Any
 ) -> AsyncIterator[Client]:
     """A client that is connected to all reachable nodes. `events`: a list that its events are added to."""
     async with open_client(

@@ -20,7 +20,7 @@ def free_ports(count: int) -> list[int]:
         return [int(end.getsockname()[1]) for end in ends]
 
 
-class World:
+class RelayWorld:
     """A relay for n1 in domain A, n2 in B and n3 in C. The links n1>n2, n3>n2 and outside>n2 all lead to the port of n2."""
 
     def __init__(self) -> None:
@@ -48,7 +48,9 @@ async def listening(port: int) -> AsyncIterator[trio.SocketListener]:
         yield listener
 
 
-async def pair(world: World, listener: trio.SocketListener, source: str = "n1") -> tuple[trio.SocketStream, trio.SocketStream]:
+async def pair(
+    world: RelayWorld, listener: trio.SocketListener, source: str = "n1"
+) -> tuple[trio.SocketStream, trio.SocketStream]:
     """Open a connection through the relay, and send `hi` over it. Returns the ends of `source` and of n2."""
     with trio.fail_after(5):
         dialled = await world.dial(source)

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import client_peer
-from client_peer import CHAIN, CLUSTER, Peer, World
+from client_peer import CHAIN, CLUSTER, Peer, PeerWorld
 
 from consensus import wire
 from node.io.client.client import Client, Event, Signing
@@ -20,7 +20,7 @@ from node.state.signed_requests import RequestCheck
 KEY = keys.SigningKey()
 
 
-class SignedWorld(World):
+class SignedWorld(PeerWorld):
     """The state that the honest nodes share. `bad`: commands that the state machine rejects."""
 
     def __init__(self, *domains: str) -> None:
@@ -66,7 +66,7 @@ class SignedPeer(Peer):
     """One of the nodes. `keeps`: it accepts requests but never adds them to the log. `lie`: a function that returns the messages
     that it sends in place of a correct message about a session."""
 
-    def __init__(self, world: World, name: str, domain: str) -> None:
+    def __init__(self, world: PeerWorld, name: str, domain: str) -> None:
         super().__init__(world, name, domain)
         self.introduced: set[bytes] = set()
         self.keeps = False

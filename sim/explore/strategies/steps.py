@@ -30,7 +30,7 @@ def _faults_of(machine: WorldMachine) -> st.SearchStrategy[Fault]:
 class WorldMachine(RuleBasedStateMachine):
     """A test of a simulated cluster. Use it directly, `TestMine = WorldMachine.TestCase`, or as a base class. A subclass may set
     another `plan` (protocol, state machine, oracles, size of the cluster) or other `kinds` of faults, and add rules and
-    invariants. `self.world` is the simulated cluster. If a method of `self.world` may raise an exception that ends the run with a
+    invariants. `self.world` is the simulated world. If a method of `self.world` may raise an exception that ends the run with a
     failure (`World.verdicts`), call it through `self.step`.
 
     Clients act only when a rule tells them to. A run begins with a leader, and every client has opened a session. At its end all

@@ -1,1 +1,1 @@
-"""The clients of a simulated cluster: lightweight ones (`client.py`), and the project's own on simulated connections."""
+"""The clients of a simulated world: lightweight ones (`client.py`), and the project's own on simulated connections."""

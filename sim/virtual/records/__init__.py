@@ -1,1 +1,1 @@
-"""What a run tells of itself: events for the oracles (`observers.py`), a trace for reports, and the result."""
+"""What a run tells of itself: events for the oracles, the damage that faults have done, a trace for reports, and the result."""

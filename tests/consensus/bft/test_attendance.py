@@ -21,7 +21,7 @@ STEP_US = 50_000
 OTHERS = ("n1", "n2", "n3")
 
 
-class World(BftWorld):
+class RewritingWorld(BftWorld):
     """`rewrite` turns each message that n4 sends into those that leave it."""
 
     def __init__(self, size: int = 4, timing: Timing = TIMING) -> None:
@@ -46,12 +46,12 @@ class World(BftWorld):
 
 @pytest.mark.parametrize("load", [False, True])
 def test_nobody_is_absent_in_a_healthy_cluster(load: bool) -> None:
-    world = World()
+    world = RewritingWorld()
     assert world.reports(4, tuple(world.names), load) == {""}
 
 
 def test_a_member_is_only_slow_although_it_is_too_far_away_for_any_certificate() -> None:
-    world = World()
+    world = RewritingWorld()
     deliver = world.deliver
 
     def delayed(sender: str, receiver: str, data: bytes) -> None:
@@ -66,12 +66,12 @@ def test_a_member_is_only_slow_although_it_is_too_far_away_for_any_certificate()
 
 
 def test_long_pauses_between_empty_blocks_make_nobody_absent() -> None:
-    world = World(timing=replace(TIMING, idle=3_000_000))
+    world = RewritingWorld(timing=replace(TIMING, idle=3_000_000))
     assert world.reports(15, OTHERS) == {""}
 
 
 def test_a_node_does_not_judge_before_the_others_had_time_to_vote() -> None:
-    world = World()
+    world = RewritingWorld()
     world.crash("n4")
     world.crash("n1")
     world.boot("n1")
@@ -82,7 +82,7 @@ def test_a_node_does_not_judge_before_the_others_had_time_to_vote() -> None:
 
 @pytest.mark.parametrize("load", [False, True])
 def test_a_crashed_member_is_absent_within_two_seconds_and_until_it_returns(load: bool) -> None:
-    world = World()
+    world = RewritingWorld()
     world.crash("n4")
     assert world.reports(2, OTHERS, load) == {"", "n4"}
     assert world.reports(2, OTHERS, load) == {"n4"}
@@ -92,7 +92,7 @@ def test_a_crashed_member_is_absent_within_two_seconds_and_until_it_returns(load
 
 
 def test_failures_are_still_noticed_when_no_round_ends() -> None:
-    world = World()
+    world = RewritingWorld()
     world.crash("n3")
     world.crash("n4")
     world.run(2_000_000)
@@ -107,35 +107,35 @@ def test_failures_are_still_noticed_when_no_round_ends() -> None:
 
 
 def test_dead_leaders_in_a_row_make_no_other_member_absent() -> None:
-    world = World(size=10)
+    world = RewritingWorld(size=10)
     for name in ("n6", "n7", "n8"):
         world.crash(name)
     assert world.reports(8, ("n1",)) == {"", "n6 n7 n8"}
 
 
 def test_a_member_whose_disk_hangs_is_absent_also_in_its_own_view() -> None:
-    world = World()
+    world = RewritingWorld()
     world.hosts["n4"].stalled = True
     world.run(2_000_000)
     assert world.reports(1, tuple(world.names)) == {"n4"}
 
 
-def signs_nothing(world: World, message: Any) -> list[Any]:
+def signs_nothing(world: RewritingWorld, message: Any) -> list[Any]:
     return [] if type(message) in (Vote, Timeout, Proposal) else [message]
 
 
-def signs_wrongly(world: World, message: Any) -> list[Any]:
+def signs_wrongly(world: RewritingWorld, message: Any) -> list[Any]:
     return [replace(message, signature=bytes(64))] if type(message) in (Vote, Timeout) else [message]
 
 
-def only_times_out(world: World, message: Any) -> list[Any]:
+def only_times_out(world: RewritingWorld, message: Any) -> list[Any]:
     core = world.hosts["n4"].up
     signature = world.notary.keyring("n4").sign(timeout_statement(world.committee, core.round, core.high_qc.round))
     return [Timeout(world.committee.epoch, core.round, core.high_qc.encode(), b"", signature)]
 
 
-def always_votes_in(round: int) -> Callable[[World, Any], list[Any]]:
-    def rewrite(world: World, message: Any) -> list[Any]:
+def always_votes_in(round: int) -> Callable[[RewritingWorld, Any], list[Any]]:
+    def rewrite(world: RewritingWorld, message: Any) -> list[Any]:
         signature = world.notary.keyring("n4").sign(vote_statement(world.committee, round, bytes(32)))
         return [Vote(world.committee.epoch, round, bytes(32), signature)]
 
@@ -152,15 +152,15 @@ def always_votes_in(round: int) -> Callable[[World, Any], list[Any]]:
         pytest.param(always_votes_in(1 << 40), id="votes in the far future"),
     ],
 )
-def test_a_connected_member_without_valid_recent_votes_is_absent(rewrite: Callable[[World, Any], list[Any]]) -> None:
-    world = World()
+def test_a_connected_member_without_valid_recent_votes_is_absent(rewrite: Callable[[RewritingWorld, Any], list[Any]]) -> None:
+    world = RewritingWorld()
     world.rewrite = lambda message: rewrite(world, message)
     world.run(2_500_000)
     assert world.reports(3, OTHERS) == {"n4"}
 
 
 def test_a_member_that_only_times_out_does_not_hide_a_crash_although_no_round_is_certified() -> None:
-    world = World()
+    world = RewritingWorld()
     world.rewrite = lambda message: [message] if type(message) is Timeout else []
     world.run(2_500_000)
     world.crash("n3")
@@ -169,7 +169,7 @@ def test_a_member_that_only_times_out_does_not_hide_a_crash_although_no_round_is
 
 
 def test_a_byzantine_member_cannot_vote_for_a_crashed_one_even_with_its_key() -> None:
-    world = World(size=7)
+    world = RewritingWorld(size=7)
     world.crash("n3")
 
     def vouch(message: Any) -> list[Any]:
@@ -184,7 +184,7 @@ def test_a_byzantine_member_cannot_vote_for_a_crashed_one_even_with_its_key() ->
 
 
 def test_a_member_that_has_lost_its_disk_is_absent_until_it_has_rejoined() -> None:
-    world = World()
+    world = RewritingWorld()
     world.crash("n4")
     host = world.hosts["n4"]
     host.disk.clear()

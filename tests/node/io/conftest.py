@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 import trio.testing
-from client_peer import World
+from client_peer import PeerWorld
 from incoming_bench import IncomingBench
 from signed_peers import SignedWorld
 from trio.testing import MockClock
@@ -17,8 +17,8 @@ async def bench(nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> Incom
 
 
 @pytest.fixture
-async def world(nursery: trio.Nursery, autojump_clock: MockClock) -> World:
-    world = World("A", "B", "C")
+async def world(nursery: trio.Nursery, autojump_clock: MockClock) -> PeerWorld:
+    world = PeerWorld("A", "B", "C")
     world.nursery = nursery
     return world
 

@@ -20,7 +20,7 @@ from node.state.state import ReplicatedState, SignedOutcome
 from sim.check.run.replicated import NodeState
 
 
-class World:
+class StateWorld:
     """A replicated state, and the log that it has applied."""
 
     def __init__(self, most: int = 9) -> None:
@@ -50,7 +50,7 @@ def word(text: bytes) -> bytes:
 
 
 def test_a_session_belongs_to_the_key_that_opened_it() -> None:
-    world, ann, eve = World(), Signer("ann"), Signer("eve")
+    world, ann, eve = StateWorld(), Signer("ann"), Signer("eve")
     session = world.open(ann)
     ((key, refused),) = world.commit(eve.group(session, 0, [1], [word(b"eve")]))
     assert (key, refused.code, refused.seqs) == (eve.key, Code.UNKNOWN_SESSION, [1])
@@ -61,7 +61,7 @@ def test_a_session_belongs_to_the_key_that_opened_it() -> None:
 
 
 def test_every_command_and_every_opening_in_a_block_has_its_own_place() -> None:
-    world, ann, bob = World(), Signer("ann"), Signer("bob")
+    world, ann, bob = StateWorld(), Signer("ann"), Signer("bob")
     one, two = world.open(ann), world.open(bob)
     said = world.commit(
         ann.group(one, 0, [1, 2], [word(b"1"), word(b"2")]), bob.group(two, 0, [1], [word(b"3")]), ann.open_group(2)
@@ -72,7 +72,7 @@ def test_every_command_and_every_opening_in_a_block_has_its_own_place() -> None:
 
 
 def test_unsigned_commands_cannot_use_a_session_that_belongs_to_a_key() -> None:
-    world, ann = World(), Signer("ann")
+    world, ann = StateWorld(), Signer("ann")
     session = world.open(ann)
     entry = encode_entry(2, 1, EntryKind.BLOCK, encode_block([commands_group(session, 0, [1], [word(b"no")])]))
     (refused,) = world.state.apply(entry)
@@ -82,7 +82,7 @@ def test_unsigned_commands_cannot_use_a_session_that_belongs_to_a_key() -> None:
 
 
 def test_a_repeated_request_to_open_a_session_gets_the_same_answer_and_opens_no_other_one() -> None:
-    world, ann, bob = World(), Signer("ann"), Signer("bob")
+    world, ann, bob = StateWorld(), Signer("ann"), Signer("bob")
     first = world.commit(ann.open_group(5), bob.open_group(5), ann.open_group(5))
     assert first[0] == first[2] != first[1]
     assert first[0][1].request == 5
@@ -92,7 +92,7 @@ def test_a_repeated_request_to_open_a_session_gets_the_same_answer_and_opens_no_
 
 
 def test_a_key_can_open_another_session_only_with_a_higher_nonce() -> None:
-    world, ann = World(), Signer("ann")
+    world, ann = StateWorld(), Signer("ann")
     old = world.open(ann, 5)
     ((_, refused),) = world.commit(ann.open_group(4))
     assert (refused.code, refused.request, refused.session) == (Code.FORGOTTEN, 4, 0)
@@ -106,7 +106,7 @@ def test_a_key_can_open_another_session_only_with_a_higher_nonce() -> None:
 
 
 def test_a_session_that_the_table_has_forgotten_takes_no_commands_and_its_name_is_not_used_again() -> None:
-    world = World(most=2)
+    world = StateWorld(most=2)
     ann, bob, eve = Signer("ann"), Signer("bob"), Signer("eve")
     session = world.open(ann)
     bundle = ann.group(session, 0, [1], [word(b"once")])
@@ -120,10 +120,10 @@ def test_a_session_that_the_table_has_forgotten_takes_no_commands_and_its_name_i
 
 
 def test_a_snapshot_restores_the_session_table_with_owners_and_nonces() -> None:
-    world, ann, bob = World(most=3), Signer("ann"), Signer("bob")
+    world, ann, bob = StateWorld(most=3), Signer("ann"), Signer("bob")
     one, two = world.open(ann, 1), world.open(ann, 2)
     world.commit(ann.group(one, 0, [1], [word(b"1")]))
-    copy = World(most=3)
+    copy = StateWorld(most=3)
     copy.state.restore(world.state.snapshot())
     assert copy.state.digest() == world.state.digest()
     assert copy.state.sessions.dump() == world.state.sessions.dump()
@@ -159,10 +159,10 @@ _copy = st.tuples(st.integers(0, 2), st.sampled_from(["open", "first", "second",
 def test_no_command_takes_effect_twice_however_often_and_in_whatever_order_requests_are_repeated(copies: list[Any]) -> None:
     """The session table is so small that it forgets sessions in between. `twin` applies the same log, and is sometimes restored
     from its own snapshot."""
-    world = World(most=2)
+    world = StateWorld(most=2)
     signers = [Signer(name) for name in ("a", "b", "c")]
     names = [world.open(signer) for signer in signers]
-    twin = World(most=2)
+    twin = StateWorld(most=2)
     for entry in world.log:
         twin.state.apply(entry)
         twin.log.append(entry)
@@ -193,7 +193,7 @@ def test_no_command_takes_effect_twice_however_often_and_in_whatever_order_reque
 
 
 def test_a_replay_of_the_log_returns_signed_commands_with_their_places() -> None:
-    world, ann, bob = World(), Signer("ann"), Signer("bob")
+    world, ann, bob = StateWorld(), Signer("ann"), Signer("bob")
     replay = NodeState(KvMachine(), Limits(sessions=9))
     session = world.open(ann)
     assert replay.apply(world.log[-1]) == []
@@ -205,7 +205,7 @@ def test_a_replay_of_the_log_returns_signed_commands_with_their_places() -> None
 
 
 def test_the_newest_command_is_recalled_and_the_next_one_is_not() -> None:
-    world, ann = World(), Signer("ann")
+    world, ann = StateWorld(), Signer("ann")
     session = world.open(ann)
     ((_, outcome),) = world.commit(ann.group(session, 0, [1], [word(b"1")]))
     recall, reached = world.state.sessions.recall, len(world.log)

@@ -73,7 +73,7 @@ def test_subclasses_of_compiled_classes_are_compiled_too() -> None:
             if kind.__module__ not in MODULES:
                 interpreted.append(f"{kind.__module__}.{kind.__name__}")
     for kind in Client.__subclasses__():
-        if kind.__module__.startswith("sim.virtual.bft"):
+        if kind.__module__.startswith("sim.virtual."):
             assert kind.__module__ in MODULES
     assert interpreted == []  # interpreted classes cannot inherit from compiled ones
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from client_peer import World, client_of
+from client_peer import PeerWorld, client_of
 from trio.testing import MockClock
 
 from node.io.client import BadCommand, BadQuery, Feed, SyncFeed
@@ -154,7 +154,7 @@ async def test_a_data_frame_is_refused_and_the_suggested_calls_work(feed: Any) -
     assert (await feed.hide(table["item"])).changed == 2
 
 
-async def test_a_client_refuses_what_it_cannot_send(autojump_clock: MockClock, world: World) -> None:
+async def test_a_client_refuses_what_it_cannot_send(autojump_clock: MockClock, world: PeerWorld) -> None:
     wrong: list[tuple[Callable[[Any], Any], str]] = [
         (lambda client: client.submit("text"), "must be bytes"),
         (lambda client: client.submit(b"x", deadline_s=NAN), "deadline_s"),

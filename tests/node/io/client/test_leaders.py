@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import trio
-from client_peer import Peer, World, client_of, gather
+from client_peer import Peer, PeerWorld, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import OutcomeUnknown
@@ -15,7 +15,9 @@ from node.io.client.types import ClientError, NodeUnavailable, NotDone
 from node.protocol import Code, Leader, Submit
 
 
-async def test_open_commands_go_to_a_new_leader_at_once_under_the_same_numbers(autojump_clock: MockClock, world: World) -> None:
+async def test_open_commands_go_to_a_new_leader_at_once_under_the_same_numbers(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     # n1 applies all commands, but its replies are lost. Without sequence numbers, sending them again would apply them twice.
     async with client_of(world) as client:
         await client.submit(b"x")
@@ -37,7 +39,7 @@ async def test_open_commands_go_to_a_new_leader_at_once_under_the_same_numbers(a
     assert [message.seqs for message in resent] == [list(range(2, 102))]
 
 
-async def test_a_refusal_that_names_the_leader_is_followed_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_refusal_that_names_the_leader_is_followed_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.leader = "n3"  # no node announces the change
@@ -47,7 +49,7 @@ async def test_a_refusal_that_names_the_leader_is_followed_at_once(autojump_cloc
         assert client.leader == "n3"
 
 
-async def test_an_announcement_with_an_earlier_term_is_ignored(autojump_clock: MockClock, world: World) -> None:
+async def test_an_announcement_with_an_earlier_term_is_ignored(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         world.lead("n2")
         await trio.sleep(0.01)
@@ -57,7 +59,7 @@ async def test_an_announcement_with_an_earlier_term_is_ignored(autojump_clock: M
 
 
 @pytest.mark.parametrize("term", [2, 6], ids=["the same term", "an earlier term"])
-async def test_a_leader_whose_disk_has_forgotten_a_term_is_found(autojump_clock: MockClock, world: World, term: int) -> None:
+async def test_a_leader_whose_disk_has_forgotten_a_term_is_found(autojump_clock: MockClock, world: PeerWorld, term: int) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n1"].push(Leader("n1", term))
@@ -69,7 +71,7 @@ async def test_a_leader_whose_disk_has_forgotten_a_term_is_found(autojump_clock:
         assert client.leader == "n2"
 
 
-async def test_a_candidate_that_is_cut_off_does_not_hide_the_leader(autojump_clock: MockClock, world: World) -> None:
+async def test_a_candidate_that_is_cut_off_does_not_hide_the_leader(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n3"].push(Leader(None, world.term + 1))
@@ -79,7 +81,7 @@ async def test_a_candidate_that_is_cut_off_does_not_hide_the_leader(autojump_clo
         assert client.leader == "n1"
 
 
-async def test_of_two_nodes_that_say_that_they_lead_the_later_one_is_tried(autojump_clock: MockClock, world: World) -> None:
+async def test_of_two_nodes_that_say_that_they_lead_the_later_one_is_tried(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.lead("n2", tell=False)  # n1 does not know yet that it is deposed
@@ -90,7 +92,7 @@ async def test_of_two_nodes_that_say_that_they_lead_the_later_one_is_tried(autoj
         assert (await client.submit(b"y", deadline_s=1)).attempts == 1
 
 
-async def test_a_leader_that_has_stepped_down_gets_no_new_command(autojump_clock: MockClock, world: World) -> None:
+async def test_a_leader_that_has_stepped_down_gets_no_new_command(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.lead(None)
@@ -100,7 +102,7 @@ async def test_a_leader_that_has_stepped_down_gets_no_new_command(autojump_clock
     assert [submit.commands for submit in world.submits()] == [[b"x"]]
 
 
-async def test_nodes_that_name_each_other_do_not_keep_a_client_busy(autojump_clock: MockClock, world: World) -> None:
+async def test_nodes_that_name_each_other_do_not_keep_a_client_busy(autojump_clock: MockClock, world: PeerWorld) -> None:
     def blame(peer: Peer, message: Submit) -> list[Any]:
         other = "n2" if peer.name == "n1" else "n1"
         return [peer.refused(0, message.session, message.seqs, Code.NOT_LEADER, other)]
@@ -119,7 +121,9 @@ async def test_nodes_that_name_each_other_do_not_keep_a_client_busy(autojump_clo
     assert len(world.log) == 2
 
 
-async def test_a_leader_without_a_connection_gets_the_commands_when_it_has_one(autojump_clock: MockClock, world: World) -> None:
+async def test_a_leader_without_a_connection_gets_the_commands_when_it_has_one(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n2"].reachable = False
@@ -134,7 +138,7 @@ async def test_a_leader_without_a_connection_gets_the_commands_when_it_has_one(a
             await pending.wait()
 
 
-async def test_a_command_lost_by_a_former_leader_keeps_its_number(autojump_clock: MockClock, world: World) -> None:
+async def test_a_command_lost_by_a_former_leader_keeps_its_number(autojump_clock: MockClock, world: PeerWorld) -> None:
     def lose(peer: Peer, message: Submit) -> list[Any]:
         peer.scripts.clear()
         peer.apply(message)  # it was committed after all
@@ -150,7 +154,7 @@ async def test_a_command_lost_by_a_former_leader_keeps_its_number(autojump_clock
 
 
 async def test_the_outcome_of_a_command_that_was_lost_and_then_refused_is_unknown(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     def lose_then_refuse(peer: Peer, message: Submit) -> list[Any]:
         peer.scripts[Submit] = lambda peer, m: [peer.refused(0, m.session, m.seqs, Code.NO_QUORUM, None)]
@@ -163,7 +167,7 @@ async def test_the_outcome_of_a_command_that_was_lost_and_then_refused_is_unknow
             await client.submit(b"y", deadline_s=1)
 
 
-async def test_a_node_whose_log_is_behind_does_not_take_members_away(autojump_clock: MockClock, world: World) -> None:
+async def test_a_node_whose_log_is_behind_does_not_take_members_away(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         everybody = client.members
         world.peers["n1"].push(Leader("n1", 5, ["n1", "n2", "n3"]))
@@ -182,13 +186,13 @@ async def test_a_node_whose_log_is_behind_does_not_take_members_away(autojump_cl
 THREE = ["n1", "n2", "n3"]
 
 
-async def announce(world: World, nodes: str, leader: str | None, term: int, members: list[str]) -> None:
+async def announce(world: PeerWorld, nodes: str, leader: str | None, term: int, members: list[str]) -> None:
     for node in nodes.split():
         world.peers[node].push(Leader(leader, term, members))
     await trio.sleep(0.01)
 
 
-async def test_a_client_follows_the_members_after_older_disks_forgot_a_term(autojump_clock: MockClock, world: World) -> None:
+async def test_a_client_follows_the_members_after_older_disks_forgot_a_term(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await announce(world, "n1 n2 n3", "n1", 9, THREE)
         await announce(world, "n3", None, 10, THREE)  # this disk alone is not set back
@@ -199,7 +203,7 @@ async def test_a_client_follows_the_members_after_older_disks_forgot_a_term(auto
         assert client.members == ("n1", "n2")
 
 
-async def test_a_stale_leader_does_not_take_a_client_back_to_old_members(autojump_clock: MockClock, world: World) -> None:
+async def test_a_stale_leader_does_not_take_a_client_back_to_old_members(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await announce(world, "n1 n2 n3", "n2", 5, THREE)
         await announce(world, "n1", "n1", 6, ["n1", "n2"])
@@ -211,7 +215,7 @@ async def test_a_stale_leader_does_not_take_a_client_back_to_old_members(autojum
 
 @pytest.mark.parametrize("leader", ["n1", None])
 async def test_one_older_disk_does_not_take_a_client_back_to_old_members(
-    leader: str | None, autojump_clock: MockClock, world: World
+    leader: str | None, autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     async with client_of(world) as client:
         await announce(world, "n1 n2 n3", "n1", 9, THREE)
@@ -220,7 +224,7 @@ async def test_one_older_disk_does_not_take_a_client_back_to_old_members(
         assert client.members == tuple(THREE)
 
 
-async def test_a_leader_that_commits_names_the_members_whatever_its_term(autojump_clock: MockClock, world: World) -> None:
+async def test_a_leader_that_commits_names_the_members_whatever_its_term(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         await announce(world, "n1", "n1", 9, THREE)  # the client hears of this term from nobody else
@@ -234,7 +238,7 @@ async def test_a_leader_that_commits_names_the_members_whatever_its_term(autojum
 
 
 async def test_a_client_that_reaches_no_member_says_that_they_may_have_been_replaced(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     for peer in world.peers.values():
         peer.reachable = False

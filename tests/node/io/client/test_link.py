@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 import trio
-from client_peer import CLUSTER, World, client_of, gather
+from client_peer import CLUSTER, PeerWorld, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import BadCommand, ClientError, Event, NotDone, OutcomeUnknown, open_client
@@ -13,7 +13,7 @@ from node.io.net.frames import FrameStream
 from node.protocol import Outcome, Ping, Query, Submit, UnreachableMembers
 
 
-async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_clock: MockClock, world: World) -> None:
+async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_clock: MockClock, world: PeerWorld) -> None:
     events: list[Event] = []
     async with client_of(world, events) as client:
         await client.submit(b"x")
@@ -37,7 +37,7 @@ async def test_a_node_that_falls_silent_is_dropped_and_dialled_again(autojump_cl
 
 
 async def test_a_connection_stays_open_while_a_long_request_is_on_its_way_although_no_answer_can_arrive(
-    autojump_clock: MockClock, world: World, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock, world: PeerWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sent(frames: FrameStream) -> tuple[int, int]:
         """A request of 3 MB over a link with 1 MB a second. Later, a proxy accepts everything, although the node is gone."""
@@ -59,7 +59,7 @@ async def test_a_connection_stays_open_while_a_long_request_is_on_its_way_althou
         assert gone == [("n1", "silent for 300 ms")]
 
 
-async def test_a_node_that_answers_heartbeats_stays_connected(autojump_clock: MockClock, world: World) -> None:
+async def test_a_node_that_answers_heartbeats_stays_connected(autojump_clock: MockClock, world: PeerWorld) -> None:
     events: list[Event] = []
     async with client_of(world, events) as client:
         await trio.sleep(30)
@@ -69,7 +69,7 @@ async def test_a_node_that_answers_heartbeats_stays_connected(autojump_clock: Mo
     assert 290 <= len(pings) <= 310
 
 
-async def test_garbage_from_a_node_ends_its_connection_only(autojump_clock: MockClock, world: World) -> None:
+async def test_garbage_from_a_node_ends_its_connection_only(autojump_clock: MockClock, world: PeerWorld) -> None:
     events: list[Event] = []
     async with client_of(world, events) as client:
         world.peers["n2"].push_raw(b"\xc1\xc1\xc1")
@@ -90,7 +90,7 @@ async def test_garbage_from_a_node_ends_its_connection_only(autojump_clock: Mock
     assert "1 numbers, 0 places and 0 results" in told["n1"]
 
 
-async def test_a_dead_node_is_dialled_less_and_less_often(autojump_clock: MockClock, world: World) -> None:
+async def test_a_dead_node_is_dialled_less_and_less_often(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.peers["n3"].reachable = False
     async with client_of(world):
         await trio.sleep(60)
@@ -99,7 +99,7 @@ async def test_a_dead_node_is_dialled_less_and_less_often(autojump_clock: MockCl
     assert 60 < world.peers["n3"].dials < 250
 
 
-async def test_a_node_that_hangs_in_the_handshake_is_given_up_and_named(autojump_clock: MockClock, world: World) -> None:
+async def test_a_node_that_hangs_in_the_handshake_is_given_up_and_named(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.peers["n3"].reachable = False
     world.peers["n3"].silent = True
     async with client_of(world) as client:
@@ -110,7 +110,7 @@ async def test_a_node_that_hangs_in_the_handshake_is_given_up_and_named(autojump
         assert str(caught.value) == text
 
 
-async def test_a_missing_leader_is_named_even_if_a_node_is_not_connected(autojump_clock: MockClock, world: World) -> None:
+async def test_a_missing_leader_is_named_even_if_a_node_is_not_connected(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.peers["n3"].reachable = False
     world.lead(None)
     async with client_of(world) as client:
@@ -118,13 +118,13 @@ async def test_a_missing_leader_is_named_even_if_a_node_is_not_connected(autojum
             await client.wait_connected(2, leader=True, timeout_s=1)
 
 
-async def test_a_command_that_no_node_would_accept_is_refused_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_command_that_no_node_would_accept_is_refused_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         with pytest.raises(BadCommand, match="no node accepts more than"):
             await client.submit(bytes(LONGEST_COMMAND + 1))
 
 
-async def test_closing_the_client_settles_all_commands(autojump_clock: MockClock, world: World) -> None:
+async def test_closing_the_client_settles_all_commands(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.peers["n1"].scripts[Submit] = lambda peer, m: []
     async with client_of(world) as client:
         sent = client.begin(b"x")
@@ -137,13 +137,13 @@ async def test_closing_the_client_settles_all_commands(autojump_clock: MockClock
         client.begin(b"z")
 
 
-async def test_an_exception_in_the_async_with_block_is_raised_unchanged(autojump_clock: MockClock, world: World) -> None:
+async def test_an_exception_in_the_async_with_block_is_raised_unchanged(autojump_clock: MockClock, world: PeerWorld) -> None:
     with pytest.raises(KeyError, match="mine"):
         async with client_of(world):
             raise KeyError("mine")
 
 
-async def test_an_empty_list_of_members_and_duplicate_members_are_refused(autojump_clock: MockClock, world: World) -> None:
+async def test_an_empty_list_of_members_and_duplicate_members_are_refused(autojump_clock: MockClock, world: PeerWorld) -> None:
     for members in ([], [world.members[0]] * 2):
         with pytest.raises(ValueError, match="different ids"):
             async with open_client(members, cluster=CLUSTER, dial=world.dial):

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import trio
-from client_peer import CHAIN, Peer, World, client_of
+from client_peer import CHAIN, Peer, PeerWorld, client_of
 from trio.testing import MockClock
 
 from node.io.client.client import BadQuery, Event, NodeUnavailable, QueryFailed
@@ -20,8 +20,8 @@ from node.protocol import Answer, Code, Consistency, Query, QueryRefused, Status
 
 
 @pytest.fixture
-async def world(nursery: trio.Nursery, autojump_clock: MockClock) -> World:
-    world = World("A", "A", "B", "C")
+async def world(nursery: trio.Nursery, autojump_clock: MockClock) -> PeerWorld:
+    world = PeerWorld("A", "A", "B", "C")
     world.nursery = nursery
     return world
 
@@ -34,11 +34,11 @@ def deaf(peer: Peer, message: Any) -> list[Any]:
     return []
 
 
-def asked(world: World) -> list[str]:
+def asked(world: PeerWorld) -> list[str]:
     return [peer.name for peer in world.peers.values() for message in peer.heard if type(message) is Query]
 
 
-async def test_nodes_are_asked_in_turn(autojump_clock: MockClock, world: World) -> None:
+async def test_nodes_are_asked_in_turn(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         nodes = [(await client.query(b"q")).node for _ in range(8)]
     assert sorted(nodes) == sorted([*world.peers, *world.peers])
@@ -46,7 +46,7 @@ async def test_nodes_are_asked_in_turn(autojump_clock: MockClock, world: World) 
 
 
 async def test_a_client_without_commands_does_not_check_their_deadlines(
-    autojump_clock: MockClock, world: World, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock, world: PeerWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with client_of(world) as client:
         looks: list[float] = []
@@ -59,7 +59,7 @@ async def test_a_client_without_commands_does_not_check_their_deadlines(
 
 
 async def test_the_result_contains_the_node_that_answered_and_the_age_of_its_state(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     async with client_of(world) as client:
         answer = await client.query(b"q", prefer="n3")
@@ -67,7 +67,7 @@ async def test_the_result_contains_the_node_that_answered_and_the_age_of_its_sta
     assert (answer.result, answer.hedged, answer.consistency) == (b"n3", False, Consistency.ANY)
 
 
-async def test_the_preferred_node_or_domain_is_asked_first(autojump_clock: MockClock, world: World) -> None:
+async def test_the_preferred_node_or_domain_is_asked_first(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         assert {(await client.query(b"q", prefer="n4")).node for _ in range(8)} == {"n4"}
         assert {(await client.query(b"q", prefer="A")).node for _ in range(8)} == {"n1", "n2"}
@@ -75,7 +75,7 @@ async def test_the_preferred_node_or_domain_is_asked_first(autojump_clock: MockC
         assert (await client.query(b"q", prefer="C")).node in ("n1", "n2", "n3")
 
 
-async def test_a_slow_node_is_asked_less(autojump_clock: MockClock, world: World) -> None:
+async def test_a_slow_node_is_asked_less(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         client.links[1].note_latency(0.02)
         for link in (client.links[0], client.links[2], client.links[3]):
@@ -83,7 +83,7 @@ async def test_a_slow_node_is_asked_less(autojump_clock: MockClock, world: World
         assert {(await client.query(b"q")).node for _ in range(12)} == {"n1", "n3", "n4"}
 
 
-async def test_a_fast_node_is_not_asked_everything_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_fast_node_is_not_asked_everything_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     """Its latency says nothing about the requests that it has not answered yet."""
     for peer in world.peers.values():
         peer.scripts[Query] = deaf
@@ -98,7 +98,7 @@ async def test_a_fast_node_is_not_asked_everything_at_once(autojump_clock: MockC
     assert counts["n1"] > max(counts["n2"], counts["n3"], counts["n4"]) > 0
 
 
-async def test_without_an_answer_another_domain_is_asked_as_well(autojump_clock: MockClock, world: World) -> None:
+async def test_without_an_answer_another_domain_is_asked_as_well(autojump_clock: MockClock, world: PeerWorld) -> None:
     events: list[Event] = []
     world.peers["n1"].scripts[Query] = deaf
     async with client_of(world, events) as client:
@@ -124,7 +124,7 @@ def test_without_a_delay_before_hedging_the_query_still_pauses_between_steps() -
     assert query.on_time(0.002, []) == Wait(0.003)
 
 
-async def test_the_first_answer_counts_and_a_late_one_is_ignored(autojump_clock: MockClock, world: World) -> None:
+async def test_the_first_answer_counts_and_a_late_one_is_ignored(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         late: list[int] = []
 
@@ -140,7 +140,7 @@ async def test_the_first_answer_counts_and_a_late_one_is_ignored(autojump_clock:
         assert client.queries._by_request == {}
 
 
-async def test_hedges_stay_within_their_budget(autojump_clock: MockClock, world: World) -> None:
+async def test_hedges_stay_within_their_budget(autojump_clock: MockClock, world: PeerWorld) -> None:
     for peer in world.peers.values():
         peer.scripts[Query] = deaf  # heartbeats are answered, so no node is suspected
     async with client_of(world) as client:
@@ -152,7 +152,7 @@ async def test_hedges_stay_within_their_budget(autojump_clock: MockClock, world:
         assert client.queries.hedged >= 100
 
 
-async def test_replacing_a_node_that_missed_a_heartbeat_needs_no_budget(autojump_clock: MockClock, world: World) -> None:
+async def test_replacing_a_node_that_missed_a_heartbeat_needs_no_budget(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await trio.sleep(1.05)
         client.queries.budget.cap = client.queries.budget.tokens = 0
@@ -172,7 +172,7 @@ async def test_replacing_a_node_that_missed_a_heartbeat_needs_no_budget(autojump
 
 
 @pytest.mark.parametrize("code", [Code.NO_QUORUM, Code.NOT_LEADER, Code.BUSY, Code.TOO_OLD, Code.QUARANTINED, Code.STOPPING])
-async def test_a_refusal_sends_the_query_elsewhere_at_once(autojump_clock: MockClock, world: World, code: Code) -> None:
+async def test_a_refusal_sends_the_query_elsewhere_at_once(autojump_clock: MockClock, world: PeerWorld, code: Code) -> None:
     for name in ("n1", "n2", "n3"):
         world.peers[name].scripts[Query] = refusing(code)
     async with client_of(world) as client:
@@ -182,7 +182,7 @@ async def test_a_refusal_sends_the_query_elsewhere_at_once(autojump_clock: MockC
         assert trio.current_time() - start < 0.001
 
 
-async def test_a_lost_connection_sends_the_query_elsewhere_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_lost_connection_sends_the_query_elsewhere_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         world.peers["n1"].scripts[Query] = deaf
 
@@ -198,7 +198,7 @@ async def test_a_lost_connection_sends_the_query_elsewhere_at_once(autojump_cloc
         assert trio.current_time() - start < 0.02
 
 
-async def test_a_failed_query_names_the_reason_of_every_node(autojump_clock: MockClock, world: World) -> None:
+async def test_a_failed_query_names_the_reason_of_every_node(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.peers["n1"].scripts[Query] = refusing(Code.NO_QUORUM)
     world.peers["n2"].scripts[Query] = refusing(Code.QUARANTINED)
     world.peers["n3"].scripts[Query] = deaf
@@ -214,7 +214,7 @@ async def test_a_failed_query_names_the_reason_of_every_node(autojump_clock: Moc
     assert caught.value.reasons["n4"] == "not connected: n4: cannot connect: scripted"
 
 
-async def test_if_all_nodes_refuse_they_are_asked_again_less_and_less_often(autojump_clock: MockClock, world: World) -> None:
+async def test_if_all_nodes_refuse_they_are_asked_again_less_and_less_often(autojump_clock: MockClock, world: PeerWorld) -> None:
     for peer in world.peers.values():
         peer.scripts[Query] = refusing(Code.NO_QUORUM)
     async with client_of(world) as client:
@@ -223,7 +223,7 @@ async def test_if_all_nodes_refuse_they_are_asked_again_less_and_less_often(auto
     assert 4 * 8 <= len(asked(world)) <= 4 * 25
 
 
-async def test_a_query_waits_for_a_quorum_within_its_patience(autojump_clock: MockClock, world: World) -> None:
+async def test_a_query_waits_for_a_quorum_within_its_patience(autojump_clock: MockClock, world: PeerWorld) -> None:
     for peer in world.peers.values():
         peer.scripts[Query] = refusing(Code.NO_QUORUM)
     async with client_of(world) as client, trio.open_nursery() as nursery:
@@ -240,7 +240,9 @@ async def test_a_query_waits_for_a_quorum_within_its_patience(autojump_clock: Mo
         assert trio.current_time() - start < 0.26
 
 
-async def test_an_answer_is_never_weaker_than_asked_for_unless_that_was_allowed(autojump_clock: MockClock, world: World) -> None:
+async def test_an_answer_is_never_weaker_than_asked_for_unless_that_was_allowed(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     def any_only(peer: Peer, message: Query) -> list[Any] | None:
         return None if message.consistency == Consistency.ANY else refusing(Code.NO_QUORUM)(peer, message)
 
@@ -255,13 +257,13 @@ async def test_an_answer_is_never_weaker_than_asked_for_unless_that_was_allowed(
         assert answer.consistency == Consistency.ANY
 
 
-async def test_with_a_fallback_allowed_the_better_answer_is_still_taken(autojump_clock: MockClock, world: World) -> None:
+async def test_with_a_fallback_allowed_the_better_answer_is_still_taken(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         answer = await client.query(b"q", Consistency.LINEARIZABLE, fallback=Consistency.ANY)
         assert answer.consistency == Consistency.LINEARIZABLE
 
 
-async def test_an_answer_that_is_too_old_is_not_accepted(autojump_clock: MockClock, world: World) -> None:
+async def test_an_answer_that_is_too_old_is_not_accepted(autojump_clock: MockClock, world: PeerWorld) -> None:
     ages = {"n1": 6000, "n2": None, "n3": 5001, "n4": 5000}
     for peer in world.peers.values():
         peer.scripts[Query] = lambda peer, m: [Answer(m.request, 7, CHAIN, ages[peer.name], "stale", b"")]
@@ -273,7 +275,7 @@ async def test_an_answer_that_is_too_old_is_not_accepted(autojump_clock: MockClo
     assert caught.value.reasons["n2"] == "the answer has age None us; at most 4000 us are allowed"
 
 
-async def test_a_bad_query_fails_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_bad_query_fails_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     for peer in world.peers.values():
         peer.scripts[Query] = refusing(Code.BAD_QUERY)
     async with client_of(world) as client:
@@ -282,7 +284,7 @@ async def test_a_bad_query_fails_at_once(autojump_clock: MockClock, world: World
     assert len(asked(world)) == 1
 
 
-async def test_a_query_tells_the_node_how_much_longer_the_client_waits(autojump_clock: MockClock, world: World) -> None:
+async def test_a_query_tells_the_node_how_much_longer_the_client_waits(autojump_clock: MockClock, world: PeerWorld) -> None:
     for name in ("n1", "n2"):
         world.peers[name].scripts[Query] = deaf
     async with client_of(world) as client:
@@ -292,7 +294,7 @@ async def test_a_query_tells_the_node_how_much_longer_the_client_waits(autojump_
     assert sorted(round(m.timeout_us, -3) for m in queries) == [300_000, 400_000]
 
 
-async def test_with_no_node_connected_a_query_waits_for_one(autojump_clock: MockClock, world: World) -> None:
+async def test_with_no_node_connected_a_query_waits_for_one(autojump_clock: MockClock, world: PeerWorld) -> None:
     for peer in world.peers.values():
         peer.reachable = False
     async with client_of(world) as client:
@@ -303,7 +305,7 @@ async def test_with_no_node_connected_a_query_waits_for_one(autojump_clock: Mock
         assert (await client.query(b"q", patience_ms=2000)).index == 7
 
 
-async def test_status_asks_only_the_named_node(autojump_clock: MockClock, world: World) -> None:
+async def test_status_asks_only_the_named_node(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         assert await client.status("n3") == {"node": "n3"}
         world.peers["n3"].scripts[StatusRequest] = deaf

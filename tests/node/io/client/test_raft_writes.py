@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import trio
-from client_peer import CHAIN, Peer, World, client_of, gather
+from client_peer import CHAIN, Peer, PeerWorld, client_of, gather
 from trio.testing import MockClock
 
 from node.io.client.client import BadCommand, Event, NotDone, OutcomeUnknown, Overloaded, PendingCommand
@@ -18,7 +18,7 @@ from node.io.client.types import Budget, SessionLost
 from node.protocol import Code, OpenSession, Outcome, Refused, Submit
 
 
-async def test_the_result_of_a_command_contains_its_place_in_the_log(autojump_clock: MockClock, world: World) -> None:
+async def test_the_result_of_a_command_contains_its_place_in_the_log(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         first = await client.submit(b"a")
         second = await client.submit(b"b")
@@ -27,7 +27,7 @@ async def test_the_result_of_a_command_contains_its_place_in_the_log(autojump_cl
     assert world.log == [(101, 1, b"a"), (101, 2, b"b")]
 
 
-async def test_commands_that_are_started_together_are_sent_in_one_frame(autojump_clock: MockClock, world: World) -> None:
+async def test_commands_that_are_started_together_are_sent_in_one_frame(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         results = await client.submit_many([b"%d" % i for i in range(1000)])
@@ -36,7 +36,7 @@ async def test_commands_that_are_started_together_are_sent_in_one_frame(autojump
     assert [seq for _, seq, _ in world.log] == list(range(1, 1002))
 
 
-async def test_many_commands_in_flight_do_not_all_travel_together(autojump_clock: MockClock, world: World) -> None:
+async def test_many_commands_in_flight_do_not_all_travel_together(autojump_clock: MockClock, world: PeerWorld) -> None:
     """So the client starts new commands while the nodes work on others."""
     again: list[PendingCommand] = []
 
@@ -53,7 +53,7 @@ async def test_many_commands_in_flight_do_not_all_travel_together(autojump_clock
     assert [len(submit.seqs) for submit in world.submits()] == [1, 600, 300, 300]
 
 
-async def test_no_more_commands_are_in_flight_than_the_window_allows(autojump_clock: MockClock, world: World) -> None:
+async def test_no_more_commands_are_in_flight_than_the_window_allows(autojump_clock: MockClock, world: PeerWorld) -> None:
     held: list[Submit] = []
 
     def hold(peer: Peer, message: Submit) -> list[Any]:
@@ -73,21 +73,21 @@ async def test_no_more_commands_are_in_flight_than_the_window_allows(autojump_cl
     assert len(world.log) == 26
 
 
-async def test_low_is_the_number_up_to_which_all_commands_have_outcomes(autojump_clock: MockClock, world: World) -> None:
+async def test_low_is_the_number_up_to_which_all_commands_have_outcomes(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         for i in range(3):
             await client.submit(b"%d" % i)
     assert [(submit.low, submit.seqs) for submit in world.submits()] == [(0, [1]), (1, [2]), (2, [3])]
 
 
-async def test_long_commands_are_split_into_several_frames(autojump_clock: MockClock, world: World) -> None:
+async def test_long_commands_are_split_into_several_frames(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit_many([bytes([i]) * 400_000 for i in range(7)])
     assert max(sum(map(len, submit.commands)) for submit in world.submits()) <= 1 << 20
     assert len(world.log) == 7
 
 
-async def test_callbacks_are_called_once_and_may_begin_the_next_command(autojump_clock: MockClock, world: World) -> None:
+async def test_callbacks_are_called_once_and_may_begin_the_next_command(autojump_clock: MockClock, world: PeerWorld) -> None:
     seen: list[bytes] = []
     async with client_of(world) as client:
 
@@ -105,7 +105,7 @@ async def test_callbacks_are_called_once_and_may_begin_the_next_command(autojump
 
 @pytest.mark.parametrize(("tick_s", "has_failed"), [(0.01, True), (1.0, False)])
 async def test_a_deadline_is_noticed_at_the_next_tick(
-    autojump_clock: MockClock, world: World, tick_s: float, has_failed: bool
+    autojump_clock: MockClock, world: PeerWorld, tick_s: float, has_failed: bool
 ) -> None:
     world.leader = None
     async with client_of(world) as client:
@@ -118,7 +118,7 @@ async def test_a_deadline_is_noticed_at_the_next_tick(
         assert pending.done == has_failed
 
 
-async def test_a_full_queue_refuses_at_once(autojump_clock: MockClock, world: World) -> None:
+async def test_a_full_queue_refuses_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.leader = None
     async with client_of(world, queue=3) as client:
         pendings = [client.begin(b"x", deadline_s=0.1) for _ in range(3)]
@@ -127,7 +127,7 @@ async def test_a_full_queue_refuses_at_once(autojump_clock: MockClock, world: Wo
         assert await gather(pendings) == [NotDone] * 3
 
 
-async def test_a_bad_command_fails_alone(autojump_clock: MockClock, world: World) -> None:
+async def test_a_bad_command_fails_alone(autojump_clock: MockClock, world: PeerWorld) -> None:
     def check(peer: Peer, message: Submit) -> list[Any]:
         good = Submit(message.session, message.low, [], [])
         refused = []
@@ -146,7 +146,7 @@ async def test_a_bad_command_fails_alone(autojump_clock: MockClock, world: World
         assert str(pendings[1].error) == "user -1 is negative"
 
 
-async def test_a_command_refused_for_lack_of_a_quorum_fails_with_not_done(autojump_clock: MockClock, world: World) -> None:
+async def test_a_command_refused_for_lack_of_a_quorum_fails_with_not_done(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n1"].scripts[Submit] = lambda peer, m: [peer.refused(0, m.session, m.seqs, Code.NO_QUORUM, None)]
@@ -155,7 +155,7 @@ async def test_a_command_refused_for_lack_of_a_quorum_fails_with_not_done(autoju
     assert len(world.log) == 1
 
 
-async def test_without_any_answer_the_outcome_is_unknown(autojump_clock: MockClock, world: World) -> None:
+async def test_without_any_answer_the_outcome_is_unknown(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n1"].scripts[Submit] = lambda peer, m: []
@@ -165,7 +165,7 @@ async def test_without_any_answer_the_outcome_is_unknown(autojump_clock: MockClo
         assert trio.current_time() - start < 0.52
 
 
-async def test_without_a_leader_a_command_fails_with_not_done(autojump_clock: MockClock, world: World) -> None:
+async def test_without_a_leader_a_command_fails_with_not_done(autojump_clock: MockClock, world: PeerWorld) -> None:
     world.leader = None
     async with client_of(world) as client:
         with pytest.raises(NotDone, match="no leader is known"):
@@ -173,7 +173,7 @@ async def test_without_a_leader_a_command_fails_with_not_done(autojump_clock: Mo
 
 
 async def test_the_outcome_stays_unknown_if_only_the_second_copy_of_a_command_was_refused(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
@@ -187,7 +187,7 @@ async def test_the_outcome_stays_unknown_if_only_the_second_copy_of_a_command_wa
 
 
 async def test_the_outcome_stays_unknown_if_the_second_copy_of_a_command_meets_a_full_outbox(
-    autojump_clock: MockClock, world: World, monkeypatch: pytest.MonkeyPatch
+    autojump_clock: MockClock, world: PeerWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put = Channel.put
     async with client_of(world, answer_ms=200) as client:
@@ -203,7 +203,9 @@ async def test_the_outcome_stays_unknown_if_the_second_copy_of_a_command_meets_a
             await pending.wait()
 
 
-async def test_a_command_that_was_lost_without_a_lost_connection_is_sent_again(autojump_clock: MockClock, world: World) -> None:
+async def test_a_command_that_was_lost_without_a_lost_connection_is_sent_again(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     async with client_of(world, answer_ms=200) as client:
         await client.submit(b"x")
 
@@ -219,7 +221,7 @@ async def test_a_command_that_was_lost_without_a_lost_connection_is_sent_again(a
 
 
 @pytest.mark.simulation
-async def test_retries_stay_within_their_budget_during_an_outage(autojump_clock: MockClock, world: World) -> None:
+async def test_retries_stay_within_their_budget_during_an_outage(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.peers["n1"].scripts[Submit] = lambda peer, m: [peer.refused(0, m.session, m.seqs, Code.BUSY, None)]
@@ -248,7 +250,7 @@ def test_a_budget_grows_with_every_request_and_with_time() -> None:
     assert budget.take(100, 999.0) == 0
 
 
-async def test_a_session_that_expired_while_idle_is_replaced_unnoticed(autojump_clock: MockClock, world: World) -> None:
+async def test_a_session_that_expired_while_idle_is_replaced_unnoticed(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"x")
         world.expire_sessions()
@@ -259,7 +261,7 @@ async def test_a_session_that_expired_while_idle_is_replaced_unnoticed(autojump_
     assert [(seq, command) for _, seq, command in world.log] == [(1, b"x"), (1, b"y")]
 
 
-async def test_commands_of_several_frames_keep_their_order_in_a_new_session(autojump_clock: MockClock, world: World) -> None:
+async def test_commands_of_several_frames_keep_their_order_in_a_new_session(autojump_clock: MockClock, world: PeerWorld) -> None:
     # Two of these do not fit into one frame, so each is refused on its own.
     commands = [bytes([number]) * 600_000 for number in range(3)]
     async with client_of(world) as client:
@@ -271,7 +273,9 @@ async def test_commands_of_several_frames_keep_their_order_in_a_new_session(auto
     assert [command[0] for _, _, command in world.log[1:]] == [0, 1, 2]
 
 
-async def test_a_refused_retry_does_not_say_that_the_first_copy_had_no_effect(autojump_clock: MockClock, world: World) -> None:
+async def test_a_refused_retry_does_not_say_that_the_first_copy_had_no_effect(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     def apply_silently(peer: Peer, message: Submit) -> list[Any]:
         peer.apply(message)
         return []
@@ -291,7 +295,9 @@ async def test_a_refused_retry_does_not_say_that_the_first_copy_had_no_effect(au
         assert await gather([pending]) == [OutcomeUnknown]
 
 
-async def test_a_lost_session_fails_only_the_commands_that_may_have_been_applied(autojump_clock: MockClock, world: World) -> None:
+async def test_a_lost_session_fails_only_the_commands_that_may_have_been_applied(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     events: list[Event] = []
     async with client_of(world, events) as client:
         await client.submit(b"x")
@@ -314,7 +320,7 @@ async def test_a_lost_session_fails_only_the_commands_that_may_have_been_applied
 
 
 async def test_the_first_command_opens_the_session_and_a_refused_request_for_it_is_repeated(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     refusals = iter(range(3))
 
@@ -330,7 +336,7 @@ async def test_the_first_command_opens_the_session_and_a_refused_request_for_it_
     assert world.sessions == [101]
 
 
-async def disturb(world: World, rng: random.Random) -> None:
+async def disturb(world: PeerWorld, rng: random.Random) -> None:
     """Change leaders, cut connections, silence nodes and lose sessions at random, until cancelled."""
     names = list(world.peers)
     while True:
@@ -352,7 +358,7 @@ async def disturb(world: World, rng: random.Random) -> None:
 @pytest.mark.simulation
 @pytest.mark.parametrize("seed", range(12))
 async def test_under_random_faults_every_command_has_one_correct_outcome(
-    autojump_clock: MockClock, world: World, seed: int
+    autojump_clock: MockClock, world: PeerWorld, seed: int
 ) -> None:
     rng = random.Random(seed)
 

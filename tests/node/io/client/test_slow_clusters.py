@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import signed_peers
 import trio
-from client_peer import Peer, World, client_of
+from client_peer import Peer, PeerWorld, client_of
 from signed_peers import SignedWorld, first_of
 from trio.testing import MockClock
 
@@ -34,7 +34,7 @@ def delay(peer: Peer, seconds: float, *kinds: type) -> None:
     peer.scripts.update(dict.fromkeys(kinds, script))
 
 
-def delay_all(world: World, seconds: float, *kinds: type) -> None:
+def delay_all(world: PeerWorld, seconds: float, *kinds: type) -> None:
     for peer in world.peers.values():
         delay(peer, seconds, *kinds)
 
@@ -53,7 +53,7 @@ def count(events: list[Event], kind: str) -> int:
 
 
 async def test_connections_recover_from_sudden_round_trips_of_a_second_and_later_notice_silence_as_before(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     events: list[Event] = []
     quick_dial = world.dial
@@ -84,7 +84,7 @@ async def test_connections_recover_from_sudden_round_trips_of_a_second_and_later
 
 
 async def test_attempts_to_connect_that_hang_do_not_delay_the_one_after_an_outage(
-    autojump_clock: MockClock, world: World
+    autojump_clock: MockClock, world: PeerWorld
 ) -> None:
     peer = world.peers["n3"]
     peer.reachable, peer.silent = False, True
@@ -96,7 +96,9 @@ async def test_attempts_to_connect_that_hang_do_not_delay_the_one_after_an_outag
         await client.wait_connected(timeout_s=1.05)
 
 
-async def test_a_raft_client_learns_how_long_writes_take_and_forgets_it_again(autojump_clock: MockClock, world: World) -> None:
+async def test_a_raft_client_learns_how_long_writes_take_and_forgets_it_again(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
     async with client_of(world) as client:
         delay_all(world, 3.0, OpenSession, Submit)
         await write_for(client, 12)
@@ -111,7 +113,7 @@ async def test_a_raft_client_learns_how_long_writes_take_and_forgets_it_again(au
         assert lost.attempts == 2
 
 
-async def test_a_backlog_that_the_leader_works_off_is_not_sent_again(autojump_clock: MockClock, world: World) -> None:
+async def test_a_backlog_that_the_leader_works_off_is_not_sent_again(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"first")
         backlog = []
@@ -123,7 +125,7 @@ async def test_a_backlog_that_the_leader_works_off_is_not_sent_again(autojump_cl
         assert {(await write.wait()).attempts for write in backlog} == {1}
 
 
-async def test_a_leader_that_stalls_gets_few_copies_of_long_commands(autojump_clock: MockClock, world: World) -> None:
+async def test_a_leader_that_stalls_gets_few_copies_of_long_commands(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
         await client.submit(b"first")
         delay_all(world, 3.5, Submit)
@@ -202,7 +204,7 @@ async def test_a_byzantine_node_cannot_stretch_the_time_out_by_holding_back_bund
 
 @pytest.mark.parametrize(("slow_nodes", "hedges"), [(["n1"], 5), (["n1", "n2", "n3"], 0)])
 async def test_queries_are_hedged_against_one_slow_node_and_not_if_all_are_slow(
-    autojump_clock: MockClock, world: World, slow_nodes: list[str], hedges: int
+    autojump_clock: MockClock, world: PeerWorld, slow_nodes: list[str], hedges: int
 ) -> None:
     events: list[Event] = []
     for name in slow_nodes:
@@ -217,7 +219,7 @@ async def test_queries_are_hedged_against_one_slow_node_and_not_if_all_are_slow(
     assert count(events, "hedge") == hedges
 
 
-async def test_the_patience_of_a_query_does_not_stretch(autojump_clock: MockClock, world: World) -> None:
+async def test_the_patience_of_a_query_does_not_stretch(autojump_clock: MockClock, world: PeerWorld) -> None:
     delay_all(world, 2.0, Query)
     async with client_of(world) as client:
         for name in world.peers:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from client_peer import CLUSTER, World
+from client_peer import CLUSTER, PeerWorld
 from forking import HANG_S, WITH_THREADS, child, in_child
 from real_node import wait_until
 from refusals import wait_for_refusal
@@ -52,13 +52,13 @@ CHILDS_DESCRIPTOR = 900
 
 
 class Served:
-    """A `World` with two nodes behind real listening sockets, in its own thread."""
+    """A `PeerWorld` with two nodes behind real listening sockets, in its own thread."""
 
     def __init__(self, folder: Path) -> None:
         certificates.create_authority(folder / "ca", CLUSTER)
         client = certificates.issue_client(folder / "ca", folder / "client", CLUSTER, "test")
         self.tls = TlsFiles(folder / "ca" / "ca.pem", client.certificate, client.key)
-        self.world = World("A", "B")
+        self.world = PeerWorld("A", "B")
         self.members: list[Member] = []
         self.credentials: list[Credentials] = []
         self._folder = folder

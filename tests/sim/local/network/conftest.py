@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 import trio
-from relay_world import World
+from relay_world import RelayWorld
 from trio.testing import MockClock
 
 
@@ -21,9 +21,9 @@ def virtual_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
 
 
 @pytest.fixture
-async def world(nursery: trio.Nursery) -> AsyncIterator[World]:
+async def world(nursery: trio.Nursery) -> AsyncIterator[RelayWorld]:
     """A running relay, with connections to it that are closed after the test."""
-    made = World()
+    made = RelayWorld()
     await nursery.start(made.relay.run)
     yield made
     for stream in made.streams:

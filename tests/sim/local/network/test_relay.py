@@ -12,7 +12,7 @@ import sys
 
 import pytest
 import trio
-from relay_world import World, hears_nothing, listening, pair, until
+from relay_world import RelayWorld, hears_nothing, listening, pair, until
 from trio.testing import MockClock
 
 from sim.local.folder.ports import find_row
@@ -23,7 +23,7 @@ from sim.local.network.relay import DARK_WINDOW_BYTES
 LINGER_RESET = struct.pack("ii", 1, 0)
 
 
-async def test_bytes_of_any_size_pass_both_ways_unchanged_and_are_counted(world: World) -> None:
+async def test_bytes_of_any_size_pass_both_ways_unchanged_and_are_counted(world: RelayWorld) -> None:
     data = os.urandom(3_000_000)
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -45,7 +45,7 @@ async def test_bytes_of_any_size_pass_both_ways_unchanged_and_are_counted(world:
         assert (counts.connections, counts.forwarded, counts.dropped) == (1, 2 * len(data) + 2, 0)
 
 
-async def test_a_reset_crosses_an_open_link_as_a_reset(world: World) -> None:
+async def test_a_reset_crosses_an_open_link_as_a_reset(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         accepted.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
@@ -54,7 +54,7 @@ async def test_a_reset_crosses_an_open_link_as_a_reset(world: World) -> None:
             await dialled.receive_some()
 
 
-async def test_rule_6_a_refused_connection_is_reset(world: World) -> None:
+async def test_rule_6_a_refused_connection_is_reset(world: RelayWorld) -> None:
     dialled = await world.dial()
     with trio.fail_after(5), pytest.raises(trio.BrokenResourceError):
         await dialled.receive_some()
@@ -63,7 +63,7 @@ async def test_rule_6_a_refused_connection_is_reset(world: World) -> None:
 
 @pytest.mark.medium
 @pytest.mark.parametrize("source", ["n1", OUTSIDE])
-async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: World, source: str) -> None:
+async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: RelayWorld, source: str) -> None:
     for abort in (False, True):
         async with listening(world.target) as listener:
             dialled, accepted = await pair(world, listener, source)
@@ -81,7 +81,7 @@ async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: Wo
 
 @pytest.mark.medium
 @pytest.mark.process
-async def test_rule_2_the_reset_of_a_killed_process_does_not_leave_a_silent_domain(world: World) -> None:
+async def test_rule_2_the_reset_of_a_killed_process_does_not_leave_a_silent_domain(world: RelayWorld) -> None:
     """The child process ends with unread data in its socket, so its kernel sends a reset."""
     listener = socket.create_server(("127.0.0.1", world.target))
     child = subprocess.Popen(
@@ -107,7 +107,7 @@ async def test_rule_2_the_reset_of_a_killed_process_does_not_leave_a_silent_doma
     assert await hears_nothing(dialled)
 
 
-async def test_without_silence_the_end_of_a_connection_arrives_at_once(world: World) -> None:
+async def test_without_silence_the_end_of_a_connection_arrives_at_once(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         await accepted.aclose()
@@ -115,7 +115,7 @@ async def test_without_silence_the_end_of_a_connection_arrives_at_once(world: Wo
 
 
 @pytest.mark.medium
-async def test_rule_1_no_byte_crosses_after_the_silence_begins_and_dropped_bytes_are_counted(world: World) -> None:
+async def test_rule_1_no_byte_crosses_after_the_silence_begins_and_dropped_bytes_are_counted(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         before = world.relay.counts["n1>n2"].forwarded
@@ -130,7 +130,7 @@ async def test_rule_1_no_byte_crosses_after_the_silence_begins_and_dropped_bytes
         assert world.relay.dropped("B") == world.relay.dropped("A") == 1500
 
 
-async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(virtual_clock: MockClock, world: World) -> None:
+async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(virtual_clock: MockClock, world: RelayWorld) -> None:
     """The receiver does not read, so the relay has forwarded only a part of a piece. After the link falls silent, it must not
     forward the rest."""
     async with listening(world.target) as listener:
@@ -151,7 +151,7 @@ async def test_rule_1_the_rest_of_a_half_forwarded_piece_is_dropped(virtual_cloc
 
 
 @pytest.mark.medium
-async def test_rule_3_an_old_connection_stays_dead_after_restore_and_a_new_one_lives(world: World) -> None:
+async def test_rule_3_an_old_connection_stays_dead_after_restore_and_a_new_one_lives(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.silence("A")
@@ -163,7 +163,7 @@ async def test_rule_3_an_old_connection_stays_dead_after_restore_and_a_new_one_l
         await pair(world, listener)
 
 
-async def test_rule_3_the_silent_side_does_not_notice_when_the_other_side_closes_a_dead_connection(world: World) -> None:
+async def test_rule_3_the_silent_side_does_not_notice_when_the_other_side_closes_a_dead_connection(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.silence("B")
@@ -173,7 +173,7 @@ async def test_rule_3_the_silent_side_does_not_notice_when_the_other_side_closes
 
 
 @pytest.mark.medium
-async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reaches_the_other_side(world: World) -> None:
+async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reaches_the_other_side(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         world.relay.silence("B")
         dialled = await world.dial()
@@ -189,7 +189,7 @@ async def test_rule_4_a_connection_opened_during_a_silence_hangs_and_never_reach
 
 @pytest.mark.medium
 async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_buffers_fill_up(
-    virtual_clock: MockClock, world: World
+    virtual_clock: MockClock, world: RelayWorld
 ) -> None:
     async with listening(world.target) as listener:
         dialled, _ = await pair(world, listener)
@@ -204,7 +204,7 @@ async def test_rule_5_a_dead_connection_reads_one_window_and_then_the_senders_bu
         assert DARK_WINDOW_BYTES <= dropped < DARK_WINDOW_BYTES + relay_module.CHUNK_BYTES
 
 
-async def test_restoring_one_of_two_silent_domains_does_not_open_the_links_between_them(world: World) -> None:
+async def test_restoring_one_of_two_silent_domains_does_not_open_the_links_between_them(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         world.relay.silence("A")
         world.relay.silence("B")
@@ -218,7 +218,7 @@ async def test_restoring_one_of_two_silent_domains_does_not_open_the_links_betwe
         await pair(world, listener)
 
 
-async def test_a_silence_leaves_links_between_other_domains_alone(world: World) -> None:
+async def test_a_silence_leaves_links_between_other_domains_alone(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener, "n3")
         world.relay.silence("A")
@@ -230,7 +230,7 @@ async def test_a_silence_leaves_links_between_other_domains_alone(world: World) 
 
 
 @pytest.mark.medium
-async def test_one_direction_can_be_silent_while_the_other_speaks(world: World) -> None:
+async def test_one_direction_can_be_silent_while_the_other_speaks(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.direction("n1", "n2").silence("one way")
@@ -243,7 +243,7 @@ async def test_one_direction_can_be_silent_while_the_other_speaks(world: World) 
         assert await hears_nothing(accepted)
 
 
-async def test_a_half_closed_connection_gets_no_end_from_a_domain_that_has_fallen_silent(world: World) -> None:
+async def test_a_half_closed_connection_gets_no_end_from_a_domain_that_has_fallen_silent(world: RelayWorld) -> None:
     """One side has closed its half of the connection and waits for the reply. Then the domain of the other side loses power."""
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -257,11 +257,11 @@ async def test_a_half_closed_connection_gets_no_end_from_a_domain_that_has_falle
 
 def test_an_unknown_domain_is_refused_with_the_known_ones() -> None:
     with pytest.raises(ValueError, match=r"domain 'Z'; there are: A, B, C"):
-        World().relay.silence("Z")
+        RelayWorld().relay.silence("Z")
 
 
 def test_the_error_for_a_port_in_use_names_it_and_no_other_port_stays_open() -> None:
-    world = World()
+    world = RelayWorld()
     with socket.create_server(("127.0.0.1", world.ports[2])):
         with pytest.raises(OSError, match=rf"port {world.ports[2]} \(link outside>n2\)"):
             world.relay.bind()
@@ -269,7 +269,7 @@ def test_the_error_for_a_port_in_use_names_it_and_no_other_port_stays_open() -> 
 
 
 @pytest.mark.medium
-async def test_a_connection_that_arrives_while_its_link_is_removed_does_not_stop_the_relay(world: World) -> None:
+async def test_a_connection_that_arrives_while_its_link_is_removed_does_not_stop_the_relay(world: RelayWorld) -> None:
     links = world.relay.links
     for _ in range(20):  # trio runs the tasks of one turn in random order
         with socket.create_connection(("127.0.0.1", links[0].listen)):
@@ -279,7 +279,7 @@ async def test_a_connection_that_arrives_while_its_link_is_removed_does_not_stop
         world.relay.change(links, {})
 
 
-async def test_a_new_node_gets_no_link_to_a_domain_without_power(world: World) -> None:
+async def test_a_new_node_gets_no_link_to_a_domain_without_power(world: RelayWorld) -> None:
     first = world.relay.links[0]
     world.relay.silence("A")
     new = dataclasses.replace(first, name="n9>n1", source="n9", target="n1", listen=find_row(1))

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 import trio
-from relay_world import World, hears_nothing, listening, pair, until
+from relay_world import RelayWorld, hears_nothing, listening, pair, until
 from trio.testing import MockClock
 
 from sim.local.network import relay as relay_module
@@ -16,7 +16,7 @@ from sim.local.network.links import LinkFaultCounters
 from sim.local.network.relay import Relay
 
 
-async def test_bytes_lost_one_way_are_counted_to_their_fault_and_direction_and_to_no_other(world: World) -> None:
+async def test_bytes_lost_one_way_are_counted_to_their_fault_and_direction_and_to_no_other(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         other, other_end = await pair(world, listener, "n3")
@@ -35,7 +35,7 @@ async def test_bytes_lost_one_way_are_counted_to_their_fault_and_direction_and_t
         assert world.relay.fault_counters("another") == {}
 
 
-async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(world: World) -> None:
+async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, _ = await pair(world, listener)
         world.relay.block("first", [("n1", "n2")])
@@ -55,7 +55,7 @@ async def test_what_a_dead_connection_loses_counts_for_the_fault_that_killed_it(
 @pytest.mark.medium
 @pytest.mark.parametrize("way", [("n1", "n2"), ("n2", "n1")])
 async def test_rule_4_a_dial_is_swallowed_whichever_direction_is_cut_and_counted_to_the_fault(
-    world: World, way: tuple[str, str]
+    world: RelayWorld, way: tuple[str, str]
 ) -> None:
     async with listening(world.target) as listener:
         world.relay.block("one way", [way])
@@ -70,7 +70,7 @@ async def test_rule_4_a_dial_is_swallowed_whichever_direction_is_cut_and_counted
 
 
 @pytest.mark.medium
-async def test_two_faults_on_one_direction_open_it_only_when_both_are_lifted(world: World) -> None:
+async def test_two_faults_on_one_direction_open_it_only_when_both_are_lifted(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         world.relay.block("a", [("n1", "n2")])
         world.relay.block("b", [("n1", "n2")])
@@ -97,7 +97,7 @@ async def timed(sender: trio.SocketStream, receiver: trio.SocketStream, data: by
 
 
 async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_not(
-    virtual_clock: MockClock, world: World
+    virtual_clock: MockClock, world: RelayWorld
 ) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -112,7 +112,7 @@ async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_
         assert await timed(dialled, accepted, b"prompt again") == 0
 
 
-async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(world: World) -> None:
+async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(world: RelayWorld) -> None:
     data = os.urandom(200_000)
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
@@ -127,7 +127,7 @@ async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(worl
 
 
 @pytest.mark.medium
-async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_clock: MockClock, world: World) -> None:
+async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_clock: MockClock, world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         one, one_end = await pair(world, listener)
         two, two_end = await pair(world, listener)
@@ -146,7 +146,7 @@ async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_c
 
 
 def test_rule_7_data_that_is_lost_in_a_power_cut_does_not_use_up_a_rate_limit() -> None:
-    relay = World().relay
+    relay = RelayWorld().relay
     relay.limit("trickle", [("n1", "n2")], 1000)
     direction = relay.direction("n1", "n2")
     assert direction.shaper.due(60_000, now=1_000_000, stalls={}, back=None) == 61_000_000
@@ -155,7 +155,7 @@ def test_rule_7_data_that_is_lost_in_a_power_cut_does_not_use_up_a_rate_limit() 
     assert direction.shaper.due(1000, now=2_000_000, stalls={}, back=None) == 3_000_000
 
 
-async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: World) -> None:
+async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.limit("wide", [("n1", "n2")], 1_000_000)
@@ -163,7 +163,7 @@ async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: World) -> 
         assert not world.relay.fault_counters("wide").get(("n1", "n2"), LinkFaultCounters()).as_json()
 
 
-async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_clock: MockClock, world: World) -> None:
+async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_clock: MockClock, world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.limit("trickle", [("n1", "n2")], 1)
@@ -176,7 +176,7 @@ async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_cl
         assert await timed(dialled, accepted, b"next", backlog) < 10  # at the limit, it would take 200 s
 
 
-async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual_clock: MockClock, world: World) -> None:
+async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual_clock: MockClock, world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 300_000)
@@ -186,7 +186,9 @@ async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual
         assert await timed(dialled, accepted, b"second", b"first") > 0.1
 
 
-async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(virtual_clock: MockClock, world: World) -> None:
+async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(
+    virtual_clock: MockClock, world: RelayWorld
+) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 150_000)
@@ -200,7 +202,9 @@ async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(vi
         assert (counters.dropped_bytes, counters.ends_swallowed) == (900, 1)
 
 
-async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(virtual_clock: MockClock, world: World) -> None:
+async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(
+    virtual_clock: MockClock, world: RelayWorld
+) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
         world.relay.delay("slow", [("n1", "n2")], 60_000_000)
@@ -226,4 +230,4 @@ async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(v
 )
 def test_a_fault_that_makes_no_sense_is_refused(act: Callable[[Relay], int], words: str) -> None:
     with pytest.raises(ValueError, match=words):
-        act(World().relay)
+        act(RelayWorld().relay)
