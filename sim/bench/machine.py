@@ -19,7 +19,7 @@ from sim.native import node_program
 
 
 class HostDescription(TypedDict):
-    """A machine, as results describe it in JSON. Each benchmark adds the keys that matter for its figures."""
+    """A computer, as results describe it in JSON. Each benchmark adds the keys that matter for its figures."""
 
     cpu: str
     system: str

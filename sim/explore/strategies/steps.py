@@ -61,7 +61,7 @@ class WorldMachine(RuleBasedStateMachine):
             raise
 
     def node(self, number: int) -> Any:
-        """Returns the simulated machine for a drawn number."""
+        """Returns the host for a drawn number."""
         return self.world.hosts[self.world.names[number % len(self.world.names)]]
 
     @initialize(seed=st.integers(0, 1000))

@@ -30,7 +30,7 @@ class Violation(RunFailed):
 
 class Oracle(Observer):
     """Override the hooks that you need; the world calls only those. To report a violation, call `self.violated`. `host` is the
-    simulated machine of a node.
+    simulated computer of a node.
 
     `name` identifies the oracle in reports. `listens` and `hears` select the messages that it sees (`Observer`).
 
