@@ -315,7 +315,7 @@ def test_a_replica_that_corrupts_its_state_is_found_at_the_next_mark_while_the_o
 ) -> None:
     world, host, seen = corrupted_cluster(7, culprit, BeyondRepair)
     # The oracles would expect a correct state after the next snapshot, but this machine corrupts that one, too.
-    monkeypatch.setattr(world, "state_replaced", lambda node, index: None)
+    monkeypatch.setattr(world.damage, "state_replaced", lambda node, index: None)
 
     assert within(world, 2 * DIGEST_US, lambda: host.replica.quarantined and (host.name, "diverged") in seen)
 
