@@ -582,7 +582,6 @@ MOVED: Final = {
     "sim.virtual.streams": "sim.virtual.determinism.streams",
     "sim.virtual.timeline": "sim.virtual.determinism.timeline",
     "sim.virtual.trace": "sim.virtual.records.trace",
-    "sim.virtual.uplink": "sim.virtual.net.uplink",
     "sim.bench.machine:Environment": "sim.bench.machine:HostDescription",
     "sim.conformance.faulty_cluster:FaultyCluster": "sim.conformance.faulty_driver:FaultyDriver",
     "sim.cores:Cluster": "sim.cores:FaultlessDriver",
