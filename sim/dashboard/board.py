@@ -6,10 +6,13 @@ This module has no clock and no I/O. Times are microseconds of the caller's cloc
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from node.io.monitoring.alarms import BY_NAME
+from sim.faults.catalogue import IN_SCENARIOS, cuts_links
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.node_faults import kind_begun_by, last_event
 from sim.local.process import ended
 
 STEP_US: Final = 250_000
@@ -100,7 +103,7 @@ class Board:
             self.silenced.add(domain)
         elif name == "unsilence":
             self.silenced.discard(domain)
-        elif name == "partition":
+        elif cuts_links(name):
             self.faults[event["label"]] = [(sender, receiver) for sender, receiver in event["pairs"]]
         elif name == "heal":
             self.faults.pop(event["label"], None)
@@ -205,9 +208,23 @@ Event = Mapping[str, Any]
 def describe(event: Event) -> tuple[str, str] | None:
     """Return the kind of an event (`bad`, `good` or `note`) and a sentence. Returns None for events that are not shown, such
     as the expected end of a process. `event`: a line of `events.jsonl`, or one of `metrics.jsonl` with the field `event`."""
-    found = _TEXTS.get(event["event"])
-    text = found[1](event) if found is not None else ""
-    return (found[0], text) if found is not None and text else None
+    if event["event"] not in _TEXTS:
+        return _describe_fault(event)
+    kind, to_text = _TEXTS[event["event"]]
+    text = to_text(event)
+    return (kind, text) if text else None
+
+
+def _describe_fault(event: Event) -> tuple[str, str] | None:
+    """Describe the beginning or the end of a fault in the words of the catalogue."""
+    fields = {**asdict(FaultKeys()), **event, "links": _links(event.get("pairs", ()))}
+    begun = IN_SCENARIOS.get(kind_begun_by(event))
+    if begun is not None and begun.shown:
+        return "bad", begun.shown.format_map(fields)
+    for kind in IN_SCENARIOS.values():
+        if kind.hits_running_node and last_event(kind.name) == event["event"]:
+            return "good", kind.shown_at_end.format_map(fields)
+    return None
 
 
 def _cut(event: Event) -> str:
@@ -251,19 +268,8 @@ _TEXTS: Final[dict[str, tuple[str, Callable[[Event], str]]]] = {
     "restore": ("good", _restore),
     "silence": ("bad", lambda event: f"{_domain(event)} is cut off from the network"),
     "unsilence": ("good", lambda event: f"{_domain(event)} is connected again"),
-    "partition": ("bad", lambda event: f"cut: {_links(event['pairs'])}"),
-    "delay": ("bad", lambda event: f"delayed: {_links(event['pairs'])}"),
-    "rate": ("bad", lambda event: f"slowed down: {_links(event['pairs'])}"),
-    "loss": ("bad", lambda event: f"losing packets: {_links(event['pairs'])}"),
     "heal": ("good", lambda event: f"ended: {event['label']}"),
-    "pause": ("bad", lambda event: f"{event['node']} is paused"),
-    "resume": ("good", lambda event: f"{event['node']} continues"),
-    "throttle": ("bad", lambda event: f"{event['node']} loses {event['share']:.0%} of its CPU time"),
-    "unthrottle": ("good", lambda event: f"{event['node']} runs at full speed again"),
-    "kill": ("bad", lambda event: f"{event['node']} is killed"),
     "start": ("good", lambda event: f"{event['node']} is started"),
-    "hang": ("bad", lambda event: f"the disk of {event['node']} {'is slow' if 'delay_us' in event else 'hangs'}"),
-    "unhang": ("good", lambda event: f"the disk of {event['node']} works again"),
     "exit": ("bad", _exit),
     "ready": ("good", lambda event: f"{event['node']} serves"),
     "battery": ("note", lambda event: f"{_domain(event)} runs on {'battery' if event['on'] else 'mains power'}"),

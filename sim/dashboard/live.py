@@ -29,6 +29,7 @@ from node.ranking import commands, queries
 from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
 from sim.dashboard.recording import Follower, nodes_of
+from sim.faults.catalogue import cuts_links
 from sim.json_lines import NewLines
 from sim.local import access
 from sim.local.folder import layout
@@ -188,7 +189,7 @@ class LiveCluster:
         before, board.phases = board.phases, {name: node.phase for name, node in status.nodes.items()}
         if before and before.keys() != board.phases.keys():
             return False  # nodes were added or removed; `run` reads the folder again
-        board.faults = {label: fault.pairs for label, fault in status.faults.items() if fault.kind == "partition"}
+        board.faults = {label: fault.pairs for label, fault in status.faults.items() if cuts_links(fault.kind)}
         for event in self._events.read():
             # The file also contains events of earlier runs. If the machine has restarted since then, its clock began again at 0,
             # so their times may even be later than now.

@@ -35,6 +35,6 @@ def draw_messages(
         outcome=VIOLATION if violation else OK,
         violation=violation,
         marks=dict(marks.reached()),
-        effects=cluster.by_number,
+        effects=cluster.fault_log.effects,
     )
-    return lanes.render(path, cluster.trace, history, cluster.schedule, facts)
+    return lanes.render(path, cluster.trace, history, cluster.fault_log.schedule, facts)

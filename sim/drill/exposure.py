@@ -6,9 +6,9 @@ or a cluster that nobody wrote to, shows in the record of the whole run.
 Each kind of fault also has a condition of its own (`sim.drill.judge`), without which it had no effect:
 
 - A power cut needs a member in its domain, and a write must have been acknowledged before at least one cut of the run.
-- `partition`, `delay`, `rate` and `loss` must have dropped or held back data in a direction that the fault names.
-- `kill`, `pause`, `throttle`, `upgrade`, `erase`, `hang`, `slow_disk` and `damage` need a node that ran. Under Raft, the
-  corruption of a `damage` must also be found in the node's archive.
+- A fault of links must have dropped or held back data in a direction that the fault names.
+- A fault of a process or a disk needs a node that ran. Under Raft, the corruption of a `damage` must also be found in the node's
+  archive.
 - `members` must have changed the set of members, and the change must have been committed in time.
 - With `hostile`, every kind of attack must have reached a node. `busy` always counts, because it is only there for comparison.
 - The interactions of a `poison` must have been acknowledged, and must have lowered NDCG@10.
@@ -18,7 +18,7 @@ Each kind of fault also has a condition of its own (`sim.drill.judge`), without 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from node.io.config.abilities import abilities_of
@@ -28,16 +28,13 @@ from sim.check.records import TOOK_EFFECT, CutRecord, FaultRecord, RunRecord, no
 from sim.check.run.availability import acknowledgements, describe_fault
 from sim.check.verdict import Void
 from sim.drill.quorum import Members
+from sim.faults.catalogue import IN_SCENARIOS, cuts_links
+from sim.faults.entry import InScenarios
 from sim.scenario.scenario import MEMBERS, Scenario
-from sim.scenario.tables import ON_SYNCS
 
 RECENT_US: Final = 1_000_000
 """A write that was under way this long before a cut or fault is still exposed to it. Without this margin, a short fault would be
 void by chance."""
-_LASTING: Final = ("damage", "erase", "upgrade")
-"""Kinds of faults that change a node for good. They also matter if it becomes a member later."""
-_STOPPING: Final = ("kill", "pause", "damage", "erase")
-"""Kinds of faults during which the node does not run."""
 
 
 def void_fault(code: str, fault: FaultRecord, why: Reason) -> Void:
@@ -51,6 +48,7 @@ class Exposure:
 
     def __init__(self, facts: RunRecord, operations: Sequence[Operation], scenario: Scenario) -> None:
         self._facts = facts
+        self._plans = scenario.faults
         self._leads_in_turn = scenario.cluster.committee is not None
         self._members = Members(facts, scenario)
         load = scenario.writes if scenario.workload.machine == "ranking" else scenario.workload
@@ -80,21 +78,21 @@ class Exposure:
         return [*reasons, *self._nothing_to_lose()]
 
     def _why_fault_is_harmless(self, fault: FaultRecord) -> Reason | None:
-        kind, nodes, leader = fault["kind"], nodes_of(fault), fault["leader"]
+        plan, nodes, leader = self._plans[fault["number"] - 1], nodes_of(fault), fault["leader"]
         begin_us, end_us = fault["at_us"], fault["until_us"]
         if begin_us >= self._facts["load_end_us"]:
             return because("load_ended")
-        if kind == MEMBERS and self._members.after(fault) == self._members.at(begin_us):
+        if plan.kind == MEMBERS and self._members.after(fault) == self._members.at(begin_us):
             return because("same_members")
-        if nodes and not any(self._takes_part(node, begin_us, math.inf if kind in _LASTING else end_us) for node in nodes):
+        if nodes and not any(self._takes_part(node, begin_us, math.inf if plan.entry.lasts else end_us) for node in nodes):
             return because("no_member", nodes=nodes)
         # Under BFT the nodes lead in turn, also those that are down.
-        aims_at_leader = "leader" in fault["what"] and not self._leads_in_turn
+        aims_at_leader = plan.aims_at == "leader" and not self._leads_in_turn
         if aims_at_leader and leader is not None and self._is_down(leader, begin_us):
             return because("leader_down", leader=leader)
-        if kind in ON_SYNCS and not self._was_written(begin_us, end_us):
+        if plan.entry.holds_up_syncs and not self._was_written(begin_us, end_us):
             return because("no_sync_waited")
-        if kind in ON_SYNCS and nodes and all(self._is_cut_off(node, begin_us, end_us) for node in nodes):
+        if plan.entry.holds_up_syncs and nodes and all(self._is_cut_off(node, begin_us, end_us) for node in nodes):
             return because("no_write_arrived", nodes=nodes)
         if not self._was_written(begin_us - RECENT_US, end_us):
             return because("no_write_under_way")
@@ -119,20 +117,19 @@ class Exposure:
         """Return whether a write was under way in this time."""
         return any(sent_us <= end_us and done_us >= begin_us for sent_us, done_us in self._writes)
 
-    def _faults_on(self, node: str, kinds: Sequence[str]) -> list[FaultRecord]:
-        return [
-            fault for fault in self._facts["faults"] if fault[TOOK_EFFECT] and node in nodes_of(fault) and fault["kind"] in kinds
-        ]
+    def _faults_on(self, node: str, is_wanted: Callable[[InScenarios], bool]) -> list[FaultRecord]:
+        on_node = [fault for fault in self._facts["faults"] if fault[TOOK_EFFECT] and node in nodes_of(fault)]
+        return [fault for fault in on_node if is_wanted(IN_SCENARIOS[fault["kind"]])]
 
     def _was_erased(self, node: str, before_us: int) -> bool:
         if abilities_of(self._facts["protocol"]).rejoins:
             return False  # the member rejoins
-        return any(fault["at_us"] < before_us for fault in self._faults_on(node, ["erase"]))
+        return any(fault["at_us"] < before_us for fault in self._faults_on(node, lambda kind: kind.destroys == "all data"))
 
     def _is_down(self, node: str, at_us: int) -> bool:
         """Return whether a cut or fault that began earlier has taken the node away at this time."""
         spans = [(cut["at_us"], cut.get("restored_at_us") or math.inf) for cut in self._facts["cuts"] if node in cut["nodes"]]
-        spans += [(fault["at_us"], fault["until_us"]) for fault in self._faults_on(node, _STOPPING)]
+        spans += [(fault["at_us"], fault["until_us"]) for fault in self._faults_on(node, lambda kind: kind.harm == "stops")]
         return self._was_erased(node, at_us) or any(begin_us < at_us < end_us for begin_us, end_us in spans)
 
     def _is_cut_off(self, node: str, begin_us: int, end_us: int) -> bool:
@@ -143,7 +140,7 @@ class Exposure:
                 return True
         senders = self._members.at(begin_us) - {node}
         for fault in self._facts["faults"]:
-            covers = fault["kind"] == "partition" and fault["at_us"] <= begin_us and end_us <= fault["until_us"]
+            covers = cuts_links(fault["kind"]) and fault["at_us"] <= begin_us and end_us <= fault["until_us"]
             if covers and fault["leader"] != node and all(f"{sender}>{node}" in fault["pairs"] for sender in senders):
                 return True
         return False

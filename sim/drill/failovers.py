@@ -13,7 +13,7 @@ from sim.check.history import Operation
 from sim.check.records import FailoverRecord
 from sim.drill.live import Live
 from sim.drill.world import DrillWorld
-from sim.faults.shapes import Pair, reach
+from sim.faults.shapes import Pair, Role, reach
 from sim.scenario.scenario import ClusterShape, PowerCut, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
 
@@ -45,9 +45,11 @@ class Disturbance:
         return self.plan.dark_s if isinstance(self.plan, PowerCut) else self.plan.for_s
 
     @property
-    def target(self) -> str:
-        """What it hits, in the words of the scenario."""
-        return self.plan.domain if isinstance(self.plan, PowerCut) else self.plan.what
+    def aims_at(self) -> Role:
+        """The role by which the scenario names its target."""
+        if isinstance(self.plan, PowerCut):
+            return "leader" if self.plan.domain == "leader" else ""
+        return self.plan.aims_at
 
     def separates(self, one: str | None, other: str) -> bool:
         """Return whether it blocks a direction between two nodes."""
@@ -121,7 +123,7 @@ class Failovers(ABC):
         if leader is None or leader in disturbance.down:
             return leader is not None
         # Of two nodes, an isolated follower leaves the leader without a majority too. It is not meant to take over.
-        if not disturbance.cut or disturbance.target.startswith("follower"):
+        if not disturbance.cut or disturbance.aims_at == "follower":
             return False
         members = self._members()
         return 2 * sum(not disturbance.separates(leader, node) for node in members) <= len(members)
@@ -143,7 +145,7 @@ class Failovers(ABC):
     def _record(self, disturbance: Disturbance, prolonged_us: int, hindrance: str) -> None:
         """`hindrance`: the obstacle at its planned end."""
         leader, awaited = disturbance.leader, bool(disturbance.plan.wait_for_failover_s)
-        required = "leader" in disturbance.target
+        required = disturbance.aims_at == "leader"
         if leader is None:
             obstacle = "no node was known to lead"
         elif not self._takes_leader(disturbance):

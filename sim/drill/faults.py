@@ -20,17 +20,18 @@ from node.replica.status import is_rejoining
 from node.wording import duration
 from sim.check.records import REJOIN, TOOK_EFFECT, FaultRecord, OpenFaultRecord, close_fault, nodes_of
 from sim.drill.failovers import Disturbance
-from sim.drill.handlers import NodeOperation, lay_on_links, node_operations
 from sim.drill.live import Live
 from sim.drill.outages import honest_nodes
 from sim.drill.poison import Poisoner
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
-from sim.drill.world import Attacks, DiskDamage, DrillWorld, FileDamage, SlowProcesses, Upgrades, require
+from sim.drill.world import Attacks, DiskDamage, DrillWorld, FileDamage, Upgrades, require
+from sim.faults.catalogue import IN_SCENARIOS, cuts_links
+from sim.faults.fault_keys import TRUNCATE
 from sim.faults.node_faults import NoProcess
 from sim.faults.shapes import Pair
 from sim.scenario import targets
-from sim.scenario.tables import MEMBERS, ON_LINKS, ON_NODES, POISON, TRUNCATE, ScenarioError, ScenarioFault
+from sim.scenario.tables import MEMBERS, POISON, ScenarioError, ScenarioFault
 from sim.scenario.targets import NoTarget, stopped_by_partition
 from sim.workload.hostile import idle_ways
 
@@ -45,8 +46,8 @@ DAMAGE_RETRIES: Final = 5
 GROW_S: Final = 0.3
 """How often, and for how long, a BFT member is started again if its journal is too short to be damaged."""
 
-_DURATIONS: Final = {"kill": "killed_us", "pause": "paused_us", "hang": "hung_us"}
-"""Kind of fault -> the name under which its record counts the time."""
+NodeOperation = Callable[[str], Awaitable[int]]
+"""Acts on a node, and returns the time at which that took effect. Raises ClusterError."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -97,9 +98,11 @@ class Faults:
         """Nodes that an operator has removed, or is removing. Their processes end."""
         self._busy = 0.0
         """Share of a CPU core that the last hostile client used. A fault of kind `busy` uses the same, for comparison."""
-        self.handlers: dict[str, Callable[[ActiveFault], Awaitable[None]]] = {
-            **dict.fromkeys(ON_LINKS, self._hold_links),
-            **dict.fromkeys(("kill", "pause", "hang", "slow_disk"), self._disturb_node),
+        self.handlers: dict[str, Callable[[ActiveFault], Awaitable[object]]] = {
+            **{name: self._hold_links for name, kind in IN_SCENARIOS.items() if kind.hits_links},
+            **{name: self._hold_running_node for name, kind in IN_SCENARIOS.items() if kind.hits_running_node},
+            # These kinds have a course of their own.
+            "kill": self._kill,
             "throttle": self._throttle,
             "upgrade": self._upgrade,
             "damage": self._damage,
@@ -157,16 +160,16 @@ class Faults:
         return {node for other in self._on_nodes.values() if not plan.can_join(other.plan) for node in nodes_of(other.record)}
 
     async def _find_leader(self, plan: ScenarioFault) -> str | None:
-        if "leader" in plan.what:
+        if plan.aims_at == "leader":
             with trio.move_on_after(SUCCESSOR_S):
-                while plan.kind in ON_NODES and await self._view.find_leader() in self._taken(plan):
+                while plan.entry.hits_nodes and await self._view.find_leader() in self._taken(plan):
                     await trio.sleep(0.05)
         elif self._live.faults or self._live.dark:
             # There may be no leader until the other cut or fault is over. To wait for one would undo the overlap.
             with trio.move_on_after(FIND_LEADER_S):
                 return await self._view.find_leader()
             return self._view.leader
-        elif "follower" not in plan.what:
+        elif plan.aims_at != "follower":
             return await self._view.leader_for_record()
         return await self._view.find_leader()
 
@@ -187,7 +190,7 @@ class Faults:
         """Read again how much data each fault on links has dropped and delayed. Connections that a fault broke may lose further
         bytes after its end."""
         for record in self.records:
-            if record["kind"] in ON_LINKS and "no_target" not in record:
+            if IN_SCENARIOS[record["kind"]].hits_links and "no_target" not in record:
                 await self._count_effects(record)
 
     def _describe_counts(self, record: OpenFaultRecord) -> str:
@@ -202,7 +205,7 @@ class Faults:
         effect."""
         found = await self._world.effects(record["label"])
         record["counts"], record["by_direction"] = dict(found.counts), list(found.by_direction)
-        lost = ("dropped_bytes", "dropped_packets", "dropped_messages") if record["kind"] == "partition" else ()
+        lost = ("dropped_bytes", "dropped_packets", "dropped_messages") if cuts_links(record["kind"]) else ()
         wanted = lost or ("delayed_bytes", "delayed_messages", "dropped_packets")
         # A connection opened during a one-way partition is dead in both directions. Count only the requested direction.
         record[TOOK_EFFECT] = any(
@@ -229,14 +232,14 @@ class Faults:
         """Begin a fault on links, and heal them when its time is over."""
         plan, record = fault.plan, fault.record
         pairs = self._choose_links(fault)
-        cut = pairs if plan.kind == "partition" else []
+        cut = pairs if cuts_links(plan.kind) else []
         if cut and self._protocol is not None:
             self._may_stop(record, stopped_by_partition(self._protocol, list(self._domains), cut))
         self._note(f"{plan.kind} {plan.what}: {_list_pairs(record['pairs'])}")
         # Without the shield, the run could be cancelled after the fault begins and before the `try` below. The fault would then
         # never end.
         with trio.CancelScope(shield=True):
-            record["at_us"] = at_us = await lay_on_links(self._world, plan, record["label"], pairs, self._seed)
+            record["at_us"] = at_us = await self._world.begin_on_links(record["label"], pairs, plan.kind, plan, self._seed)
         try:
             await self._hold(fault, at_us, cut=cut)
         finally:
@@ -326,15 +329,18 @@ class Faults:
 
     # Faults on processes and disks
 
-    async def _disturb_node(self, fault: ActiveFault) -> None:
-        operations = node_operations(self._world, fault.plan)
-        count = "slow_us" if fault.plan.slows_disk else _DURATIONS[fault.plan.kind]
-        await self._hold_node(fault, count, begin=operations.begin, end=operations.end)
+    async def _hold_running_node(self, fault: ActiveFault, detail: str = "") -> list[str]:
+        kind = fault.plan.entry.name
+        begin = partial(self._world.begin_on_node, kind=kind, keys=fault.plan)
+        return await self._hold_node(fault, begin=begin, end=partial(self._world.end_on_node, kind=kind), detail=detail)
+
+    async def _kill(self, fault: ActiveFault) -> None:
+        await self._hold_node(fault, begin=self._world.kill, end=self._world.start)
 
     async def _throttle(self, fault: ActiveFault) -> None:
-        processes, operations = require(self._world, SlowProcesses), node_operations(self._world, fault.plan)
-        nodes = await self._hold_node(fault, "paused_us", begin=operations.begin, end=operations.end)
-        taken_us = max([await processes.throttled_us(node) for node in nodes], default=0)
+        """A throttle counts the time for which it has really stopped the process, instead of its length."""
+        nodes = await self._hold_running_node(fault, f": {fault.plan.share:.0%} of its CPU time is taken away")
+        taken_us = max([await self._world.throttled_us(node) for node in nodes], default=0)
         fault.record[TOOK_EFFECT], fault.record["counts"] = taken_us > 0, {"paused_us": taken_us}
 
     async def _upgrade(self, fault: ActiveFault) -> None:
@@ -345,19 +351,19 @@ class Faults:
             await upgrades.upgrade(node)
             return began
 
-        await self._hold_node(fault, "started_us", begin=upgrade)
+        await self._hold_node(fault, begin=upgrade)
 
     async def _damage(self, fault: ActiveFault) -> None:
         if isinstance(self._world, FileDamage):
             destroy = partial(self._damage_files, self._world, fault)
-            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=destroy, end=self._world.start)
+            await self._hold_node(fault, begin=self._world.kill, destroy=destroy, end=self._world.start)
             return
         damage = partial(self._damage_when_possible, partial(require(self._world, DiskDamage).damage, seed=self._seed))
         if self._rejoins:
             # Nothing is declared: the member must find the damage itself.
             await self._destroy_and_rejoin(fault, damage, declare=False)
         else:
-            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=damage, end=self._world.start)
+            await self._hold_node(fault, begin=self._world.kill, destroy=damage, end=self._world.start)
 
     async def _damage_files(self, world: FileDamage, fault: ActiveFault, node: str) -> None:
         done = await world.damage_file(node, fault.plan.files, fault.plan.variant == TRUNCATE, fault.rng)
@@ -384,7 +390,7 @@ class Faults:
         if self._rejoins:
             await self._destroy_and_rejoin(fault, erase, declare=True)
         else:
-            await self._hold_node(fault, "killed_us", begin=self._world.kill, destroy=erase)
+            await self._hold_node(fault, begin=self._world.kill, destroy=erase)
 
     async def _destroy_and_rejoin(self, fault: ActiveFault, destroy: Callable[[str], Awaitable[None]], *, declare: bool) -> None:
         """Kill a BFT member, `destroy` its files, and start it again. The fault lasts until the member has rejoined, because it
@@ -407,7 +413,7 @@ class Faults:
             return world.now()
 
         with self._timetable.holding_back(fault.plan):
-            await self._hold_node(fault, "killed_us", begin=world.kill, destroy=destroy_files, end=start_and_wait)
+            await self._hold_node(fault, begin=world.kill, destroy=destroy_files, end=start_and_wait)
         record = fault.record
         if started_us and record["at_us"] is not None and record["until_us"] is not None:
             record["counts"] = {"killed_us": started_us - record["at_us"], "rejoining_us": record["until_us"] - started_us}
@@ -440,20 +446,19 @@ class Faults:
     async def _hold_node(
         self,
         fault: ActiveFault,
-        count: str,
         *,
         begin: NodeOperation,
         destroy: Callable[[str], Awaitable[None]] | None = None,
         end: NodeOperation | None = None,
+        detail: str = "",
     ) -> list[str]:
-        """Take the fault's nodes out of service for its time. `count`: the name under which that time is counted. `destroy`: what
-        is done to each one's disk after `begin`. Returns the nodes on which the fault began."""
+        """Take the fault's nodes out of service for its time. `destroy`: what is done to each one's disk after `begin`.
+        `detail`: the end of the note. Returns the nodes on which the fault began."""
         plan, record = fault.plan, fault.record
         nodes = self._choose_nodes(fault)
-        if self._protocol is not None and not plan.slows_node:
+        if self._protocol is not None and not plan.entry.slows:
             self._may_stop(record, self._protocol.stopped_without(list(self._domains), nodes))
         cuts = self._live.cuts
-        detail = f": {plan.share:.0%} of its CPU time is taken away" if plan.kind == "throttle" else ""
         self._note(f"{plan.kind} {', '.join(nodes)}{detail}")
         with trio.CancelScope(shield=True):
             at_us = self._world.now()
@@ -468,13 +473,13 @@ class Faults:
             if destroy is not None:
                 with trio.CancelScope(shield=True):
                     await self._destroy(cuts, plan.kind, destroy, list(begun))
-            await self._hold(fault, at_us, down=list(begun) if plan.kind in ("kill", "pause") else [])
+            await self._hold(fault, at_us, down=list(begun) if plan.entry.can_force_failover else [])
         finally:
             with trio.CancelScope(shield=True):
                 ended = await self._on_each(cuts, end, list(begun)) if end else {}
                 record["until_us"] = until_us = max(ended.values(), default=self._world.now())
         record[TOOK_EFFECT] = True
-        record["counts"] = {count: until_us - at_us}
+        record["counts"] = {plan.entry.counted_as or f"{plan.kind}_us": until_us - at_us}
         return list(begun)
 
     async def _destroy(self, cuts: int, kind: str, destroy: Callable[[str], Awaitable[None]], nodes: Sequence[str]) -> None:

@@ -59,9 +59,10 @@ from sim.drill.quorum import Quorum
 from sim.drill.service import check_service, events_of, is_overloaded, service_of
 from sim.drill.slow_quorum import check_progress_while_slow
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
+from sim.faults.catalogue import IN_SCENARIOS
 from sim.local.folder.layout import load as load_cluster
 from sim.report.run_folder import iterate_metrics, read_facts
-from sim.scenario.scenario import MEMBERS, ON_DISKS, ON_NODES, POISON, Scenario, plugin_of
+from sim.scenario.scenario import Scenario, plugin_of
 from sim.workload.stream import Stream
 
 ROUNDING_S: Final = 0.01
@@ -157,7 +158,7 @@ def judge(
     quorum.record_progress()
     scenario = quorum.relaxed(operations, acks)
     for fault in facts["faults"]:
-        if fault["kind"] in (MEMBERS, *ON_DISKS):
+        if IN_SCENARIOS[fault["kind"]].target in ("members", "disk"):
             fault["counts"]["longest_pause_us"] = longest_gap(acks, fault["at_us"], fault["until_us"])
     served = goodput_of(run, scenario)
     more: list[Result] = [*check_record(run, scenario, quorum, iterate_metrics(folder)), *check_service(service, scenario)]
@@ -547,11 +548,10 @@ def reasons_for_void(run: RecordedRun, scenario: Scenario) -> Iterator[Void]:
 
 def faults_without_effect(faults: Sequence[FaultRecord], planned: int) -> Iterator[Void]:
     """Yields a reason for each fault that had no effect, and one if fewer faults happened than were planned."""
-    codes = {"partition": "nothing_dropped", MEMBERS: "change_unfinished", POISON: "no_fake_interaction"}
-    codes |= dict.fromkeys(ON_NODES, "node_dark")
     for fault in faults:
         if not fault[TOOK_EFFECT]:
-            usual = because(codes.get(fault["kind"], "nothing_delayed"))
+            kind = IN_SCENARIOS[fault["kind"]]
+            usual = because(kind.why_no_effect or ("node_dark" if kind.hits_nodes else "nothing_delayed"))
             yield void_fault("no_effect", fault, because("quoted", text=fault["no_target"]) if "no_target" in fault else usual)
     if len(faults) < planned:
         yield Void(because("faults_missing", happened=len(faults), planned=planned))

@@ -26,8 +26,9 @@ from sim.check.run.availability import REJOIN_US, describe_fault, failure, gaps,
 from sim.check.run.progress import RESUME_US, Stretch, Window
 from sim.check.verdict import Requirements
 from sim.drill.slow_quorum import SlowTime, only_slows
+from sim.faults.catalogue import IN_SCENARIOS
 from sim.faults.shapes import Pair, largest_clique
-from sim.scenario.tables import MEMBERS, ON_NODES, OUTSIDE, RESTARTING, Scenario, ScenarioFault, plugin_of
+from sim.scenario.tables import MEMBERS, OUTSIDE, Scenario, ScenarioFault, plugin_of
 from sim.scenario.targets import stopped_by_partition
 
 USUAL_DELAY_MS: Final = 40
@@ -130,8 +131,8 @@ class Quorum:
         self._members = Members(facts, scenario)
         self._forwards = scenario.cluster.protocol == RAFT and repairs
         """Whether followers pass writes to the leader. That is not known of other programs."""
-        lasting = ["erase"] * (not abilities_of(scenario.cluster.protocol).rejoins) + ["damage"] * (not repairs)
-        self._lost = [fault for fault in facts["faults"] if fault[TOOK_EFFECT] and fault["kind"] in lasting]
+        is_final = {"": False, "some data": not repairs, "all data": not abilities_of(scenario.cluster.protocol).rejoins}
+        self._lost = [fault for fault in facts["faults"] if fault[TOOK_EFFECT] and is_final[IN_SCENARIOS[fault["kind"]].destroys]]
         """The faults whose nodes are gone for good."""
         self._episodes: list[Episode] = []
         spans = list(_spans(facts, scenario))
@@ -330,18 +331,28 @@ def _resumed_us(episode: Episode, acks: Sequence[int]) -> float:
 
 def _slow_pairs(fault: FaultRecord, faults: Sequence[FaultRecord], scenario: Scenario) -> Sequence[str]:
     """Return the directions that are not healthy during a fault, although data passes."""
-    if fault["kind"] != "delay":
-        return fault["pairs"] if fault["kind"] in ("rate", "loss") else ()
+    slows = IN_SCENARIOS[fault["kind"]].slows
+    if slows is None:
+        return ()
+    if slows.limits_capacity:
+        return fault["pairs"]
     key = "election_ms" if scenario.cluster.committee is None else "round_ms"
     usual_ms = min(USUAL_DELAY_MS, scenario.cluster.timing.get(key, getattr(Timing(), key)) / 3)
     # Delays on one link add up. The one that begins last is blamed for the sum.
     total_ms: defaultdict[str, float] = defaultdict(float)
     for other in faults:
-        if other["kind"] == "delay" and other["at_us"] <= fault["at_us"] < other["until_us"]:
-            plan = scenario.faults[other["number"] - 1]
+        if other["at_us"] <= fault["at_us"] < other["until_us"]:
             for pair in dict.fromkeys(other["pairs"]):
-                total_ms[pair] += plan.delay_ms + plan.jitter_ms
+                total_ms[pair] += _one_way_delay_ms(scenario.faults[other["number"] - 1])
     return [pair for pair in fault["pairs"] if total_ms[pair] > usual_ms]
+
+
+def _one_way_delay_ms(plan: ScenarioFault) -> float:
+    """Return by how much a fault of links delays data, if that is all that it does; else 0."""
+    slows = plan.entry.slows
+    if slows is None or slows.limits_capacity:
+        return 0
+    return slows.added_us(plan) / 2 / 1000
 
 
 def _links(pairs: Sequence[str]) -> list[Pair]:
@@ -353,18 +364,19 @@ def _spans(facts: Happened, scenario: Scenario) -> Iterator[_Span]:
         end_us = cut.get("restored_at_us") or math.inf
         yield _Span(label=f"cut {number}", begin_us=cut["at_us"], end_us=end_us, down=cut["nodes"], restarts=True)
     for fault in facts["faults"]:
-        kind, plan = fault["kind"], scenario.faults[fault["number"] - 1]
-        nodes = nodes_of(fault) if kind in ON_NODES and "no_target" not in fault else []
+        plan = scenario.faults[fault["number"] - 1]
+        kind = plan.entry
+        nodes = nodes_of(fault) if kind.hits_nodes and "no_target" not in fault else []
         yield _Span(
             label=fault["label"],
             begin_us=fault["at_us"],
             end_us=fault["until_us"],
-            down=() if plan.slows_node else nodes,
-            cut=_links(fault["pairs"]) if kind == "partition" else (),
-            slow_nodes=nodes if plan.slows_node else (),
+            down=() if kind.slows else nodes,
+            cut=_links(fault["pairs"]) if kind.harm == "cuts" else (),
+            slow_nodes=nodes if kind.slows else (),
             slow_links=_links(_slow_pairs(fault, facts["faults"], scenario)),
             slowed_by=plan if only_slows(plan) else None,
             exempt=not plan.progress,
-            restarts=kind in RESTARTING,
+            restarts=kind.restarts,
             fault=fault,
         )

@@ -466,11 +466,11 @@ def _check_world(scenario: Scenario, world: str, links: str) -> None:
         if links != RELAY:
             raise ScenarioError("--links is only for --world local")
     elif links == NAMESPACES:
-        delays = [str(place) for place, fault in enumerate(scenario.faults, 1) if fault.kind == "delay"]
-        if delays:
-            raise ScenarioError(
-                f"[[faults]] number {', '.join(delays)}: delays are not possible with --links namespaces; use --links relay"
-            )
+        for place, fault in enumerate(scenario.faults, 1):
+            if fault.entry.hits_links and not fault.entry.any_program:
+                raise ScenarioError(
+                    f"[[faults]] number {place}: {fault.kind} is not possible with --links namespaces; use --links relay"
+                )
         namespaces.check()
 
 

@@ -16,7 +16,6 @@ from sim.check.history import Operation
 from sim.check.reasons import because
 from sim.check.run.availability import acknowledgements, gaps
 from sim.check.verdict import Check, NotMade
-from sim.faults.shaping import MIN_RTO_US
 from sim.scenario.tables import Scenario, ScenarioFault
 
 RAFT_STEPS: Final = 5
@@ -27,12 +26,6 @@ WRITES_TO_ADAPT: Final = 5
 """A pause may last for `ADAPT_US` and the time of this many writes. The time-outs must grow, and some elections may fail."""
 LONGEST_STEP_US: Final = LONGEST_US // 4
 """A time-out covers several steps, so not even the longest is promised to cover slower ones."""
-STEP_BYTES: Final = 20_000
-"""What a link carries in a step, with the signs of life and the drill's own requests."""
-STEP_CPU_US: Final = 20_000
-"""The CPU time that a step takes on a busy node."""
-LIGHT_LOSS: Final = 0.02
-"""Up to this share of lost packets, most steps lose none, and a link is merely slow. Beyond it, stalls can last for minutes."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -53,26 +46,20 @@ class SlowTime:
     @property
     def limited_since_us(self) -> int | None:
         """Since when links or CPUs have had less capacity, which the load may exceed. None if the faults only add delay."""
-        return min((at_us for at_us, plan in self.faults if plan.kind in ("rate", "throttle", "loss")), default=None)
+        return min((at_us for at_us, plan in self.faults if _limits_capacity(plan)), default=None)
 
 
 def only_slows(plan: ScenarioFault) -> bool:
     """Return whether a fault does nothing but slow down disks, links or CPUs."""
-    if plan.kind == "loss":
-        return plan.share <= LIGHT_LOSS
-    return plan.slows_node or plan.kind in ("delay", "rate")
+    return plan.entry.slows is not None and plan.entry.slows.is_bounded(plan)
+
+
+def _limits_capacity(plan: ScenarioFault) -> bool:
+    return plan.entry.slows is not None and plan.entry.slows.limits_capacity
 
 
 def _added_us(plan: ScenarioFault) -> float:
-    if plan.kind == "delay":
-        return 2 * (plan.delay_ms + plan.jitter_ms) * 1000
-    if plan.kind == "rate":
-        return STEP_BYTES / plan.kbytes_per_s * 1000
-    if plan.kind == "loss":
-        return MIN_RTO_US
-    if plan.kind == "throttle":
-        return STEP_CPU_US / (1 - plan.share)
-    return plan.delay_ms * 1000
+    return 0 if plan.entry.slows is None else plan.entry.slows.added_us(plan)
 
 
 def check_progress_while_slow(

@@ -21,6 +21,7 @@ from node.io.client.types import EventHook
 from sim.check.history import Operation
 from sim.check.records import WorldRecord
 from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
+from sim.faults.fault_keys import FaultKeys
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import ScenarioError
 
@@ -90,16 +91,20 @@ class DrillWorld(Protocol):
     async def start(self, node: str) -> int:
         """Start a node that does not run."""
 
-    async def pause(self, node: str) -> int:
-        """Suspend a node's process."""
+    async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
+        """Begin a fault of a running node, such as a pause (`sim.faults.node_faults`). `kind`: its name in the catalogue."""
 
-    async def resume(self, node: str) -> int:
-        """End `pause`."""
+    async def end_on_node(self, node: str, kind: str) -> int:
+        """End `begin_on_node`."""
+
+    async def throttled_us(self, node: str) -> int:
+        """Return for how long the latest `throttle` has stopped the node, even if it has ended."""
 
     # Links
 
-    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        """Block these directions (sender, receiver) until `heal` is called with the label."""
+    async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
+        """Begin a fault in these directions (sender, receiver), until `heal` is called with the label. `kind`: its name in the
+        catalogue. `seed`: for what the fault draws, such as a jitter."""
 
     async def heal(self, label: str) -> int:
         """End a fault on links."""
@@ -125,62 +130,6 @@ class NetworkOutages(Protocol):
 
     async def unsilence(self, domain: str) -> int:
         """End `silence`."""
-
-
-@runtime_checkable
-class SlowLinks(Protocol):
-    """Links can be slowed down. `DrillWorld.heal` ends these faults."""
-
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        """Delay everything sent in these directions by `delay_us` plus at most `jitter_us`. The delay grows evenly from 0
-        during the first `rise_us`."""
-
-    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        """Limit the rate of each of these directions."""
-
-
-@runtime_checkable
-class LossyLinks(Protocol):
-    """Links can lose packets. `DrillWorld.heal` ends this fault."""
-
-    async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
-        """Lose this share of the packets in these directions. TCP sends them again, so the data is only late."""
-
-
-@runtime_checkable
-class SlowProcesses(Protocol):
-    """A node's process can lose a share of its CPU time (`sim.faults.throttle`)."""
-
-    async def throttle(self, node: str, share: float) -> int:
-        """Begin to throttle a process. That goes on by itself, until `unthrottle` or the end of the process."""
-
-    async def unthrottle(self, node: str) -> int:
-        """End `throttle`."""
-
-    async def throttled_us(self, node: str) -> int:
-        """Return for how long the latest `throttle` has stopped the node, even if it has ended."""
-
-
-@runtime_checkable
-class HangingDisks(Protocol):
-    """The disk of a running node can hang."""
-
-    async def hang(self, node: str) -> int:
-        """Let no sync of the node return."""
-
-    async def unhang(self, node: str) -> int:
-        """End `hang`."""
-
-
-@runtime_checkable
-class SlowDisks(Protocol):
-    """The disk of a running node can be slow."""
-
-    async def slow(self, node: str, delay_us: int) -> int:
-        """Let each flush of the node's disk take this much longer."""
-
-    async def unslow(self, node: str) -> int:
-        """End `slow`."""
 
 
 @runtime_checkable
@@ -249,20 +198,7 @@ class RealProcesses(Protocol):
         """Return the ids of the processes whose descendants are the nodes."""
 
 
-class RidethroughWorld(
-    DrillWorld,
-    Batteries,
-    NetworkOutages,
-    SlowLinks,
-    LossyLinks,
-    SlowProcesses,
-    HangingDisks,
-    SlowDisks,
-    DiskDamage,
-    Upgrades,
-    Attacks,
-    Protocol,
-):
+class RidethroughWorld(DrillWorld, Batteries, NetworkOutages, DiskDamage, Upgrades, Attacks, Protocol):
     """A world whose nodes run Ridethrough. It can carry out every fault."""
 
     def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:

@@ -16,9 +16,8 @@ from node.io.schema import suggest
 from sim.explore.machines import with_machine
 from sim.faults.aimed import drawing
 from sim.faults.aimed.attacks import KIND as AIMED
-from sim.faults.catalogue import not_in_plans
+from sim.faults.catalogue import IN_PLANS, not_in_plans, plan_kinds
 from sim.faults.fault import Fault, FaultError, Params, Topology
-from sim.faults.slowdown import SLOWDOWN
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
 from sim.virtual.determinism.streams import Streams
@@ -66,8 +65,6 @@ AIMED_SHARE: Final = 0.05
 AIMED_SHARE_OF_BYZANTINE_PLUGINS: Final = 0.25
 """It is higher for these, because no oracle knows their rules, and often no strategy knows their messages."""
 AIMED_ATTACKS: Final = 8
-WEIGHTS: Final = {"partition": 5, "outage": 2, "trap": 2, "kill": 2, "rot": 2, "byzantine": 5, "twins": 5}
-"""Kinds of faults that are drawn more often than others, mostly because they have many variants. All others have weight 1."""
 _WITH_STRATEGY: Final = "byzantine "
 
 
@@ -452,13 +449,12 @@ def _enabled(rng: Random, topology: Topology, options: Options) -> list[str]:
 
 
 def _allowed(topology: Topology, options: Options) -> list[str]:
-    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan. Changes of the members or
-    the leader, older disks, limping nodes, slowdowns and aimed attacks are among them only if the user asks for them."""
+    """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
-        known = [name for name in known if name not in (MEMBERS, MOVE_LEADER, OLDER_DISK, OUT_OF_REACH)]
+        known = [name for name in known if name not in plan_kinds("raft only")]
     if not options.kinds:
-        known = [name for name in known if name not in (LIMP, AIMED, SLOWDOWN, *subjects.protocol(options.protocol).left_out)]
+        known = [name for name in known if name not in (*plan_kinds("on request"), *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:
@@ -471,10 +467,11 @@ def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault
     faults: list[Fault] = []
     if not enabled:
         return faults
+    weights = [IN_PLANS[name].weight if name in IN_PLANS else 1 for name in enabled]  # a plugin's kind has no entry
     for window in range(WINDOWS):
         begin = CALM_US + window * SPAN_US + rng.randrange(300_000)
         for _ in range(rng.choice((1, 1, 2, 3))):
-            kind = KINDS[rng.choices(enabled, [WEIGHTS.get(name, 1) for name in enabled])[0]]
+            kind = KINDS[rng.choices(enabled, weights)[0]]
             at = begin + rng.choice((0, rng.randrange(400_000)))
             until = at + rng.randrange(500_000, 2_200_000)
             faults.append(Fault(len(faults), kind.name, at, until, kind.draw(rng, topology)))

@@ -1,26 +1,22 @@
-"""The catalogue of faults: every built-in kind, what it does, its parameters, and the files that can ask for it.
+"""The catalogue of faults: every built-in kind, with all that is true of it in any world.
 
-Plans and scenarios both name entries of `ENTRIES`. Error messages, `ridethrough partition list faults` and
-docs/reference/faults.md are made from them.
+Plans and scenarios both name entries of `ENTRIES`, and `sim.faults.entry` explains their fields. Other modules ask the entry, and
+keep no list of kinds. Error messages, `ridethrough partition list faults` and docs/reference/faults.md are made from it, too.
 
-To add a kind of fault:
-
-1. Add its `Entry` here. The order matters: a seed draws from the kinds of plans in this order.
-2. For plans, write its course in `sim/virtual/faults`, and add it to `KINDS` there. For scenarios, carry it out in
-   `sim/drill/handlers.py` and `faults.py`; a new key is a field of `sim.scenario.tables.ScenarioFault`.
-3. Run `python -m sim.faults.reference`.
+docs/explanation/architecture.md has the steps to add a kind, under "A new fault".
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import KW_ONLY, dataclass
-from typing import Any, Final, Literal
+from functools import cache
+from typing import Any, Final
 
 from node.io.schema import shown, suggest, texts
 from sim.faults import shapes, twins
 from sim.faults.aimed import attacks
 from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.entry import Drawn, Entry, InScenarios, Need, NotDrawn, Slows, Trait
 from sim.faults.fault import MAX_US, FaultError, Params, Topology
 from sim.faults.rules import (
     FLAG,
@@ -38,59 +34,14 @@ from sim.faults.rules import (
     SHARE,
     WAIT,
     Rule,
-    Rules,
     one_of,
     optional,
     plain,
     required,
     whole,
 )  # fmt: skip
+from sim.faults.shaping import MIN_RTO_US
 from sim.faults.slowdown import SLOWDOWN
-
-Target = Literal["links", "power", "process", "disk", "clock", "clients", "members", "data"]
-
-
-@dataclass(slots=True, frozen=True)
-class InScenarios:
-    """How a scenario asks for a kind of fault."""
-
-    name: str
-    """Its `kind` in [[faults]] and in the records of a run. A file may also use the name of the entry."""
-    text: str
-    """What a drill does."""
-    keys: tuple[str, ...] = ()
-    """The keys of [[faults]] that it may have, besides those that every fault has."""
-    table: str = "faults"
-    """Some faults have tables of their own, which have no `kind`."""
-
-
-@dataclass(slots=True, frozen=True)
-class Entry:
-    """One kind of fault."""
-
-    name: str
-    target: Target
-    title: str
-    """What happens, for lists and reports."""
-    _: KW_ONLY
-    params: Rules | None = None
-    """Its parameters in a plan. None: plans cannot have this fault."""
-    scenario: InScenarios | None = None
-    """None: scenarios cannot have this fault."""
-    variants: tuple[str, ...] = ()
-    """Values of the parameter `variant` or `shape`. Effects are counted separately for each."""
-    damages: bool = False
-    """Whether it may destroy a node's disk or state permanently."""
-    lies: bool = False
-    """Whether it makes a node Byzantine."""
-    note: str = ""
-    """What else a user should know about it in plans."""
-
-    @property
-    def other_name(self) -> str:
-        """The name that scenarios have for it, if that is another one."""
-        return self.scenario.name if self.scenario and self.scenario.name != self.name else ""
-
 
 AMID_THE_START: Final = "amid the start"
 TRAPS: Final = ("before the sync", "after the sync", "before the messages", "amid the messages", AMID_THE_START)
@@ -107,6 +58,13 @@ REACHES: Final = ("both", "requests", "replies")
 LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
+
+STEP_BYTES: Final = 20_000
+"""What a link carries during a round trip and a sync, with the signs of life and the drill's own requests."""
+STEP_CPU_US: Final = 20_000
+"""The CPU time that a round trip and a sync take on a busy node."""
+LIGHT_LOSS: Final = 0.02
+"""Up to this share of lost packets, most steps lose none, and a link is merely slow. Beyond it, stalls can last for minutes."""
 
 # The reference page explains the parameters that several kinds share once, below its table.
 _SOME: Final = {"links": optional(LINKS), "rate": optional(SHARE)}
@@ -127,80 +85,123 @@ def _unknown_strategy(value: Any, params: Params, topology: Topology | None) -> 
     return one_of(*known).wrong(value, params, topology)
 
 
+# A seed draws from the kinds in this order, so a new kind of plans belongs at the end.
 # fmt: off
 ENTRIES: Final = (
     # -------------------------------------------------------------------------------------------------------------- links
     Entry(
-        "partition", "links", "links between nodes are cut",
+        "partition", "links between nodes are cut",
         params={
             "shape": SHAPE,
             "deaf": optional(NUMBER, "number of a node that clients cannot reach either"),
             "again": optional(PACE_OR_ZERO, "how often the cut links are chosen anew"),
         },
-        scenario=InScenarios("partition", "no data passes the cut links", ("shape", "pairs", "wait_for_failover_s")),
+        weight=5, traits=("ousts leader",),
+        scenario=InScenarios(
+            "partition", "links", "no data passes the cut links",
+            harm="cuts", drawn=Drawn(6), any_program=True,
+            never_overlaps="two faults of kind partition must not overlap, because nobody could tell which of them had an "
+            "effect; give all their links as `pairs` of one",
+            shown="cut: {links}", why_no_effect="nothing_dropped",
+        ),
         variants=tuple(shapes.common()),
     ),
     Entry(
-        "loss", "links", "messages are lost", params=_SOME,
+        "loss", "messages are lost", params=_SOME,
+        traits=("simulated clients only",),
         scenario=InScenarios(
-            "loss",
+            "loss", "links",
             "a share of the packets is lost, so connections stall until TCP has sent them again. The relay and the simulator "
             "have no fast retransmit, so there each loss costs a full timeout",
-            ("shape", "pairs", "share"),
+            keys=("share",), needs=(Need(lambda keys: keys.share >= 0.0001, "loss needs a share from 0.0001 to 0.95"),),
+            harm=Slows(lambda keys: MIN_RTO_US, limits_capacity=True, is_bounded=lambda keys: keys.share <= LIGHT_LOSS),
+            drawn=Drawn(1, {"share": (0.02, 0.05, 0.1)}), any_program=True,
+            shown="losing packets: {links}",
         ),
     ),
     Entry(
-        "delay", "links", "messages are late", params=_LATE,
+        "delay", "messages are late", params=_LATE,
+        traits=("leaves late messages",),
         scenario=InScenarios(
-            "delay", "all data is late, and stays in order", ("shape", "pairs", "delay_ms", "jitter_ms", "rise_s")
+            "delay", "links", "all data is late, and stays in order",
+            keys=("delay_ms", "jitter_ms", "rise_s"),
+            needs=(
+                Need(lambda keys: keys.delay_ms or keys.jitter_ms, "a delay needs delay_ms or jitter_ms"),
+                Need(
+                    lambda keys: keys.delay_ms or not keys.rise_s,
+                    "rise_s needs delay_ms, the delay that is reached after that time",
+                ),
+            ),
+            harm=Slows(lambda keys: 2 * (keys.delay_ms + keys.jitter_ms) * 1000, limits_capacity=False),
+            drawn=Drawn(1, {"delay_ms": (2, 10, 25), "jitter_ms": (1, 10)}),
+            shown="delayed: {links}",
         ),
     ),
-    Entry("duplicate", "links", "messages arrive twice, the second time late", params=_LATE),
-    Entry("reorder", "links", "messages overtake each other", params=_LATE),
     Entry(
-        "corrupt", "links", "bits of messages flip", params=_SOME,
-        note="The receiver must reject every changed message. Changed pieces of snapshots pass TLS, so their hashes must fail",
+        "duplicate", "messages arrive twice, the second time late", params=_LATE,
+        traits=("leaves late messages", "simulated clients only"),
     ),
     Entry(
-        "capacity", "links", "links have a low capacity, and drop messages that do not fit into their queues",
+        "reorder", "messages overtake each other", params=_LATE,
+        traits=("leaves late messages", "simulated clients only"),
+    ),
+    Entry(
+        "corrupt", "bits of messages flip", params=_SOME,
+        note="The receiver must reject every changed message. Changed pieces of snapshots pass TLS, so their hashes must fail",
+        traits=("simulated clients only",),
+    ),
+    Entry(
+        "capacity", "links have a low capacity, and drop messages that do not fit into their queues",
         params={
             "links": optional(LINKS),
             "low": optional(WAIT, "how long a message takes"),
             "high": optional(WAIT, "longest time in the queue"),
         },
         scenario=InScenarios(
-            "rate", "the limit is in bytes a second, not in messages, and data waits instead of being dropped",
-            ("shape", "pairs", "kbytes_per_s"),
+            "rate", "links", "the limit is in bytes a second, not in messages, and data waits instead of being dropped",
+            keys=("kbytes_per_s",),
+            needs=(Need(lambda keys: keys.kbytes_per_s >= 0.001, "a rate needs kbytes_per_s, at least 0.001"),),
+            harm=Slows(lambda keys: STEP_BYTES / keys.kbytes_per_s * 1000, limits_capacity=True),
+            drawn=Drawn(1, {"kbytes_per_s": (2, 5, 10)}), any_program=True,
+            shown="slowed down: {links}",
         ),
     ),
-    Entry("clog", "links", "links delay all messages until the fault ends", params={"links": optional(LINKS)}),
     Entry(
-        "swizzle", "links", "half the nodes are clogged one by one, and unclogged in another order",
+        "clog", "links delay all messages until the fault ends", params={"links": optional(LINKS)},
+        traits=("ousts leader",),
+    ),
+    Entry(
+        "swizzle", "half the nodes are clogged one by one, and unclogged in another order",
         params={"step": required(WAIT, "time from one node to the next")},
     ),
     Entry(
-        "jam", "links", "the messages of a node are delayed repeatedly, so they arrive in bursts",
+        "jam", "the messages of a node are delayed repeatedly, so they arrive in bursts",
         params={
             "node": NUMBER, "on": required(PACE, "how long its messages are held"), "off": required(PACE, "how long they pass"),
         },
     ),
     # ------------------------------------------------------------------------------------------------ power and processes
     Entry(
-        "outage", "power", "a place in the power tree loses power",
+        "outage", "a place in the power tree loses power",
         params={
             "place": PLACE,
             "wait": optional(WAIT, "how long to wait for a disk to have unsynced bytes"),
             "stagger": optional(WAIT, "time between the restarts"),
             "reverse": optional(FLAG, "restart in reverse order"),
         },
-        scenario=InScenarios("cut", "one power domain or all of them lose power, perhaps after running on battery", table="cuts"),
+        weight=2, traits=("restarts nodes",),
+        scenario=InScenarios(
+            "cut", "power", "one power domain or all of them lose power, perhaps after running on battery",
+            table="cuts", harm="stops", restarts=True, drawn=Drawn(6), any_program=True,
+        ),
     ),
     Entry(
-        "flap", "power", "a place loses power repeatedly",
+        "flap", "a place loses power repeatedly",
         params={"place": PLACE, "off": required(PACE, "how long the power is off"), "on": required(PACE, "how long it is on")},
+        traits=("restarts nodes",),
     ),
     Entry(
-        "rolling", "power", "one place after the other loses power",
+        "rolling", "one place after the other loses power",
         params={
             "level": required(whole(0, 31), "depth in the power tree, from 1"),
             "dark": required(WAIT, "time without power"),
@@ -208,22 +209,26 @@ ENTRIES: Final = (
         },
     ),
     Entry(
-        "blackout", "power", "all nodes lose power at once",
+        "blackout", "all nodes lose power at once",
         params={"stagger": required(WAIT, "time between the restarts, which come in random order")},
+        traits=("restarts nodes",),
     ),
     Entry(
-        "kill", "process", "a process is killed and restarted",
+        "kill", "a process is killed and restarted",
         params={
             "node": NUMBER_OR_LEADER,
             "times": whole(1, 1_000),
             "rest": required(WAIT, "time until the restart, and then until the next kill"),
         },
+        weight=2, traits=("restarts nodes",),
         scenario=InScenarios(
-            "kill", "the process is killed once (SIGKILL), and its kernel closes its connections", ("node", "wait_for_failover_s")
+            "kill", "process", "the process is killed once (SIGKILL), and its kernel closes its connections",
+            harm="stops", restarts=True, drawn=Drawn(3), any_program=True,
+            shown="{node} is killed", counted_as="killed_us",
         ),
     ),
     Entry(
-        "trap", "process", "a process ends at a critical moment, such as between a write and its sync",
+        "trap", "a process ends at a critical moment, such as between a write and its sync",
         params={
             "node": NUMBER_OR_LEADER,
             "variant": required(one_of(*TRAPS), "the moment"),
@@ -231,10 +236,10 @@ ENTRIES: Final = (
             "rest": _UNTIL_STARTED,
             "again": required(FLAG, "whether it is repeated"),
         },
-        variants=TRAPS,
+        variants=TRAPS, weight=2, traits=("restarts nodes",),
     ),
     Entry(
-        "leave", "process", "a node is shut down in an orderly way and restarted",
+        "leave", "a node is shut down in an orderly way and restarted",
         params={
             "node": NUMBER_OR_LEADER,
             "linger": required(WAIT, "how often to check whether it has finished"),
@@ -242,16 +247,20 @@ ENTRIES: Final = (
         },
     ),
     Entry(
-        "pause", "process", "a process is paused repeatedly",
+        "pause", "a process is paused repeatedly",
         params={
             "node": NUMBER_OR_LEADER,
             "on": required(PACE, "how long it stands still"),
             "off": required(WAIT, "how long it runs in between"),
         },
-        scenario=InScenarios("pause", "the process is paused once (SIGSTOP, SIGCONT)", ("node", "wait_for_failover_s")),
+        scenario=InScenarios(
+            "pause", "process", "the process is paused once (SIGSTOP, SIGCONT)",
+            harm="stops", drawn=Drawn(3), any_program=True,
+            shown="{node} is paused", shown_at_end="{node} continues", state="paused", end_event="resume", counted_as="paused_us",
+        ),
     ),
     Entry(
-        "battery", "power", "a node runs on battery power repeatedly",
+        "battery", "a node runs on battery power repeatedly",
         params={
             "node": NUMBER_OR_LEADER,
             "on": required(PACE, "how long it runs on battery"),
@@ -260,41 +269,60 @@ ENTRIES: Final = (
         note="A Raft leader on battery hands over leadership",
     ),
     Entry(
-        "slow", "process", "a CPU is slow",
+        "slow", "a CPU is slow",
         params={"node": NUMBER_OR_LEADER, "cost": required(whole(1, 10_000_000), "how long each turn of its main loop takes")},
     ),
     Entry(
-        "throttle", "process", "a process loses a share of its CPU time",
+        "throttle", "a process loses a share of its CPU time",
         scenario=InScenarios(
-            "throttle", "It is paused for at most 40 ms at a time, and runs at full speed in between",
-            ("node", "share"),
+            "throttle", "process", "It is paused for at most 40 ms at a time, and runs at full speed in between",
+            keys=("share",), needs=(Need(lambda keys: keys.share >= 0.01, "throttle needs a share from 0.01 to 0.95"),),
+            harm=Slows(lambda keys: STEP_CPU_US / (1 - keys.share), limits_capacity=True),
+            drawn=Drawn(1, {"share": (0.3, 0.5, 0.7)}), any_program=True,
+            shown="{node} loses {share:.0%} of its CPU time", shown_at_end="{node} runs at full speed again", state="throttled",
+            counted_as="paused_us",
         ),
     ),
     Entry(
-        "upgrade", "process", "a node is shut down in an orderly way, and starts again in a new version",
-        scenario=InScenarios("upgrade", "The version changes only if the drill has `--before`", ("node",)),
+        "upgrade", "a node is shut down in an orderly way, and starts again in a new version",
+        scenario=InScenarios(
+            "upgrade", "process", "The version changes only if the drill has `--before`",
+            harm="stalls", restarts=True, lasts=True, drawn=Drawn(1), counted_as="started_us",
+        ),
     ),
     # -------------------------------------------------------------------------------------------------------------- disks
     Entry(
-        "wipe", "disk", "a node restarts with an empty disk", params={"node": NAME, **_REJOIN},
+        "wipe", "a node restarts with an empty disk", params={"node": NAME, **_REJOIN},
         damages=True, note="Without `rejoin`, it must refuse to start, and counts as lost",
     ),
-    Entry("gone", "power", "a node never returns", params={"node": NAME}, damages=True),
+    Entry("gone", "a node never returns", params={"node": NAME}, damages=True),
     Entry(
-        "disk stall", "disk", "no sync returns",
+        "disk stall", "no sync returns",
         params={"node": NODE, "journal": optional(FLAG, "only syncs of the journal hang")},
-        scenario=InScenarios("hang", "syncs hang until the fault ends. With `delay_ms`, it is `slow_disk`", ("node", "delay_ms")),
+        scenario=InScenarios(
+            "hang", "disk", "syncs hang until the fault ends. With `delay_ms`, it is `slow_disk`",
+            keys=("delay_ms",), harm="stalls", holds_up_syncs=True, drawn=Drawn(1), any_program=True,
+            shown="the disk of {node} hangs", shown_at_end="the disk of {node} works again", state="on a hanging disk",
+            counted_as="hung_us",
+        ),
     ),
     Entry(
-        "disk slow", "disk", "every sync takes long",
+        "disk slow", "every sync takes long",
         params={"node": NODE, "times": required(whole(1, 1_000_000), "how many times as long as usual")},
-        scenario=InScenarios("slow_disk", "each sync takes `delay_ms` longer", ("node", "delay_ms")),
+        scenario=InScenarios(
+            "slow_disk", "disk", "each sync takes `delay_ms` longer",
+            keys=("delay_ms",), needs=(Need(lambda keys: keys.delay_ms >= 0.001, "slow_disk needs delay_ms, at least 0.001"),),
+            harm=Slows(lambda keys: keys.delay_ms * 1000, limits_capacity=False), holds_up_syncs=True,
+            drawn=Drawn(1, {"delay_ms": (10, 50, 300)}), any_program=True,
+            shown="the disk of {node} is slow", shown_at_end="the disk of {node} works again", state="on a slow disk",
+            end_event="unhang", counted_as="slow_us",
+        ),
     ),
-    Entry("write error", "disk", "writes fail with EIO", params=_LOSING),
-    Entry("sync error", "disk", "an fsync fails, and the unsynced data is lost", params=_LOSING),
-    Entry("read error", "disk", "reads fail with EIO when a node starts", params=_ERRORS),
+    Entry("write error", "writes fail with EIO", params=_LOSING),
+    Entry("sync error", "an fsync fails, and the unsynced data is lost", params=_LOSING),
+    Entry("read error", "reads fail with EIO when a node starts", params=_ERRORS),
     Entry(
-        "full disk", "disk", "disks are full for some time",
+        "full disk", "disks are full for some time",
         params={
             "node": required(NODE, "the first one affected"),
             "room": required(whole(0, 1 << 40), "free bytes"),
@@ -306,26 +334,29 @@ ENTRIES: Final = (
         },
     ),
     Entry(
-        "rot", "disk", "a bit flips in synced data",
+        "rot", "a bit flips in synced data",
         params={"node": NODE, "variant": required(one_of(*ROTTING), "the damaged part of the files"), **_REJOIN},
+        weight=2,
         scenario=InScenarios(
-            "damage",
+            "damage", "disk",
             "the node is killed, and records in its newest journal file are damaged, which it must repair. With `--system`, "
             "any file may be damaged or truncated",
-            ("node", "variant", "files"),
+            keys=("variant", "files"), harm="stops", restarts=True, lasts=True, destroys="some data",
+            drawn=Drawn(2), any_program=True, counted_as="killed_us",
         ),
         variants=ROTTING, damages=True,
     ),
     Entry(
-        "erase", "disk", "a node is killed, and all its files are deleted",
+        "erase", "a node is killed, and all its files are deleted",
         scenario=InScenarios(
-            "erase", "A Raft node stays down and must be replaced, while a BFT member rejoins",
-            ("node",),
+            "erase", "disk", "A Raft node stays down and must be replaced, while a BFT member rejoins",
+            harm="stops", restarts=True, lasts=True, destroys="all data",
+            drawn=NotDrawn("a Raft node would stay lost, and later faults would seldom leave a quorum to test"),
+            counted_as="killed_us",
         ),
-        damages=True,
     ),
     Entry(
-        "memory", "process", "the state of a node diverges from the log",
+        "memory", "the state of a node diverges from the log",
         params={
             "node": NODE,
             "rest": required(WAIT, "time between two changes"),
@@ -334,16 +365,16 @@ ENTRIES: Final = (
         damages=True, note="The comparison of digests must detect it",
     ),
     Entry(
-        "misdirected write", "disk", "a part of a snapshot is written to a wrong place", params={"node": NODE, "rate": SHARE},
+        "misdirected write", "a part of a snapshot is written to a wrong place", params={"node": NODE, "rate": SHARE},
         damages=True,
     ),
     # ------------------------------------------------------------------------------------------------------------- clocks
     Entry(
-        "drift", "clock", "clocks run too fast or too slow",
+        "drift", "clocks run too fast or too slow",
         params={"ppm": required(RATES_OF_CLOCKS, "a list with the error of each node's clock, in parts per million")},
     ),
     Entry(
-        "jump", "clock", "a clock jumps ahead, once or repeatedly",
+        "jump", "a clock jumps ahead, once or repeatedly",
         params={
             "node": NUMBER,
             "ahead": required(WAIT, "by how much"),
@@ -352,54 +383,80 @@ ENTRIES: Final = (
     ),
     # ------------------------------------------------------------------------------------------------------------ clients
     Entry(
-        "storm", "clients", "clients overload the nodes or send invalid requests", params={"variant": one_of(*STORMS)},
-        variants=STORMS,
+        "storm", "clients overload the nodes or send invalid requests", params={"variant": one_of(*STORMS)},
+        variants=STORMS, traits=("simulated clients only",),
     ),
     Entry(
-        "deaf client", "clients", "a client receives nothing for a while",
+        "deaf client", "a client receives nothing for a while",
         params={"client": required(whole(0, 63), "its number, from 0, which wraps around if there are fewer clients")},
     ),
     Entry(
-        "hostile client", "clients", "an additional client with a valid certificate attacks the nodes",
+        "hostile client", "an additional client with a valid certificate attacks the nodes",
         params={"variant": one_of(*ATTACKS)},
-        scenario=InScenarios("hostile", "one client mixes all the attacks"),
+        traits=("simulated clients only",),
+        scenario=InScenarios(
+            "hostile", "clients", "one client mixes all the attacks",
+            harm="none", drawn=NotDrawn("its checks would blame it for the elections and pauses that other faults cause"),
+        ),
         variants=ATTACKS,
     ),
     Entry(
-        "busy", "clients", "another program uses CPU time",
-        scenario=InScenarios("busy", "For comparison, it uses as much as the hostile client before it"),
+        "busy", "another program uses CPU time",
+        scenario=InScenarios(
+            "busy", "clients", "For comparison, it uses as much as the hostile client before it",
+            harm="none", drawn=NotDrawn("it exists only for the comparison with a hostile client"),
+        ),
     ),
     # ------------------------------------------------------------------------------------------------------------- others
     Entry(
-        "poison", "data", "fake users promote items in the ranking model",
+        "poison", "fake users promote items in the ranking model",
         scenario=InScenarios(
-            "poison", "An operator publishes a version first, and rolls back to it at the end if a node has raised the alarm",
-            ("users", "rollback"),
+            "poison", "data",
+            "An operator publishes a version first, and rolls back to it at the end if a node has raised the alarm",
+            keys=("users", "rollback"),
+            needs=(
+                Need(
+                    lambda keys: keys.users and keys.rollback in ("", "reset", "plain"),
+                    'poison needs a number of users, and its rollback is "reset" or "plain"',
+                ),
+            ),
+            harm="none", drawn=NotDrawn("it attacks the training data and not the cluster, and its rollback needs a quorum"),
+            why_no_effect="no_fake_interaction",
         ),
     ),
     Entry(
-        "other limits", "process", "a node is configured with other limits for the replicated state",
+        "other limits", "a node is configured with other limits for the replicated state",
         params={"node": NODE, "sessions": whole(1, 1_000_000), "bytes": required(whole(1, 1 << 40), "memory for results")},
         note="The limits in the log must still apply",
     ),
     Entry(
-        "byzantine", "process", "a node is Byzantine",
+        "byzantine", "a node is Byzantine",
         params={"node": NAME, "variant": Rule(_unknown_strategy, meaning="its strategy")},
-        scenario=InScenarios("liar", "the node is Byzantine for the whole run", table="liars"),
+        weight=5,
+        scenario=InScenarios(
+            "liar", "process", "the node is Byzantine for the whole run",
+            table="liars", harm="stalls", drawn=NotDrawn("a seed draws its Byzantine member with its cluster, not as a fault"),
+        ),
         variants=tuple(STRATEGIES), lies=True, note="The protocol must tolerate Byzantine nodes",
     ),
     Entry(
-        "members", "members", "the members of the cluster change (Raft only)",
+        "members", "the members of the cluster change (Raft only)",
         params={
             "pace": required(PACE, "time between two requests of an operator"),
             "damaged": required(plain(texts), "nodes that other faults may damage, which are kept in the minority"),
             "learners": optional(SHARE, "share of the other nodes that become or stay learners"),
         },
-        scenario=InScenarios("members", "the members change once, to the given nodes", ("members",)),
+        traits=("raft only", "on request"),
+        scenario=InScenarios(
+            "members", "members", "the members change once, to the given nodes",
+            keys=("members",), harm="none", never_overlaps="the members change only once at a time",
+            drawn=NotDrawn("a run is void unless the change is committed in time, which the other faults may prevent"),
+            why_no_effect="change_unfinished",
+        ),
         note="At most half of the voters become witnesses. Campaigns add this fault to 14 % of their runs",
     ),
     Entry(
-        "older disk", "disk", "a Raft follower or a BFT member restarts on an older copy of its disk",
+        "older disk", "a Raft follower or a BFT member restarts on an older copy of its disk",
         params={
             "node": NAME,
             "age": required(WAIT, "minimum age of the copy"),
@@ -409,27 +466,30 @@ ENTRIES: Final = (
             **_REJOIN,
         },
         damages=True, note="See [below](#an-older-disk)",
+        traits=("raft only", "on request"),
     ),
     Entry(
-        "out of reach", "links", "the leader is cut off from its clients, which write through followers (Raft only)",
+        "out of reach", "the leader is cut off from its clients, which write through followers (Raft only)",
         params={"variant": required(one_of(*REACHES), "which messages are lost")},
-        variants=REACHES, note="Campaigns add this fault to 10 % of their runs",
+        variants=REACHES, note="Campaigns add this fault to 10 % of their runs", traits=("raft only", "on request"),
     ),
     Entry(
-        "limp", "links", "one node works, but all its messages to the others, or from them, are late",
+        "limp", "one node works, but all its messages to the others, or from them, are late",
         params={
             "node": NUMBER_OR_LEADER,
             "variant": required(one_of(*LIMPS), "the direction"),
             "late": required(PACE, "by how much"),
         },
         variants=LIMPS, note="Campaigns add this fault to 5 % of their runs, and to those with Raft's rule for slow leaders",
+        traits=("on request",),
     ),
     Entry(
-        "move leader", "members", "an operator moves the leadership to random nodes (Raft only)",
+        "move leader", "an operator moves the leadership to random nodes (Raft only)",
         params={"pace": required(PACE, "time between two requests")}, note="Campaigns add this fault to 5 % of their runs",
+        traits=("raft only", "on request"),
     ),
     Entry(
-        twins.KIND, "process", "a node runs twice under the same key, while partitions change",
+        twins.KIND, "a node runs twice under the same key, while partitions change",
         params={
             "node": NAME,
             "partitions": Rule(
@@ -438,23 +498,24 @@ ENTRIES: Final = (
             ),
             "pace": required(whole(10_000, MAX_US), "how long each partition lasts"),
         },
-        lies=True, note=_OF_PLUGINS,
+        lies=True, note=_OF_PLUGINS, weight=5,
     ),
     Entry(
-        AMNESIA, "disk", "a node forgets its disk again and again, and goes on signing. It counts as Byzantine",
+        AMNESIA, "a node forgets its disk again and again, and goes on signing. It counts as Byzantine",
         params={"node": NAME, "pace": required(PACE, "time between two restarts with an empty journal")},
         lies=True, note=_OF_PLUGINS,
     ),
     Entry(
-        attacks.KIND, "links", "partitions change, and members lose power, just when somebody signs, stores or commits",
+        attacks.KIND, "partitions change, and members lose power, just when somebody signs, stores or commits",
         params={
             "twins": optional(Rule(attacks.problem_of_twins), "the members that run twice, and so are Byzantine"),
             "attacks": required(Rule(attacks.problem), "a list of [attacks](aimed-attacks.md), each with its steps"),
         },
         note="If it is the only fault of a plan, the time with faults ends with its last attack",
+        traits=("on request",),
     ),
     Entry(
-        SLOWDOWN, "links", "the disks, the CPUs or the links of all nodes are steadily slow",
+        SLOWDOWN, "the disks, the CPUs or the links of all nodes are steadily slow",
         params={
             "sync": optional(WAIT, "what each sync takes in addition"),
             "turn": optional(WAIT, "what each turn of a node takes"),
@@ -464,24 +525,33 @@ ENTRIES: Final = (
             "clients": optional(FLAG, "the links of clients are slow, too"),
         },
         note="Campaigns use it in their [slow worlds](../explanation/simulation.md#slow-worlds)",
+        traits=("on request",),
     ),
 )
 # fmt: on
 
 IN_PLANS: Final = {entry.name: entry for entry in ENTRIES if entry.params is not None}
-IN_SCENARIOS: Final = {entry.scenario.name: entry for entry in ENTRIES if entry.scenario and entry.scenario.table == "faults"}
-"""The kinds of [[faults]], by their names in scenarios."""
+ALL_IN_SCENARIOS: Final = {entry.scenario.name: entry.scenario for entry in ENTRIES if entry.scenario}
+"""The kinds that scenarios can have, by their names there."""
+IN_SCENARIOS: Final = {name: kind for name, kind in ALL_IN_SCENARIOS.items() if kind.table == "faults"}
+"""Those of them that are written as [[faults]]."""
 _BY_NAME: Final = {name: entry for entry in ENTRIES for name in (entry.name, entry.other_name) if name}
 
 
-def scenario_kinds(*targets: Target) -> tuple[str, ...]:
-    """Returns the kinds of [[faults]] that have one of these targets."""
-    return tuple(name for name, entry in IN_SCENARIOS.items() if entry.target in targets)
+@cache
+def plan_kinds(trait: Trait) -> tuple[str, ...]:
+    """Returns the built-in kinds of plans that have a trait."""
+    return tuple(name for name, entry in IN_PLANS.items() if trait in entry.traits)
+
+
+def cuts_links(kind: str) -> bool:
+    """Returns whether a kind of [[faults]] lets no data pass. A supervisor of another release may name an unknown kind."""
+    return kind in IN_SCENARIOS and IN_SCENARIOS[kind].harm == "cuts"
 
 
 def scenario_kinds_with(key: str) -> tuple[str, ...]:
     """Returns the kinds of [[faults]] that may have an optional key."""
-    return tuple(name for name, entry in IN_SCENARIOS.items() if entry.scenario and key in entry.scenario.keys)
+    return tuple(name for name, kind in IN_SCENARIOS.items() if key in kind.all_keys)
 
 
 def scenario_kind(name: str) -> str:

@@ -6,7 +6,8 @@ import re
 from pathlib import Path
 from typing import Final
 
-from sim.faults.catalogue import ENTRIES, IN_PLANS, Entry
+from sim.faults.catalogue import ENTRIES, IN_PLANS
+from sim.faults.entry import Drawn, Entry
 
 PAGE: Final = Path(__file__).parents[2] / "docs/reference/faults.md"
 
@@ -26,14 +27,16 @@ def _tables() -> dict[tuple[str, ...], list[tuple[str, ...]]]:
     for entry in ENTRIES:
         if use := entry.scenario:
             written = f'`kind = "{use.name}"`' if use.table == "faults" else f"`[[{use.table}]]`"
-            keys = ", ".join(f"`{key}`" for key in use.keys)
+            keys = ", ".join(f"`{key}`" for key in use.all_keys)
             text = use.text if entry.name in IN_PLANS else f"{entry.title}. {use.text}"
-            scenarios.append((f"`{entry.name}`", written, text, keys, "yes" if entry.name in IN_PLANS else ""))
+            in_plans = "yes" if entry.name in IN_PLANS else ""
+            drawn = "yes" if isinstance(use.drawn, Drawn) else f"no, because {use.drawn.because}"
+            scenarios.append((f"`{entry.name}`", written, text, keys, in_plans, drawn))
     return {
         ("kind", "what happens", "parameters", "damages"): [
             (f"`{entry.name}`", entry.title, _parameters(entry), "yes" if entry.damages else "") for entry in IN_PLANS.values()
         ],
-        ("kind", "written as", "in a drill", "keys", "also in plans"): scenarios,
+        ("kind", "written as", "in a drill", "keys", "also in plans", "drawn by `drill explore`"): scenarios,
     }
 
 

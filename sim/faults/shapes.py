@@ -14,12 +14,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
-from typing import Final
+from typing import Final, Literal
 
 from node.io.schema import suggest
 
 Pair = tuple[str, str]
 """(sender, receiver). In a grudge: no message from this sender reaches this receiver."""
+
+Role = Literal["leader", "follower", ""]
+"""The role of the nodes at which a fault aims; empty if it hits nodes whatever their role."""
 
 DIRECTIONS: Final = ("", "out", "in")
 
@@ -48,6 +51,7 @@ class Shape:
     quorum: bool
     common: bool
     """Whether random schedules draw this shape."""
+    aims_at: Role
 
 
 class ShapeError(ValueError):
@@ -57,9 +61,9 @@ class ShapeError(ValueError):
 _SHAPES: dict[str, Shape] = {}
 
 
-def _shape(name: str, title: str, quorum: bool = True, common: bool = True) -> Callable[[Draw], Draw]:
+def _shape(name: str, title: str, quorum: bool = True, common: bool = True, aims_at: Role = "") -> Callable[[Draw], Draw]:
     def enter(draw: Draw) -> Draw:
-        _SHAPES[name] = Shape(name, title, draw, quorum, common)
+        _SHAPES[name] = Shape(name, title, draw, quorum, common, aims_at)
         return draw
 
     return enter
@@ -167,13 +171,13 @@ def _one(setting: Setting, rng: Random) -> list[Pair]:
     return _isolate(setting, [rng.choice(setting.nodes)])
 
 
-@_shape("leader", "the leader is cut off (a random node if there is no leader)")
+@_shape("leader", "the leader is cut off (a random node if there is no leader)", aims_at="leader")
 def _leader(setting: Setting, rng: Random) -> list[Pair]:
     drawn = rng.choice(setting.nodes)
     return _isolate(setting, [setting.leader or drawn])
 
 
-@_shape("follower", "a random follower is cut off")
+@_shape("follower", "a random follower is cut off", aims_at="follower")
 def _follower(setting: Setting, rng: Random) -> list[Pair]:
     return _isolate(setting, [rng.choice([node for node in setting.nodes if node != setting.leader])])
 
@@ -210,7 +214,7 @@ def _bridge(setting: Setting, rng: Random) -> list[Pair]:
     return _between(rest[:half], rest[half:])
 
 
-@_shape("leader-bridge", "a bridge with the leader on the smaller side")
+@_shape("leader-bridge", "a bridge with the leader on the smaller side", aims_at="leader")
 def _leader_bridge(setting: Setting, rng: Random) -> list[Pair]:
     nodes = _shuffled(setting, rng)
     leader = setting.leader or nodes[0]
@@ -270,7 +274,7 @@ def _single_link(setting: Setting, rng: Random) -> list[Pair]:
     return [(first, second), (second, first)]
 
 
-@_shape("leader-link", "the leader and one follower cannot communicate")
+@_shape("leader-link", "the leader and one follower cannot communicate", aims_at="leader")
 def _leader_link(setting: Setting, rng: Random) -> list[Pair]:
     first = setting.leader or rng.choice(setting.nodes)
     second = rng.choice([node for node in setting.nodes if node != first])
@@ -295,7 +299,12 @@ def _only_hub(setting: Setting, rng: Random) -> list[Pair]:
     return [pair for place, a in enumerate(others) for b in others[place + 1 :] for pair in ((a, b), (b, a))]
 
 
-@_shape("hub-without-leader", "all nodes but the leader reach only one node, and the leader reaches nobody", common=False)
+@_shape(
+    "hub-without-leader",
+    "all nodes but the leader reach only one node, and the leader reaches nobody",
+    common=False,
+    aims_at="leader",
+)
 def _hub_without_leader(setting: Setting, rng: Random) -> list[Pair]:
     return _only_hub(setting, rng) + _hub_link(setting, rng)
 

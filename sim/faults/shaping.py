@@ -11,10 +11,13 @@ The model has no fast retransmit, no congestion window and no lost acknowledgeme
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Final
+
+from sim.faults.fault_keys import FaultKeys
 
 SEGMENT_BYTES: Final = 1448
 """The data in a full TCP packet on Ethernet."""
@@ -173,3 +176,35 @@ class Shaper:
             return now
         self._free_at = max(now, self._free_at) + size * 1_000_000 // bytes_per_s
         return self._free_at
+
+
+# The faults of scenarios and scripts
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class ShapedDirection:
+    """One direction of a link, at the moment when a fault begins on it."""
+
+    shaper: Shaper
+    label: str
+    """`Shaper.lift` ends the fault with this label."""
+    rng: Random
+    now_us: int
+
+
+def _delay(direction: ShapedDirection, keys: FaultKeys) -> None:
+    draw_jitter_us = partial(direction.rng.randint, 0, int(keys.jitter_ms * 1000))
+    rise = Rise(direction.now_us, int(keys.rise_s * 1e6))
+    direction.shaper.delay(direction.label, int(keys.delay_ms * 1000), draw_jitter_us, rise)
+
+
+def _rate(direction: ShapedDirection, keys: FaultKeys) -> None:
+    direction.shaper.limit(direction.label, keys.bytes_per_s)
+
+
+def _loss(direction: ShapedDirection, keys: FaultKeys) -> None:
+    direction.shaper.lose(direction.label, Loss(keys.share, direction.rng))
+
+
+BEGIN: Final[Mapping[str, Callable[[ShapedDirection, FaultKeys], None]]] = {"delay": _delay, "rate": _rate, "loss": _loss}
+"""Kind of fault that slows down links -> what begins it, both in the relay and on virtual time."""

@@ -11,7 +11,7 @@ from node.io.config import plugins
 from node.io.config.config import Storage, Timing
 from sim.drill.run import VIRTUAL, PreparedDrill
 from sim.scenario import targets
-from sim.scenario.scenario import ON_LINKS, PowerCut, Scenario, ScenarioFault
+from sim.scenario.scenario import PowerCut, Scenario, ScenarioFault
 from sim.systems.system import offers
 from sim.virtual.drills.scenario_plan import plan_of
 
@@ -89,7 +89,7 @@ def _of_event(name: str, event: PowerCut | ScenarioFault, drill: PreparedDrill) 
             return "only the network loses power in this cut"
         if name == "trap" and drill.subject is not None:
             return "a cut cannot wait for an fsync in another program"
-    elif event.kind in ON_LINKS and event.shape and not targets.directions(event, shape.domain_of, "n1", random.Random(0)):
+    elif event.shape and not targets.directions(event, shape.domain_of, "n1", random.Random(0)):
         return f"the shape {event.shape} selects no link in this cluster"
     return ""
 

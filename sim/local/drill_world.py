@@ -22,13 +22,14 @@ from node.ranking.switching import MODEL_KEY
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import CutEffects, LinkEffects, MemoryUse
+from sim.faults.fault_keys import FaultKeys
 from sim.local.attackers import Attackers
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder, marked, running_drill
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair
 from sim.local.process import gone, now_us
-from sim.local.supervisor import control
+from sim.local.supervisor import control, earlier_requests
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import LinkFaults, Supervisor
 from sim.scenario.scenario import Scenario, serving_of
@@ -123,32 +124,18 @@ class LocalDrillWorld:
     async def upgrade(self, node: str) -> int:
         return (await self.control.aask(Supervisor.upgrade, node)).started_at
 
-    async def pause(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.pause, node)).paused_at
+    async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
+        if not self.control.takes_any_kind:
+            return await earlier_requests.begin(self.control.acall, kind, keys, seed=0, node=node)
+        return (await self.control.aask(Supervisor.begin_on_node, node, kind, keys.given_keys())).at
 
-    async def resume(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.resume, node)).resumed_at
-
-    async def throttle(self, node: str, share: float) -> int:
-        return (await self.control.aask(Supervisor.throttle, node, share)).at
-
-    async def unthrottle(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unthrottle, node)).at
+    async def end_on_node(self, node: str, kind: str) -> int:
+        if not self.control.takes_any_kind:
+            return await earlier_requests.end(self.control.acall, kind, node)
+        return (await self.control.aask(Supervisor.end_on_node, node, kind)).at
 
     async def throttled_us(self, node: str) -> int:
         return (await self.control.aask(Supervisor.throttled, node)).taken_us
-
-    async def slow(self, node: str, delay_us: int) -> int:
-        return (await self.control.aask(Supervisor.slow, node, delay_us)).at
-
-    async def unslow(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unslow, node)).at
-
-    async def hang(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.hang, node)).hung_at
-
-    async def unhang(self, node: str) -> int:
-        return (await self.control.aask(Supervisor.unhang, node)).released_at
 
     async def damage(self, node: str, seed: int) -> None:
         await self.control.aask(Supervisor.damage, node, seed=seed)
@@ -159,17 +146,10 @@ class LocalDrillWorld:
     async def declare_lost(self, node: str) -> None:
         await self.control.aask(Supervisor.declare_lost, node)
 
-    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        return (await self.control.aask(LinkFaults.partition, label, pairs)).laid_at
-
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        return (await self.control.aask(LinkFaults.delay, label, pairs, delay_us, jitter_us, seed, rise_us)).laid_at
-
-    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        return (await self.control.aask(LinkFaults.rate, label, pairs, bytes_per_s)).laid_at
-
-    async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
-        return (await self.control.aask(LinkFaults.loss, label, pairs, share, seed=seed)).laid_at
+    async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
+        if not self.control.takes_any_kind:
+            return await earlier_requests.begin(self.control.acall, kind, keys, seed, label=label, pairs=pairs)
+        return (await self.control.aask(LinkFaults.begin_on_links, label, pairs, kind, keys.given_keys(), seed)).laid_at
 
     async def heal(self, label: str) -> int:
         return (await self.control.aask(LinkFaults.heal, label)).healed_at

@@ -33,6 +33,7 @@ from node.replica.finality import ProofResult
 from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
+from sim.faults.catalogue import cuts_links
 from sim.local import access
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
@@ -241,7 +242,7 @@ def leader_in(status: ClusterStatus, protocol: str, stop: int = 0, *, in_turn: b
     """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
     nodes."""
     nodes = status.nodes
-    partitions = [fault for fault in status.faults.values() if fault.kind == "partition"]
+    partitions = [fault for fault in status.faults.values() if cuts_links(fault.kind)]
     return leader_among(
         {name: node.reported for name, node in nodes.items() if node.reported is not None},
         protocol,

@@ -444,7 +444,7 @@ class NodeResumed(JsonResult):
 
 @dataclass(frozen=True)
 class NodeFaultSwitched(JsonResult):
-    """The answer to `throttle`, `unthrottle`, `slow` and `unslow`."""
+    """The answer to `begin_on_node` and `end_on_node`."""
 
     node: str
     at: int
@@ -492,7 +492,7 @@ class DiskGivenUp(JsonResult):
 
 @dataclass(frozen=True)
 class LinkFaultBegun(JsonResult):
-    """The answer to `partition`, `delay`, `rate` and `loss`."""
+    """The answer to `begin_on_links`."""
 
     label: str
     laid_at: int

@@ -14,17 +14,14 @@ from node.io.schema import shown, suggest
 from sim.faults import catalogue, shapes
 from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import ByzantineSetupError
+from sim.faults.fault_keys import TRUNCATE
 from sim.scenario.tables import (
     ALL,
-    BY_CLIENTS,
-    KINDS,
     LEADER_DOMAIN,
     MEMBERS,
-    ON_NODES,
     OTHERS,
     OUTSIDE,
     POISON,
-    TRUNCATE,
     ClusterShape,
     PowerCut,
     Scenario,
@@ -158,22 +155,36 @@ def check_faults(scenario: Scenario, where: str) -> None:
 
 def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
     """Check that the keys of a fault fit together, and that it names only nodes of the scenario. Raises ScenarioError."""
-    if fault.kind not in KINDS:
-        raise ScenarioError(f"{where}: unknown kind {shown(fault.kind)}; {suggest(fault.kind, KINDS)}")
-    for key in (item.name for item in dataclasses.fields(fault)):
-        kinds = catalogue.scenario_kinds_with(key)
-        if kinds and getattr(fault, key) and fault.kind not in kinds:
-            raise ScenarioError(f"{where}: {key} is only for {', '.join(kinds)}, not for {fault.kind}")
-    if fault.kind == "throttle" and fault.share < 0.01:
-        raise ScenarioError(f"{where}: throttle needs a share from 0.01 to 0.95")
-    if fault.kind == "loss" and fault.share < 0.0001:
-        raise ScenarioError(f"{where}: loss needs a share from 0.0001 to 0.95")
-    if fault.kind == "slow_disk" and fault.delay_ms < 0.001:
-        raise ScenarioError(f"{where}: slow_disk needs delay_ms, at least 0.001")
+    if fault.kind not in catalogue.IN_SCENARIOS:
+        raise ScenarioError(f"{where}: unknown kind {shown(fault.kind)}; {suggest(fault.kind, catalogue.IN_SCENARIOS)}")
+    _check_keys(fault, where)
+    _check_place_in_scenario(fault, scenario, where)
+    if fault.entry.hits_nodes:
+        _check_node(fault, scenario, where)
+    if fault.entry.hits_links:
+        _check_links(fault, scenario, where)
+    if fault.entry.destroys and not abilities_of(scenario.cluster.protocol).repairs_damage:
+        raise ScenarioError(
+            f"{where}: {fault.kind} needs the protocol raft or bft; with others, a node that has lost data cannot start "
+            "again, so leave this fault out"
+        )
+
+
+def _check_keys(fault: ScenarioFault, where: str) -> None:
+    for key in dataclasses.fields(fault):
+        kinds, value = catalogue.scenario_kinds_with(key.name), getattr(fault, key.name)
+        if kinds and value and value != key.default and fault.kind not in kinds:
+            raise ScenarioError(f"{where}: {key.name} is only for {', '.join(kinds)}, not for {fault.kind}")
+    for need in catalogue.IN_SCENARIOS[fault.kind].needs:
+        if not need.is_met(fault):
+            raise ScenarioError(f"{where}: {need.message}")
+
+
+def _check_place_in_scenario(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
+    """Check the few kinds that depend on the scenario's cluster, load or other faults, which the catalogue cannot see."""
     if fault.kind == POISON:
-        if not fault.users or fault.rollback not in ("", "reset", "plain"):
-            raise ScenarioError(f'{where}: poison needs a number of users, and its rollback is "reset" or "plain"')
-        if scenario.workload.machine != "ranking" or [other.kind for other in scenario.faults].count(POISON) > 1:
+        count = sum(other.kind == POISON for other in scenario.faults)
+        if scenario.workload.machine != "ranking" or count > 1:
             raise ScenarioError(f"{where}: poison needs the ranking model, and a scenario can have it only once")
     if fault.kind == MEMBERS:
         names = scenario.cluster.node_names
@@ -183,29 +194,17 @@ def check_fault(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
             or not set(fault.members) <= set(names)
         ):
             raise ScenarioError(f"{where}: members must name some of {', '.join(names)}, and needs the protocol raft")
-        return
-    if fault.kind in ON_NODES:
-        _check_node(fault, scenario, where)
-        if catalogue.IN_SCENARIOS[fault.kind].damages and not abilities_of(scenario.cluster.protocol).repairs_damage:
-            raise ScenarioError(
-                f"{where}: {fault.kind} needs the protocol raft or bft; with others, a node that has lost data cannot start "
-                "again, so leave this fault out"
-            )
-        return
     if fault.kind == "busy" and not any(other.kind == "hostile" for other in scenario.faults[: scenario.faults.index(fault)]):
         raise ScenarioError(
             f"{where}: busy must come after a fault of kind hostile, because it uses as much CPU time as that one"
         )
+
+
+def _check_links(fault: ScenarioFault, scenario: Scenario, where: str) -> None:
     if fault.shape and fault.pairs:
         raise ScenarioError(f"{where}: give shape or pairs, not both")
-    if fault.kind == "partition" and not (fault.shape or fault.pairs):
-        raise ScenarioError(f"{where}: a partition needs a shape ({', '.join(shapes.names())}) or pairs")
-    if fault.kind == "delay" and not fault.delay_ms + fault.jitter_ms:
-        raise ScenarioError(f"{where}: a delay needs delay_ms or jitter_ms")
-    if fault.rise_s and not fault.delay_ms:
-        raise ScenarioError(f"{where}: rise_s needs delay_ms, the delay that is reached after that time")
-    if fault.kind == "rate" and fault.kbytes_per_s < 0.001:
-        raise ScenarioError(f"{where}: a rate needs kbytes_per_s, at least 0.001")
+    if fault.entry.harm == "cuts" and not (fault.shape or fault.pairs):
+        raise ScenarioError(f"{where}: a {fault.kind} needs a shape ({', '.join(shapes.names())}) or pairs")
     if fault.shape:
         try:
             shapes.parse(fault.shape)
@@ -259,16 +258,11 @@ def _check_order(scenario: Scenario, where: str) -> None:
 
 def why_not_together(earlier: ScenarioFault, later: ScenarioFault, scenario: Scenario) -> str:
     """Returns why the later fault must not begin during the earlier one; empty if it may."""
-    if earlier.kind in BY_CLIENTS and later.kind in BY_CLIENTS:
+    if earlier.entry.target == later.entry.target == "clients":
         return "only one program at a time can run beside the nodes"
-    if earlier.kind == later.kind == MEMBERS:
-        return "the members change only once at a time"
-    if earlier.kind == later.kind == "partition":
-        return (
-            f"two faults of kind {later.kind} must not overlap, because nobody could tell which of them had an effect; "
-            "give all their links as `pairs` of one"
-        )
-    if earlier.kind in ON_NODES and later.kind in ON_NODES and not later.can_join(earlier):
+    if earlier.kind == later.kind and later.entry.never_overlaps:
+        return later.entry.never_overlaps
+    if earlier.entry.hits_nodes and later.entry.hits_nodes and not later.can_join(earlier):
         taken = set(earlier.named_nodes(scenario))
         if set(later.named_nodes(scenario) or scenario.cluster.node_names) <= taken:
             return "a node can have only one fault of its process or disk at a time, so none is left for it"
@@ -279,7 +273,7 @@ def check_own_nodes(scenario: Scenario, where: str) -> None:
     """Check that Ridethrough's own nodes, unlike another program's, can take the faults."""
     shape = scenario.cluster
     tolerated = (shape.nodes - 1) // 2 if shape.committee is None else shape.committee.stop - len(scenario.liars)
-    destroying = [fault for fault in scenario.faults if catalogue.IN_SCENARIOS[fault.kind].damages]
+    destroying = [fault for fault in scenario.faults if fault.entry.destroys]
     for place, fault in enumerate(scenario.faults, 1):
         here = f"{where}: [[faults]] number {place}"
         if fault.variant == TRUNCATE or fault.files:

@@ -31,16 +31,11 @@ from sim.scenario.rules import (
 from sim.scenario.tables import (
     ALL,
     ANY_LOAD,
-    BY_CLIENTS,
     DAY,
     HOUR_MS,
     HOUR_S,
-    KINDS,
     MAX_NODES,
     MEMBERS,
-    ON_DISKS,
-    ON_LINKS,
-    ON_NODES,
     OUTSIDE,
     POISON,
     ByzantineNode,
@@ -62,11 +57,11 @@ from sim.scenario.tables import (
 )
 
 __all__ = [
-    "ALL", "ANY_LOAD", "BY_CLIENTS", "DAY", "FOLDER", "FORMAT", "HOUR_MS", "HOUR_S", "KINDS", "MAX_NODES", "MEMBERS",
-    "ON_DISKS", "ON_LINKS", "ON_NODES", "OUTSIDE", "POISON", "ByzantineNode", "ClusterShape", "PowerCut", "Protections",
-    "Ranking", "Scenario", "ScenarioError", "ScenarioFault", "ScenarioName", "ServiceThreshold", "Workload", "WriteLoad",
-    "committee_counts", "deal", "from_values", "load", "name_of", "names", "on_cluster", "path_of", "plugin_of", "read_as",
-    "read_file", "serving_of", "source", "why_unsatisfiable", "with_machine", "with_protocol", "without_reference",
+    "ALL", "ANY_LOAD", "DAY", "FOLDER", "FORMAT", "HOUR_MS", "HOUR_S", "MAX_NODES", "MEMBERS", "OUTSIDE", "POISON",
+    "ByzantineNode", "ClusterShape", "PowerCut", "Protections", "Ranking", "Scenario", "ScenarioError", "ScenarioFault",
+    "ScenarioName", "ServiceThreshold", "Workload", "WriteLoad", "committee_counts", "deal", "from_values", "load", "name_of",
+    "names", "on_cluster", "path_of", "plugin_of", "read_as", "read_file", "serving_of", "source", "why_unsatisfiable",
+    "with_machine", "with_protocol", "without_reference",
 ]  # fmt: skip
 
 FOLDER: Final = Path(__file__).parents[1] / "scenarios"

@@ -16,10 +16,12 @@ from node.io.config import config, plugins
 from node.io.config.abilities import abilities_of
 from node.io.config.config import MachineName, ProtocolName
 from node.io.config.plugins import ProtocolDescription
-from node.io.schema import Keys, Number, ParsedText, Share, Whole, bounds, one_of, shown, text_of_form
+from node.io.schema import Keys, Number, ParsedText, Share, Whole, bounds, shown, text_of_form
 from sim.check.verdict import REQUIRE_KEYS, Requirements
 from sim.faults import catalogue, shapes
-from sim.faults.shapes import Setting
+from sim.faults.entry import InScenarios
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.shapes import Role, Setting
 
 MAX_NODES: Final = 25
 """The largest number of nodes that a local cluster supports."""
@@ -32,26 +34,15 @@ ALL: Final = "all"
 ANY_LOAD: Final = 1.0
 """Writes per second that suffice to measure how long a power cut stops them."""
 
-ON_LINKS: Final = catalogue.scenario_kinds("links")
-ON_DISKS: Final = catalogue.scenario_kinds("disk")
-ON_NODES: Final = catalogue.scenario_kinds("process", "disk")
-ON_SYNCS: Final = ("hang", "slow_disk")
-"""Kinds of faults that hold up the syncs of a running node."""
-BY_CLIENTS: Final = catalogue.scenario_kinds("clients")
-"""Additional load from another program. The nodes and the network work as usual."""
 MEMBERS: Final = "members"
 """Not a fault: an operator changes the members of the cluster."""
 POISON: Final = "poison"
-KINDS: Final = tuple(catalogue.IN_SCENARIOS)
 LEADER_DOMAIN: Final = "leader-domain"
 """As a fault's `node`, or in a direction: all nodes in the domain of the node that leads when the fault begins."""
 OTHERS: Final = "others"
 """In a direction such as `A>others`: all nodes that the opposite end does not name."""
 GROUPS: Final = ("minority", "majority", ALL, "byzantine", LEADER_DOMAIN)
 """Values of a fault's `node` that may mean several nodes, as a domain's name does."""
-RESTARTING: Final = ("kill", "upgrade", "damage", "erase")
-"""Kinds of faults that end a node's process."""
-TRUNCATE: Final = "truncate"
 OUTSIDE: Final = "outside"
 """In a direction such as `outside>n3`: every process that is not a node of the cluster, such as a client."""
 
@@ -228,16 +219,16 @@ class PowerCut:
 
 
 @dataclass(slots=True, frozen=True)
-class ScenarioFault:
+class ScenarioFault(FaultKeys):
     """Table [[faults]]: one fault of links, a process or a disk. It can also be additional load, or a change of the members. The
-    power stays on."""
+    power stays on. These are its times and its target; `FaultKeys` has the keys that belong to single kinds."""
 
     at_s: Annotated[float, Number(0, DAY)]
     """When the fault begins, in seconds after the load began."""
     for_s: Annotated[float, Number(0.01, HOUR_S)]
     """How long it lasts, in seconds."""
     kind: Annotated[str, ParsedText(catalogue.scenario_kind)]
-    """A name in `sim.faults.catalogue.IN_SCENARIOS`, which says what each kind does and which of the keys below it has."""
+    """A name in `sim.faults.catalogue.IN_SCENARIOS`, which says what each kind does and which keys it has."""
     shape: str = ""
     """Faults of links only: a rule that selects links, such as `bridge`, optionally with a direction, as in `bridge:out`.
     `sim.faults.shapes` has all rules. Without `shape` and `pairs`, the fault affects all links between nodes; a partition needs
@@ -247,32 +238,13 @@ class ScenarioFault:
     node: str = ""
     """Faults of a process or a disk only: `leader`, `any` (a member that has power and its files), `follower` (the same, but
     not the leader), one of `GROUPS`, or names of nodes and domains with commas between them."""
-    delay_ms: Annotated[float, Number(0, 60_000)] = 0.0
-    jitter_ms: Annotated[float, Number(0, 60_000)] = 0.0
-    """Delays only: upper limit of a random additional delay, drawn for each piece of data."""
-    kbytes_per_s: Annotated[float, Number(0, 1_000_000_000)] = 0.0
-    """Rates only: thousands of bytes per second in each direction."""
-    members: tuple[str, ...] = ()
-    """Only with `members`: the nodes that will be the members of the cluster."""
-    share: Annotated[float, Number(0, 0.95)] = 0.0
-    """The share of its CPU time that a throttled process loses, or the share of packets that a link loses."""
     progress: bool = True
     """Whether the run fails if writes stop during the fault. `sim.drill.quorum` says when that is checked."""
-    users: Annotated[int, Whole(0, 100_000)] = 0
-    """Poison only: the number of fake users."""
-    rollback: str = ""
-    """Poison only: `reset` (the default) also resets the learning model and popularity; `plain` does not."""
     wait_for_failover_s: Annotated[float, Number(0, HOUR_S)] = 0.0
     """Partitions, kills and pauses only: if it takes the leader away, it goes on after `for_s` until another node has
     acknowledged writes, but at most this much longer."""
-    variant: Annotated[str, one_of("", "flip", TRUNCATE)] = ""
-    """Damage only: `flip` (the default) changes a bit. `truncate` cuts off the end of a file, and needs another program."""
-    files: str = ""
-    """Damage to another program only: a pattern such as `*.wal` for the paths of the files from which one is chosen."""
     after_recovery: bool = False
     """First wait, as a cut does, until the nodes have recovered. Whatever was planned later keeps its distance."""
-    rise_s: Annotated[float, Number(0, HOUR_S)] = 0.0
-    """Delays only: the delay grows evenly from 0 to `delay_ms` in this time."""
 
     @property
     def end_s(self) -> float:
@@ -280,20 +252,27 @@ class ScenarioFault:
         return self.at_s + self.for_s
 
     @property
-    def slows_disk(self) -> bool:
-        """Whether it is a slow disk, which can also be written as `hang` with `delay_ms`."""
-        return self.kind == "slow_disk" or (self.kind == "hang" and self.delay_ms > 0)
+    def entry(self) -> InScenarios:
+        """What the catalogue says about it. A slow disk can also be written as `hang` with `delay_ms`."""
+        is_slow_disk = self.kind == "hang" and self.delay_ms > 0
+        return catalogue.IN_SCENARIOS["slow_disk" if is_slow_disk else self.kind]
 
     @property
-    def slows_node(self) -> bool:
-        """Whether its nodes go on working, but slowly."""
-        return self.kind == "throttle" or self.slows_disk
+    def aims_at(self) -> Role:
+        """The role by which it names its target. A drill must know the leader to carry out such a fault."""
+        if self.shape:
+            return shapes.parse(self.shape)[0].aims_at
+        ends = {end for pair in self.pairs for end in pair.split(">")}
+        if {self.node, *ends} & {"leader", LEADER_DOMAIN}:
+            return "leader"
+        return "follower" if self.node == "follower" else ""
 
     def can_join(self, earlier: ScenarioFault) -> bool:
         """Whether it may hit nodes that have the earlier fault. Only a slow CPU and a slow disk go together, and a fault that can
         choose another node, or wait for another leader, does that instead."""
-        has_choice = self.node in ("leader", "follower", "any", "minority", "majority")
-        return not has_choice and self.slows_node and earlier.slows_node and self.slows_disk != earlier.slows_disk
+        if self.node in ("leader", "follower", "any", "minority", "majority"):
+            return False
+        return self.entry.slows_nodes and earlier.entry.slows_nodes and self.entry.target != earlier.entry.target
 
     def named_nodes(self, scenario: Scenario) -> list[str]:
         """The nodes that `node` means, if they are known before the run; else none."""
@@ -309,26 +288,29 @@ class ScenarioFault:
 
     @property
     def what(self) -> str:
-        """A short description of the affected links or process."""
+        """A short description of the affected links or process. It is only for people to read."""
         if self.kind == POISON:
             return f"by {self.users:,} users"
-        if self.kind in BY_CLIENTS:
+        if self.entry.target == "clients":
             return "client" if self.kind == "hostile" else "program"
         return self.shape or ", ".join(self.pairs) or ", ".join(self.members) or self.node or "all links"
 
     @property
     def quorum(self) -> bool:
         """Whether a connected majority remains in a cluster with an odd number of nodes, at least 3, whichever nodes or links are
-        chosen at random. False for `pairs`, rates and loss, whose effect is not computed."""
-        if self.kind in ("rate", "loss") or self.pairs or (self.node in ("majority", ALL) and not self.slows_node):
+        chosen at random. False for `pairs` and for links with less capacity, whose effect is not computed."""
+        entry = self.entry
+        if self.pairs or (entry.hits_links and entry.slows and entry.slows.limits_capacity):
             return False
-        return self.kind != "partition" or shapes.parse(self.shape)[0].quorum
+        if self.node in ("majority", ALL) and not entry.slows:
+            return False
+        return entry.harm != "cuts" or shapes.parse(self.shape)[0].quorum
 
     def leaves_quorum(self, scenario: Scenario) -> bool:
         """Whether a connected quorum remains in the cluster of `scenario`. For Raft, one node must be able to communicate with a
         majority. With BFT, the quorum must consist of honest nodes that receive each other's
         messages."""
-        if not self.quorum or self.kind in (*BY_CLIENTS, MEMBERS, POISON):
+        if not self.quorum or self.entry.harm == "none":
             return self.quorum
         nodes, committee = scenario.cluster.node_names, scenario.cluster.committee
         changes = [fault.members for fault in scenario.faults if fault.kind == MEMBERS and fault.at_s < self.at_s]
@@ -338,11 +320,11 @@ class ScenarioFault:
         honest = [name for name in members if name not in byzantine]
         if self.node == LEADER_DOMAIN:
             return len(honest) - self.node_count(scenario) >= quorum
-        if self.kind in ON_NODES:
+        if self.entry.hits_nodes:
             named = self.named_nodes(scenario)
             lost = len(set(named) - set(byzantine)) if named else group_size(self.node, len(members))
             return len(honest) - lost >= quorum
-        cut = self.shape if self.kind == "partition" else ""
+        cut = self.shape if self.entry.harm == "cuts" else ""
         setting = Setting(nodes, None, scenario.cluster.domain_of)  # a shape refers to all nodes, not only to the members
         if committee is None:
             return shapes.smallest_reach(cut, setting, members) >= quorum

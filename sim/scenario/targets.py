@@ -57,9 +57,10 @@ def directions(fault: ScenarioFault, domains: Mapping[str, str], leader: str | N
         return [(a, b) for a in nodes for b in nodes if a != b]
     found = []
     for pair in fault.pairs:
-        if leader is None and "leader" in pair:
+        ends = pair.split(">")
+        if leader is None and {"leader", LEADER_DOMAIN}.intersection(ends):
             raise NoTarget(f"there is no leader, so the fault {pair} cannot be injected")
-        senders, receivers = (_endpoints(end, domains, leader) for end in pair.split(">"))
+        senders, receivers = (_endpoints(end, domains, leader) for end in ends)
         if senders == [OTHERS]:
             senders = [node for node in nodes if node not in receivers]
         if receivers == [OTHERS]:

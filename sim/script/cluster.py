@@ -1,7 +1,7 @@
 """What `LocalCluster` and `VirtualCluster` share: the faults of links and nodes, waiting, and the clients' history.
 
-A fault is an entry of the catalogue with the keys that it has in a scenario, and the handlers of drills carry it out
-(`sim.drill.handlers`). So a script and a scenario mean the same by it, in both worlds.
+A fault is an entry of the catalogue with the keys that it has in a scenario, and the world of a drill carries it out
+(`sim.drill.world`). So a script and a scenario mean the same by it, in both worlds.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 from consensus.raft.membership import read_texts
 from node.admin.errors import FAILED, ClusterError
 from sim.check.history import Operation
-from sim.drill import handlers
 from sim.drill.world import DrillWorld
+from sim.faults.catalogue import cuts_links
 from sim.faults.shapes import Pair
 from sim.local import results
 from sim.local.results import ClusterStatus
@@ -127,7 +127,7 @@ class ScriptedCluster(ABC):
 
     def _lay(self, fault: ScenarioFault, pairs: list[Pair]) -> results.LinksAffected:
         label = self._new_label(fault.kind)
-        laid_at = self._act(lambda world: handlers.lay_on_links(world, fault, label, pairs, self.seed))
+        laid_at = self._act(lambda world: world.begin_on_links(label, pairs, fault.kind, fault, self.seed))
         return results.LinksAffected(label, laid_at, pairs)
 
     # Faults of nodes
@@ -159,14 +159,13 @@ class ScriptedCluster(ABC):
         nodes = targets.nodes_in(self.domains, group)
 
         async def begin_on_all_or_none(world: DrillWorld) -> int:
-            operations = handlers.node_operations(world, fault)
             begun: dict[str, int] = {}
             try:
                 for node in nodes:
-                    begun[node] = await operations.begin(node)
+                    begun[node] = await world.begin_on_node(node, fault.kind, fault)
             except ClusterError:
                 for node in begun:
-                    await operations.end(node)
+                    await world.end_on_node(node, fault.kind)
                 raise
             return min(begun.values())
 
@@ -191,7 +190,7 @@ class ScriptedCluster(ABC):
 
     def heal_partitions(self) -> list[results.HealedFault]:
         """End what `partition` and `disconnect` have begun. Other faults stay, such as the delays between regions."""
-        return [self._lift(label) for label, fault in self._state().faults.items() if fault.kind == "partition"]
+        return [self._lift(label) for label, fault in self._state().faults.items() if cuts_links(fault.kind)]
 
     def _lift(self, label: str) -> results.HealedFault:
         async def lift(world: DrillWorld) -> results.HealedFault:
@@ -202,7 +201,7 @@ class ScriptedCluster(ABC):
         return self._act(lift)
 
     def _relieve(self, kind: str, node: str) -> results.HealedFault:
-        healed_at = self._act(lambda world: handlers.node_operations(world, _fault(kind)).end(node))
+        healed_at = self._act(lambda world: world.end_on_node(node, kind))
         return results.HealedFault(f"{kind} {node}", healed_at, dropped_bytes=0)
 
     # Looking and waiting

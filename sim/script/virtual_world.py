@@ -24,6 +24,8 @@ from node.ranking import switching
 from node.state.state import ReplicatedState
 from sim.check.verdict import Requirements
 from sim.faults.effects import CutEffects
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.node_faults import in_order
 from sim.local import operate
 from sim.local.results import ClusterStatus, DomainStatus, LinkFault, NodeStatus, Phase, ProcessExit, ReplicaStatus
 from sim.scenario.scenario import read_as
@@ -31,7 +33,7 @@ from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scena
 from sim.script.options import ClusterOptions
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.context import ActiveFault
-from sim.virtual.drills.drill_world import PairFault, VirtualDrillWorld, VirtualNode, silence_label
+from sim.virtual.drills.drill_world import VirtualDrillWorld, VirtualNode, silence_label
 from sim.virtual.drills.scenario_plan import NodeTables, plan_with
 from sim.virtual.hosts.host import CLUSTER, Host
 from sim.virtual.net.network import Link
@@ -204,25 +206,18 @@ class VirtualScriptWorld(VirtualDrillWorld):
         world.plan = replace(world.plan, domains=tuple(places.values()))
         world.power.paths[name] = f"site/{domain}/{name}"
         self._domains[name] = domain
-        self._node_faults[name] = {}
         self._add_endpoint_beside(name)
         self.nodes.append(VirtualNode(name, domain))
         if witness:
             world.witnesses.append(name)
         for other, state in self.state().domains.items():
             if state.silenced:
-                self._extend_silence(other, state.nodes, name)
+                pairs = [pair for node in state.nodes for pair in ((node, name), (name, node))]
+                self.link_faults.extend(silence_label(other), pairs, FaultKeys())
         host = world.hosts[name]
         host.lost, host.settings = "", replace(host.settings, witness=witness)
         host.boot()
         return name
-
-    def _extend_silence(self, domain: str, silenced: Sequence[str], new: str) -> None:
-        fault, pair_faults = self._link_faults[silence_label(domain)]
-        for pair in (pair for node in silenced for pair in ((node, new), (new, node))):
-            pair_faults[pair] = PairFault(self.simulation, fault, pair)
-            for link in self.simulation.network.between(*pair):
-                link.cut(pair_faults[pair])
 
     async def drop_node(self, name: str) -> None:
         """End a node that is not a member, for good."""
@@ -272,6 +267,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
     def state(self) -> ClusterStatus:
         """Return what `Supervisor.status` does for real processes."""
         silences = [silence_label(domain) for domain in self.domains]
+        faults = {label: fault for label, fault in self.link_faults.active.items() if label not in silences}
         return ClusterStatus(
             cluster=CLUSTER,
             machine=self.simulation.plan.machine,
@@ -279,7 +275,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
             now=self.now(),
             domains={domain: self._domain_state(domain) for domain in self.domains},
             nodes={node.id: self._process_state(node) for node in self.nodes},
-            faults={label: self._fault_state(label) for label in self._active_labels if label not in silences},
+            faults={label: LinkFault(fault.record.kind, list(fault.directions)) for label, fault in faults.items()},
         )
 
     def _domain_state(self, domain: str) -> DomainStatus:
@@ -287,16 +283,12 @@ class VirtualScriptWorld(VirtualDrillWorld):
         return DomainStatus(
             power="lit" if outage is None else "dark",
             since=None if outage is None else outage.at,
-            silenced=silence_label(domain) in self._active_labels,
+            silenced=silence_label(domain) in self.link_faults.active,
             nodes=self.domains[domain],
         )
 
-    def _fault_state(self, label: str) -> LinkFault:
-        fault, pair_faults = self._link_faults[label]
-        return LinkFault(kind=fault.kind, pairs=list(pair_faults))
-
     def _process_state(self, node: VirtualNode) -> NodeStatus:
-        host, faults = self.simulation.hosts[node.id], self.node_faults(node.id)
+        host, faults = self.simulation.hosts[node.id], in_order(self.node_faults[node.id].active)
         pid, started_at = self._processes[node.id] if host.running else (None, None)
         last_exit = self.exits.get(node.id)
         if node.domain in self._under_way:

@@ -23,6 +23,7 @@ from node.io.schema import Check, Keys, Reader, Share, Whole, Word, flag, must_b
 from node.plain import make_fields_plain
 from node.settings import Settings
 from sim.faults import fault
+from sim.faults.catalogue import plan_kinds
 from sim.faults.fault import MAX_US, Fault, ScheduleError
 from sim.faults.rules import MIN_PACE_US
 from sim.values import plugin_name
@@ -36,9 +37,8 @@ SICK_ROUNDS: Final = (
     "leader", "domain", "everybody", "full links", "distance", "battery", "priority", "every leader", "on and off", "restarts",
 )  # fmt: skip
 """The kinds of rounds in `sim.virtual.phases.sick_rounds`."""
-UNSUITED: Final = ("loss", "duplicate", "reorder", "corrupt", "storm", "hostile client")
-"""Kinds of faults that a run with the project's client cannot have. The first four affect single messages, but a connection of
-that client delivers every message once and in order, or breaks. The other kinds are written for simulated clients."""
+UNSUITED: Final = plan_kinds("simulated clients only")
+"""Kinds of faults that a run with the project's client cannot have."""
 
 _TIME: Final = Whole(0, MAX_US)
 _SPAN: Final = Whole(1, MAX_US)

@@ -24,7 +24,7 @@ def test_the_page_lists_exactly_the_kinds_with_their_title_and_whether_they_dama
 
 
 def test_the_tables_of_kinds_are_those_of_the_catalogue() -> None:
-    assert reference.page() == PAGE, "run `python -m sim.faults.reference`"
+    assert reference.page() == PAGE, "step 5 of a new fault: run `python -m sim.faults.reference`"
 
 
 def test_every_variant_is_listed() -> None:

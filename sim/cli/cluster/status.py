@@ -20,6 +20,7 @@ from node.replica.status import LIMIT_NAMES, UsageFields, is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
+from sim.faults.catalogue import cuts_links
 from sim.local import access
 from sim.local.folder import renewing
 from sim.script.local_cluster import LocalCluster
@@ -193,7 +194,7 @@ def _role(status: dict[str, Any]) -> str:
 
 def partitions(result: dict[str, Any]) -> list[str]:
     """Return one line for each partition that is in force."""
-    active = [fault for fault in result.get("faults", {}).values() if fault["kind"] == "partition"]
+    active = [fault for fault in result.get("faults", {}).values() if cuts_links(fault["kind"])]
     return [f"partition: {describe_partition(fault['pairs'])}. `heal` ends it" for fault in active]
 
 

@@ -26,7 +26,7 @@ from sim.drill import run as drills
 from sim.drill.explore.campaign import MAX_SEEDS, SHRINKING_S, Campaign, Progress
 from sim.drill.explore.exploration import Exploration, Finding
 from sim.drill.explore.runs import NOT_POSSIBLE, Outcome
-from sim.drill.explore.schedules import WEIGHTS, Event
+from sim.drill.explore.schedules import DRAWN, Event
 from sim.drill.run import MAX_SEED, DrillOptions
 from sim.local.network.links import LinksError
 from sim.scenario.scenario import ScenarioError
@@ -53,7 +53,7 @@ _STYLES = {"passed": "green", "failed": "bold red", "void": "yellow", NOT_POSSIB
     "kinds",
     multiple=True,
     metavar="KIND",
-    help=f"Draw only faults of this kind: {', '.join(WEIGHTS)}. May be repeated.  [default: all, but no damage with --system]",
+    help=f"Draw only faults of this kind: {', '.join(DRAWN)}. May be repeated.  [default: all, but no damage with --system]",
 )
 @click.option(
     "--world",

@@ -12,14 +12,17 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
 
-from sim.scenario.tables import ALL, TRUNCATE, Scenario, ScenarioError, group_size
+from sim.faults.catalogue import ALL_IN_SCENARIOS
+from sim.faults.entry import Drawn, InScenarios
+from sim.faults.fault_keys import TRUNCATE
+from sim.scenario.tables import ALL, Scenario, ScenarioError, group_size
 
 Values = dict[str, Any]
 """The keys and tables of a scenario's file, or the keys of one table."""
 
 CUT: Final = "cut"
-WEIGHTS: Final = {CUT: 6, "partition": 6, "kill": 3, "pause": 3, "hang": 1, "damage": 2, "delay": 1, "throttle": 1}
-"""The kinds that can be drawn, and how often."""
+DRAWN: Final = {name: kind.drawn for name, kind in ALL_IN_SCENARIOS.items() if isinstance(kind.drawn, Drawn)}
+"""The kinds that can be drawn, and how."""
 EPISODES: Final = 2
 FIRST_S: Final = 2.0
 CALM_S: Final = 4.0
@@ -46,6 +49,11 @@ class Event:
     def kind(self) -> str:
         """`CUT`, or the kind of the fault."""
         return str(self.keys.get("kind", CUT))
+
+    @property
+    def entry(self) -> InScenarios:
+        """What the catalogue says about its kind."""
+        return ALL_IN_SCENARIOS[self.kind]
 
     @property
     def at_s(self) -> float:
@@ -139,10 +147,10 @@ class Drawer:
     def _add_to(self, episode: list[Event], begin_s: float) -> None:
         rng = self._rng
         for _ in range(ATTEMPTS):
-            (kind,) = rng.choices(self._kinds, [WEIGHTS[kind] for kind in self._kinds])
+            (kind,) = rng.choices(self._kinds, [DRAWN[kind].weight for kind in self._kinds])
             last = episode[-1] if episode else None
             at_s = begin_s if last is None else last.at_s + max(0.2, rng.uniform(0.1, 0.7) * last.length_s)
-            keys = self._cut(first=last is None) if kind == CUT else self._fault(kind, first=last is None)
+            keys = self._cut(first=last is None) if kind == CUT else self._fault(ALL_IN_SCENARIOS[kind], first=last is None)
             if last is None and self._events and not self._own:
                 keys["after_recovery"] = True  # another program may need much longer than the calm lasts
             event = Event({"at_s": round(at_s, 1), **keys})
@@ -159,18 +167,20 @@ class Drawer:
 
     def _can_do_harm(self, event: Event, episode: Sequence[Event]) -> bool:
         """A cut or fault without an effect would make the run void."""
-        if event.kind == "damage" and any(other.kind == "damage" for other in self._events):
-            return False  # to repair one node, the others must be intact
-        if event.kind == "delay" and any(one.kind == "delay" and event.at_s < one.at_s + one.length_s for one in self._events):
-            return False  # it would only lengthen the other delay
+        kind, nodes = event.entry, self._scenario.cluster.nodes
         if event.kind == CUT:
             return not any(other.kind == CUT for other in episode)
-        stopping = [other for other in episode if other.kind in (CUT, "kill", "pause", "damage")]
-        stopped = sum(self._count_of(other) for other in stopping)
-        nodes = self._scenario.cluster.nodes
-        if event.kind in ("hang", "partition", "delay"):
-            return 2 * stopped < nodes and not (event.kind == "hang" and episode)  # they act only on traffic
-        return stopped + sum(other.kind in ("hang", "throttle") for other in episode) < nodes
+        if kind.destroys and any(other.entry.destroys for other in self._events):
+            return False  # to repair one node, the others must be intact
+        if kind.hits_links and any(other.kind == event.kind and event.at_s < other.end_s for other in self._events):
+            return False  # it would only add to the other one
+        if kind.holds_up_syncs and episode:
+            return False  # an earlier fault may keep all writes from its node
+        stopped = sum(self._count_of(other) for other in episode if other.entry.harm == "stops")
+        if kind.hits_links:
+            return 2 * stopped < nodes  # it acts only on traffic
+        hindered = sum(other.entry.hits_nodes and other.entry.harm != "stops" for other in episode)
+        return stopped + hindered < nodes  # a node must be left for it
 
     def _count_of(self, event: Event) -> int:
         """Returns how many nodes an event stops at most."""
@@ -192,31 +202,30 @@ class Drawer:
             keys["trap"] = True
         return keys | self._failover(domain)
 
-    def _fault(self, kind: str, first: bool) -> Values:
+    def _fault(self, kind: InScenarios, first: bool) -> Values:
         rng = self._rng
         # Only a fault that is longer than the limit shows whether writes go on.
         limit_s = self._scenario.require.max_progress_ms / 1000
         is_long = rng.random() < 0.7 or "max_progress_ms" in self._scenario.stated
-        keys: Values = {"for_s": round(limit_s + rng.uniform(0.5, 2) if is_long else rng.uniform(1, 2), 1), "kind": kind}
-        if kind == "partition":
+        keys: Values = {"for_s": round(limit_s + rng.uniform(0.5, 2) if is_long else rng.uniform(1, 2), 1), "kind": kind.name}
+        if kind.harm == "cuts":
             # During another fault there may be no leader.
             shapes = [*_SHAPES, *_SHAPES_OF_FIVE * (self._scenario.cluster.nodes >= 5), *_SHAPES_AT_LEADER * first]
             keys["shape"] = rng.choice(shapes)
-            return keys | self._failover(keys["shape"])
-        if kind == "delay":
-            return keys | {"delay_ms": rng.choice((2, 10, 25)), "jitter_ms": rng.choice((1, 10))}
-        keys["node"] = rng.choice(self._nodes_for(kind, first))
-        if kind == "throttle":
-            keys["share"] = rng.choice((0.3, 0.5, 0.7))
-        if kind == "damage" and not self._own:
-            keys["variant"] = rng.choice(("flip", TRUNCATE))
-        return keys | (self._failover(keys["node"]) if kind in ("kill", "pause") else {})
+        if kind.hits_nodes:
+            keys["node"] = rng.choice(self._nodes_for(kind, first))
+        keys |= {key: rng.choice(values) for key, values in DRAWN[kind.name].choices.items()}
+        if "variant" in kind.keys and not self._own:
+            keys["variant"] = rng.choice(("flip", TRUNCATE))  # our own nodes take only flipped bits
+        if kind.can_force_failover:
+            keys |= self._failover(keys.get("shape") or keys["node"])
+        return keys
 
-    def _nodes_for(self, kind: str, first: bool) -> list[str]:
+    def _nodes_for(self, kind: InScenarios, first: bool) -> list[str]:
         targets = ["any", *["leader"] * first]
-        if kind == "damage" and not self._own:
+        if kind.destroys and not self._own:
             targets.append("minority")
-        if kind in ("kill", "pause"):
+        if kind.can_force_failover:
             targets += ["minority", "majority", *[ALL] * first]
             if first:  # later, their nodes may have no power
                 targets.append(self._rng.choice(list(self._scenario.cluster.domain_of.values())))

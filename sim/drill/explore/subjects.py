@@ -9,11 +9,13 @@ from typing import Final
 
 from node.io.config.plugins import PluginError, is_plugin
 from node.io.schema import shown, suggest
-from sim.drill.explore.schedules import WEIGHTS, Drawer, Values
+from sim.drill.explore.schedules import DRAWN, Drawer, Values
 from sim.drill.run import VIRTUAL, DrillOptions, check_options, for_own_nodes
 from sim.drill.settings import check_settings
 from sim.drill.systems.plan import Subject, fit, subject_of
 from sim.faults.byzantine.naming import strategies_of
+from sim.faults.catalogue import ALL_IN_SCENARIOS
+from sim.faults.entry import NotDrawn
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import Scenario, ScenarioError
 from sim.scenario.tables import tolerates_byzantine
@@ -33,10 +35,12 @@ def kinds_to_draw(wanted: Sequence[str], options: DrillOptions) -> list[str]:
     """Returns the kinds of a campaign. Few other programs promise to survive damaged files, so those must be asked for. Raises
     ScenarioError."""
     for kind in wanted:
-        if kind not in WEIGHTS:
-            raise ScenarioError(f"--fault: {shown(kind)} cannot be drawn; {suggest(kind, WEIGHTS)}")
-    usual = [kind for kind in WEIGHTS if kind != "damage" or options.system is None]
-    return [kind for kind in WEIGHTS if kind in (wanted or usual)]
+        if kind not in ALL_IN_SCENARIOS:
+            raise ScenarioError(f"--fault: {shown(kind)} cannot be drawn; {suggest(kind, DRAWN)}")
+        if isinstance(refusal := ALL_IN_SCENARIOS[kind].drawn, NotDrawn):
+            raise ScenarioError(f"--fault: {shown(kind)} cannot be drawn, because {refusal.because}; write it into a scenario")
+    usual = [kind for kind in DRAWN if options.system is None or not ALL_IN_SCENARIOS[kind].destroys]
+    return [kind for kind in DRAWN if kind in (wanted or usual)]
 
 
 def draw_scenarios(name: str | None, options: DrillOptions, kinds: Sequence[str], seeds: range) -> dict[int, Values]:

@@ -7,16 +7,14 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from node.wording import counted
+from sim.faults.catalogue import IN_SCENARIOS
 from sim.foreign.cut_disk import no_slow_disks
 from sim.foreign.isolation import isolate
 from sim.scenario import scenario as scenarios
-from sim.scenario.scenario import ALL, MAX_NODES, ON_LINKS, Scenario, ScenarioError, ScenarioFault
-from sim.scenario.tables import ON_SYNCS
+from sim.scenario.scenario import ALL, MAX_NODES, Scenario, ScenarioError, ScenarioFault
 from sim.systems import lookup
 from sim.systems.system import System, offers
 
-KINDS: Final = ("partition", "rate", "loss", "kill", "pause", "throttle", "hang", "slow_disk", "damage")
-"""The kinds of [[faults]] that need no knowledge of a program."""
 TIME_LIMITS: Final = ("max_outage_ms", "max_progress_ms")
 """Keys of [require] whose defaults, and whose values in shipped scenarios, are promises of Ridethrough."""
 
@@ -43,7 +41,7 @@ def subject_of(system: str | System | type[System], scenario: Scenario, name_or_
     Raises SystemUnavailable or ScenarioError."""
     machine = isolate()
     no_loss = "--kill-only was given" if kill_only else machine.no_disks
-    no_disks = machine.no_disks or (no_slow_disks() if any(fault.kind in ON_SYNCS for fault in scenario.faults) else "")
+    no_disks = machine.no_disks or (no_slow_disks() if any(fault.entry.holds_up_syncs for fault in scenario.faults) else "")
     return Subject(*lookup.named(system), no_loss, no_disks, machine.no_network, _stated_limits(scenario, name_or_path))
 
 
@@ -109,12 +107,13 @@ def _obstacles(scenario: Scenario, subject: Subject, domains: int) -> Iterator[s
 
 
 def _fault_obstacle(fault: ScenarioFault, subject: Subject, no_leader: str) -> str:
-    if fault.kind not in KINDS:
-        return f"is not possible with another program; possible are {', '.join(KINDS)}"
-    if fault.kind in ON_LINKS and subject.system.nodes == 1 and not fault.pairs:
+    if not fault.entry.any_program:
+        possible = [name for name, kind in IN_SCENARIOS.items() if kind.any_program]
+        return f"is not possible with another program; possible are {', '.join(possible)}"
+    if fault.entry.hits_links and subject.system.nodes == 1 and not fault.pairs:
         return "needs links between nodes, and this system has one node"
-    if fault.kind in ON_LINKS and subject.no_network:
+    if fault.entry.hits_links and subject.no_network:
         return f"needs network namespaces: {subject.no_network}"
-    if fault.kind in ON_SYNCS and subject.no_disks:
+    if fault.entry.holds_up_syncs and subject.no_disks:
         return f"needs a disk for each node: {subject.no_disks}"
-    return no_leader if "leader" in fault.what or "follower" in fault.what else ""
+    return no_leader if fault.aims_at else ""

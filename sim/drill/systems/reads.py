@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Collection, Container, Iterator, Sequence
-from typing import Final
 
 from sim.check.catalogue import LINEARIZABLE
 from sim.check.formats.own import as_texts
@@ -18,8 +17,7 @@ from sim.check.verdict import Check, NotMade, Result, Void
 from sim.drill.judge import GENERAL_S, RecordedRun
 from sim.drill.systems.kept import TRADE_OFF
 from sim.drill.systems.load import key_of
-
-_STOPPING: Final = ("kill", "pause", "damage")
+from sim.faults.catalogue import IN_SCENARIOS, cuts_links
 
 
 def check_reads(run: RecordedRun, without_quorum: Container[str] = ()) -> Iterator[Result]:
@@ -30,7 +28,7 @@ def check_reads(run: RecordedRun, without_quorum: Container[str] = ()) -> Iterat
     ops = without_unseen(as_texts(operations))
     if system.get("stale_reads_allowed"):
         yield NotMade(LINEARIZABLE, because("stale_reads_allowed"))
-    elif not system["linearizable"] and not any(fault["kind"] == "partition" for fault in run.facts["faults"]):
+    elif not system["linearizable"] and not any(cuts_links(fault["kind"]) for fault in run.facts["faults"]):
         yield NotMade(LINEARIZABLE, because("not_promised"))
     else:
         yield from _check_linearizable(run, operations, ops, without_quorum)
@@ -135,7 +133,7 @@ def _isolations(
     tested, untested = [], []
     nodes = _WorkingNodes(run, operations)
     for fault in run.facts["faults"]:
-        isolated = cut_off(list(run.facts["nodes"]), fault["pairs"]) if fault["kind"] == "partition" else []
+        isolated = cut_off(list(run.facts["nodes"]), fault["pairs"]) if cuts_links(fault["kind"]) else []
         if not isolated:
             continue
         label, names, end_us = fault["label"], ", ".join(isolated), fault["until_us"]
@@ -169,7 +167,8 @@ class _WorkingNodes:
         reads = sorted((o for o in operations if o.op == "query"), key=lambda read: read.returned or 0)
         self._reads = {node: [read for read in reads if read.node == node] for node in run.facts["nodes"]}
         self._stops = [(cut.nodes, cut.at_us, cut.restored_at_us or math.inf) for cut in run.cuts]
-        self._stops += [(nodes_of(one), one["at_us"], one["until_us"]) for one in run.facts["faults"] if one["kind"] in _STOPPING]
+        stopping = [one for one in run.facts["faults"] if IN_SCENARIOS[one["kind"]].harm == "stops"]
+        self._stops += [(nodes_of(one), one["at_us"], one["until_us"]) for one in stopping]
         first_us = min([cut.at_us for cut in run.cuts] + [fault["at_us"] for fault in run.facts["faults"]], default=0)
         in_calm = [{read.outcome for read in own if (read.returned or 0) < first_us} for own in self._reads.values()]
         # In some systems only the leader reads. A refusal is then all that can be expected of another node.

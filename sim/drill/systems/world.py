@@ -24,7 +24,10 @@ from sim.check.records import FailoverRecord, WorldRecord
 from sim.check.verdict import SystemJson
 from sim.drill.systems.file_damage import damage_file
 from sim.drill.systems.plan import Subject
+from sim.faults.catalogue import cuts_links
 from sim.faults.effects import CutEffects, LinkEffects
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.node_faults import first_event, last_event
 from sim.faults.throttle import Throttle
 from sim.foreign import sandbox
 from sim.foreign.cut_disk import CutDisk, cut_power
@@ -35,7 +38,6 @@ from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair, total
 from sim.local.process import now_us
 from sim.scenario.scenario import ALL, Scenario, ScenarioError
-from sim.scenario.tables import ON_SYNCS
 from sim.systems.system import PORTS, Command, Node, declares_own_copy, offers
 
 LOOPBACK: Final = "loopback"
@@ -80,7 +82,7 @@ class SystemDrillWorld:
         """Filled by `SystemFailovers`, for run.json."""
         self._logs = folder.absolute() / "logs"
         self._domains = scenario.cluster.domain_of
-        self._slowable = any(fault.kind in ON_SYNCS for fault in scenario.faults)
+        self._slowable = any(fault.entry.holds_up_syncs for fault in scenario.faults)
         self._network = None if subject.no_network else namespaces.NamespaceLinks(self._domains)
         self._disks: dict[str, CutDisk] = {}
         self._programs: dict[str, Program] = {}
@@ -346,40 +348,6 @@ class SystemDrillWorld:
         self.started_us[node] = now_us()
         return self._emit("start", self.started_us[node], node=node)
 
-    async def _signal(self, send: Callable[[], object]) -> int:
-        await self._do(send)
-        return now_us()
-
-    async def pause(self, node: str) -> int:
-        return self._emit("pause", await self._signal(self._programs[self._with_power(node)].pause), node=node)
-
-    async def resume(self, node: str) -> int:
-        return self._emit("resume", await self._signal(self._programs[self._with_power(node)].resume), node=node)
-
-    async def throttle(self, node: str, share: float) -> int:
-        """Only possible while `watching`."""
-        program = self._programs[self._with_power(node)]
-        throttle = self._throttles[node] = Throttle(share)
-        self._nursery.start_soon(throttle.run, partial(self._signal, program.pause), partial(self._signal, program.resume))
-        return self._emit("throttle", now_us(), node=node, share=share)
-
-    async def unthrottle(self, node: str) -> int:
-        self._end_throttle(node)
-        return self._emit("unthrottle", await self._signal(self._programs[self._with_power(node)].resume), node=node)
-
-    async def throttled_us(self, node: str) -> int:
-        return self._throttles[node].taken_us
-
-    def _end_throttle(self, node: str) -> None:
-        if node in self._throttles:
-            self._throttles[node].ended = True
-
-    # Disks
-
-    async def hang(self, node: str) -> int:
-        await self._do(self._disks[self._with_power(node)].hang)
-        return self._emit("hang", now_us(), node=node)
-
     async def damage_file(self, node: str, pattern: str, truncate: bool, rng: Random) -> str:
         """Implements `sim.drill.world.FileDamage`."""
         done = await self._do(partial(damage_file, self.place_of(self._with_power(node)).data, pattern, truncate, rng))
@@ -387,16 +355,62 @@ class SystemDrillWorld:
         self._emit("damage", now_us(), node=node, detail=done)
         return done
 
-    async def slow(self, node: str, delay_us: int) -> int:
-        await self._do(partial(self._disks[self._with_power(node)].delay, delay_us / 1e6))
-        return self._emit("hang", now_us(), node=node, delay_us=delay_us)
+    # Faults of running nodes
 
-    async def unhang(self, node: str) -> int:
+    async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
+        """Only possible while `watching`, and for the kinds whose entries say `any_program`."""
+        begin, _ = self.NODE_FAULTS[kind]
+        await begin(self, self._with_power(node), keys)
+        event, fields = first_event(kind, keys)
+        return self._emit(event, now_us(), node=node, **fields)
+
+    async def end_on_node(self, node: str, kind: str) -> int:
+        _, end = self.NODE_FAULTS[kind]
+        await end(self, node)
+        return self._emit(last_event(kind), now_us(), node=node)
+
+    async def _pause(self, node: str, keys: FaultKeys) -> None:
+        await self._do(self._programs[node].pause)
+
+    async def _resume(self, node: str) -> None:
+        await self._do(self._programs[self._with_power(node)].resume)
+
+    async def _throttle(self, node: str, keys: FaultKeys) -> None:
+        async def signal(send: Callable[[], object]) -> int:
+            await self._do(send)
+            return now_us()
+
+        program = self._programs[node]
+        throttle = self._throttles[node] = Throttle(keys.share)
+        self._nursery.start_soon(throttle.run, partial(signal, program.pause), partial(signal, program.resume))
+
+    async def _unthrottle(self, node: str) -> None:
+        self._end_throttle(node)
+        await self._resume(node)
+
+    async def _hang(self, node: str, keys: FaultKeys) -> None:
+        await self._do(self._disks[node].hang)
+
+    async def _slow_disk(self, node: str, keys: FaultKeys) -> None:
+        await self._do(partial(self._disks[node].delay, keys.sync_delay_us / 1e6))
+
+    async def _release_disk(self, node: str) -> None:
         await self._do(partial(self._disks[node].delay, 0))
-        return self._emit("unhang", now_us(), node=node)
 
-    async def unslow(self, node: str) -> int:
-        return await self.unhang(node)
+    NODE_FAULTS: Final = {
+        "pause": (_pause, _resume),
+        "throttle": (_throttle, _unthrottle),
+        "hang": (_hang, _release_disk),
+        "slow_disk": (_slow_disk, _release_disk),
+    }
+    """Kind -> the methods that begin and end it."""
+
+    async def throttled_us(self, node: str) -> int:
+        return self._throttles[node].taken_us
+
+    def _end_throttle(self, node: str) -> None:
+        if node in self._throttles:
+            self._throttles[node].ended = True
 
     # Links
 
@@ -406,17 +420,12 @@ class SystemDrillWorld:
             raise ScenarioError(f"faults of links need network namespaces: {self.subject.no_network}")
         return self._network
 
-    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        return self._emit("partition", await self._do(partial(self._links.block, label, pairs)), label=label, pairs=pairs)
-
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        raise ScenarioError("delays are not possible with another program")
-
-    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        return self._emit("rate", await self._do(partial(self._links.limit, label, pairs, bytes_per_s)), label=label, pairs=pairs)
-
-    async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
-        return self._emit("loss", await self._do(partial(self._links.lose, label, pairs, share)), label=label, pairs=pairs)
+    async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
+        if cuts_links(kind):
+            at = await self._do(partial(self._links.block, label, pairs))
+        else:
+            at = await self._do(partial(self._links.slow_down, label, pairs, kind, keys))
+        return self._emit(kind, at, label=label, pairs=pairs)
 
     async def heal(self, label: str) -> int:
         return self._emit("heal", await self._do(partial(self._links.lift, label)), label=label)

@@ -17,6 +17,7 @@ from random import Random
 from typing import Final
 
 from sim.explore.swarm import CALM_US, Options
+from sim.faults.catalogue import plan_kinds
 from sim.faults.fault import Fault
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.faults.members import MEMBERS
@@ -169,9 +170,9 @@ DIGEST_US: Final = 200_000
 BARE_MAJORITY: Final = 0.2
 """Share of the busy plans at whose end only a random majority is healthy, and must make progress (`Plan.quorum`). This
 finds bugs that stop a cluster, but it takes a third of the time of such a run."""
-OUSTING: Final = ("partition", "clog")
+OUSTING: Final = plan_kinds("ousts leader")
 """Kinds of faults that can cut a leader off while it keeps running. Only faults whose parameters name the leader are used."""
-RESTARTING: Final = ("outage", "flap", "blackout", "kill", "trap")
+RESTARTING: Final = plan_kinds("restarts nodes")
 """Kinds of faults after which nodes must recover from their disks."""
 USUALLY: Final = 0.75
 """Share of the busy plans with an `OUSTING` fault, and with a `RESTARTING` one."""

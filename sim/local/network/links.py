@@ -13,6 +13,8 @@ from typing import Final, Protocol
 
 import trio
 
+from sim.faults.fault_keys import FaultKeys
+
 OUTSIDE: Final = "outside"
 """Endpoint of all clients and browsers. Belongs to no power domain."""
 
@@ -107,19 +109,9 @@ class Links(Protocol):
     def block(self, label: str, pairs: Iterable[Pair]) -> int:
         """Block these directions. Raises ValueError for a direction without a link."""
 
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
-        """Delay everything sent in these directions by `delay_us` plus a random time up to `jitter_us`. The delay grows
-        evenly from 0 during the first `rise_us`.
-
-        The random stream depends on `seed`, label and direction. The order within a connection is kept. Raises
-        ValueError, or LinksError if delays are not supported.
-        """
-
-    def limit(self, label: str, pairs: Iterable[Pair], bytes_per_s: int) -> int:
-        """Limit the rate of each of these directions. Raises LinksError or ValueError."""
-
-    def lose(self, label: str, pairs: Iterable[Pair], share: float, seed: int = 0) -> int:
-        """Lose this share of the packets in these directions, so that connections stall. Raises LinksError or ValueError."""
+    def slow_down(self, label: str, pairs: Iterable[Pair], kind: str, keys: FaultKeys, seed: int = 0) -> int:
+        """Begin a fault that does not block these directions, such as a delay. What it draws depends on `seed`, label and
+        direction. Raises ValueError, or LinksError if these links cannot have this kind."""
 
     def lift(self, label: str) -> int:
         """End all faults with this label, if there are any."""

@@ -27,6 +27,7 @@ from typing import Final
 import trio
 
 from node.wording import plural
+from sim.faults.fault_keys import FaultKeys
 from sim.faults.shaping import check_loss
 from sim.local.network.links import OUTSIDE, LinkFaultCounters, LinksError, Pair, total
 from sim.local.process import now_us, stat_fields
@@ -194,6 +195,20 @@ def _enter(descriptor: int) -> None:
 # Links
 
 
+def _above_rate(keys: FaultKeys) -> str:
+    burst = max(MIN_BURST_BYTES, keys.bytes_per_s // 10)
+    return f"limit rate over {keys.bytes_per_s} bytes/second burst {burst} bytes"
+
+
+def _random_share(keys: FaultKeys) -> str:
+    check_loss(keys.share)
+    return f"meta random < {int(keys.share * 2**32)}"
+
+
+PACKETS_TO_DROP: Final = {"rate": _above_rate, "loss": _random_share}
+"""Kind of fault that slows down links -> its condition in a rule of nftables."""
+
+
 class NamespaceLinks:
     """Implements `sim.local.network.links.Links`. `build` creates the namespaces, `remove` deletes them, and `run` does both."""
 
@@ -309,22 +324,12 @@ class NamespaceLinks:
         """Drop every packet in these directions. Raises ValueError for an unknown endpoint, or LinksError."""
         return self._add_chain(label, pairs, "counter drop")
 
-    def limit(self, label: str, pairs: Iterable[Pair], bytes_per_s: int) -> int:
-        """Drop the packets above the rate limit in each of these directions. Raises ValueError or LinksError."""
-        if bytes_per_s < 1:
-            raise ValueError(f"{bytes_per_s} bytes a second: at least 1 is needed; `block` stops all data")
-        burst = max(MIN_BURST_BYTES, bytes_per_s // 10)
-        above = f"limit rate over {bytes_per_s} bytes/second burst {burst} bytes"
-        return self._add_chain(label, pairs, f"{above} counter drop")
-
-    def lose(self, label: str, pairs: Iterable[Pair], share: float, seed: int = 0) -> int:
-        """Drop this share of the packets. The kernel chooses them, so `seed` is ignored. Raises ValueError or LinksError."""
-        check_loss(share)
-        return self._add_chain(label, pairs, f"meta random < {int(share * 2**32)} counter drop")
-
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
-        """Not supported. Always raises LinksError."""
-        raise LinksError("delays are not possible with --links namespaces; use --links relay")
+    def slow_down(self, label: str, pairs: Iterable[Pair], kind: str, keys: FaultKeys, seed: int = 0) -> int:
+        """Drop some packets in these directions. The kernel chooses them, so `seed` is ignored. Raises ValueError or
+        LinksError."""
+        if kind not in PACKETS_TO_DROP:
+            raise LinksError(f"{kind} is not possible with --links namespaces; use --links relay")
+        return self._add_chain(label, pairs, f"{PACKETS_TO_DROP[kind](keys)} counter drop")
 
     def lift(self, label: str) -> int:
         """End the fault with this label, if there is one. Returns the time from which it has no effect."""

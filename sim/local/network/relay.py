@@ -48,7 +48,9 @@ from typing import Final
 
 import trio
 
-from sim.faults.shaping import Loss, Rise, Shaper, Stalls
+from sim.faults import shaping
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.shaping import ShapedDirection, Shaper, Stalls
 from sim.local.network.links import OUTSIDE, Ledger, LinkFaultCounters, Pair
 from sim.local.process import now_us
 
@@ -114,18 +116,6 @@ class Direction:
         self._flows.pop(flow, None)
 
     # Delay, rate limit and loss
-
-    def delay(self, label: str, delay_us: int, jitter_us: int, seed: int, rise_us: int) -> None:
-        """Delay every piece by `delay_us` plus a random time up to `jitter_us`."""
-        rng = self._rng(label, seed)
-        self.shaper.delay(label, delay_us, lambda: rng.randint(0, jitter_us), Rise(now_us(), rise_us))
-
-    def lose(self, label: str, share: float, seed: int) -> None:
-        """Stall the connections as if this share of their packets were lost. Raises ValueError."""
-        self.shaper.lose(label, Loss(share, self._rng(label, seed)))
-
-    def _rng(self, label: str, seed: int) -> Random:
-        return Random(f"{seed}/{label}/{self.sender}>{self.receiver}")
 
     def remove_shaping(self, label: str) -> None:
         """Remove the delay, rate limit or loss of a label (see rule 7)."""
@@ -545,26 +535,11 @@ class Relay:
             direction.silence(label)
         return now_us()
 
-    def delay(self, label: str, pairs: Iterable[Pair], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0) -> int:
-        """Delay everything sent in these directions (rule 7); see `Links.delay`. Raises ValueError."""
-        if delay_us < 0 or jitter_us < 0:
-            raise ValueError(f"delay {delay_us} us, jitter {jitter_us} us: neither can be below 0")
+    def slow_down(self, label: str, pairs: Iterable[Pair], kind: str, keys: FaultKeys, seed: int = 0) -> int:
+        """Begin a fault of `sim.faults.shaping` in these directions (rule 7). Raises ValueError."""
         for direction in self._of_pairs(pairs):
-            direction.delay(label, delay_us, jitter_us, seed, rise_us)
-        return now_us()
-
-    def limit(self, label: str, pairs: Iterable[Pair], bytes_per_s: int) -> int:
-        """Limit each of these directions to `bytes_per_s` (rule 7). Raises ValueError."""
-        if bytes_per_s < 1:
-            raise ValueError(f"{bytes_per_s} bytes a second: at least 1 is needed; `block` stops all data")
-        for direction in self._of_pairs(pairs):
-            direction.shaper.limit(label, bytes_per_s)
-        return now_us()
-
-    def lose(self, label: str, pairs: Iterable[Pair], share: float, seed: int = 0) -> int:
-        """Stall connections as if this share of their packets were lost (rule 7). Raises ValueError."""
-        for direction in self._of_pairs(pairs):
-            direction.lose(label, share, seed)
+            rng = Random(f"{seed}/{label}/{direction.sender}>{direction.receiver}")
+            shaping.BEGIN[kind](ShapedDirection(shaper=direction.shaper, label=label, rng=rng, now_us=now_us()), keys)
         return now_us()
 
     def lift(self, label: str) -> int:

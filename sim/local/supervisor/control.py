@@ -29,6 +29,7 @@ from sim.local.supervisor.daemon import (
     LOG_FILE,
     SOCKET_FILE,
     STATE_FILE,
+    TAKES_ANY_KIND,
     anchored,
     is_locked,
     last_run,
@@ -215,6 +216,11 @@ class Control:
         (`sim.local.network.relay`) instead. Raises ClusterError."""
         found = self._state().get("namespaces")
         return None if found is None else str(found)
+
+    @property
+    def takes_any_kind(self) -> bool:
+        """Whether the supervisor has the requests that begin and end any kind of fault. Raises ClusterError."""
+        return TAKES_ANY_KIND in self._state()
 
     def ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
         """Execute an operation and return its answer. Raises ClusterError like `call`. The timeout allows for the operation's own

@@ -47,12 +47,15 @@ from sim.local.network.links import Links, LinksError
 from sim.local.network.namespaces import NamespaceLinks
 from sim.local.network.relay import Relay
 from sim.local.process import gone, is_alive
+from sim.local.supervisor.earlier_requests import EarlierRequests
 from sim.local.supervisor.node_processes import Command
 from sim.local.supervisor.supervisor import Supervisor
 from sim.native import node_program
 from sim.system_calls import adopt_orphans
 
 STATE_FILE: Final = "supervisor.json"
+TAKES_ANY_KIND: Final = "takes_any_kind"
+"""A key of the state file. A supervisor without it knows only the requests of `earlier_requests` for faults."""
 LOCK_FILE: Final = "supervisor.lock"
 EVENTS_FILE: Final = "events.jsonl"
 SOCKET_FILE: Final = "control.sock"
@@ -234,14 +237,15 @@ class ControlServer:
         self._supervisor = supervisor
         self._finished = finished
         names = (
-            "status", "start", "stop", "upgrade", "kill", "pause", "resume", "hang", "unhang", "damage", "erase", "cut",
-            "restore", "battery", "reload", "silence", "unsilence", "down", "declare_lost", "throttle", "unthrottle",
-            "throttled", "slow", "unslow",
+            "status", "start", "stop", "upgrade", "kill", "begin_on_node", "end_on_node", "pause", "resume", "throttled",
+            "damage", "erase", "declare_lost", "cut", "restore", "battery", "reload", "silence", "unsilence", "down",
         )  # fmt: skip
-        of_links = ("partition", "delay", "rate", "loss", "heal", "faults")
+        of_links = ("begin_on_links", "partition", "heal", "faults")
+        earlier = EarlierRequests(supervisor)
         self._operations: dict[str, Callable[..., Awaitable[object]]] = {
             **{name: getattr(supervisor, name) for name in names},
             **{name: getattr(supervisor.faults, name) for name in of_links},
+            **{name: getattr(earlier, name) for name in earlier.NAMES},
         }
 
     async def serve(self, stream: trio.SocketStream) -> None:
@@ -345,6 +349,7 @@ async def run(
                 if parent is not None:
                     nursery.start_soon(_end_with, parent, finished)
                 state = {"version": 1, "pid": os.getpid(), "control": str(path), "cluster": cluster.cluster}
+                state[TAKES_ANY_KIND] = True
                 if isinstance(links, NamespaceLinks):
                     state["namespaces"] = links.run_id
                 write_text(state_path, json.dumps(state) + "\n")

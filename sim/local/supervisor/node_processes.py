@@ -131,6 +131,12 @@ class NodeProcesses:
         self._nursery: trio.Nursery | None = None
         self._waiting = 0  # number of new processes that are suspended until a core is free
 
+    @property
+    def nursery(self) -> trio.Nursery:
+        """For tasks that end when the processes are no longer watched."""
+        assert self._nursery is not None
+        return self._nursery
+
     def change(self, cluster: LocalClusterFolder) -> list[Node]:
         """Replace the nodes by those of `cluster`. The processes of removed nodes must have ended. Returns the new nodes, which
         do not run yet."""
@@ -155,7 +161,6 @@ class NodeProcesses:
 
     def start(self, node: Node) -> NodeProcess:
         """Start the process of a node, without waiting until it serves. Raises ClusterError if the operating system refuses."""
-        assert self._nursery is not None
         log = self._cluster.node_folder(node.place.id) / "log.jsonl"
         try:
             command = self._newest if node.place.id in self.upgraded else self._command
@@ -166,11 +171,11 @@ class NodeProcesses:
         node.enter(Phase.STARTING)
         node.gone = trio.Event()
         self._emit("spawn", node=node.place.id, domain=node.place.domain, pid=process.pid)
-        self._nursery.start_soon(self._watch, node, process)
-        self._nursery.start_soon(self._await_ready, node, process)
+        self.nursery.start_soon(self._watch, node, process)
+        self.nursery.start_soon(self._await_ready, node, process)
         if self._starting() > CORES:
             process.signal_group(signal.SIGSTOP)
-            self._nursery.start_soon(self._await_turn, node, process)
+            self.nursery.start_soon(self._await_turn, node, process)
         return process
 
     def _starting(self) -> int:
@@ -189,27 +194,6 @@ class NodeProcesses:
         self._waiting -= 1
         if node.process is process and node.phase is Phase.STARTING:
             node.go_on()
-
-    def throttle(self, node: Node, share: float) -> NodeFault:
-        """Take a share of its CPU time from a process, until the returned fault is ended."""
-        assert self._nursery is not None
-        process = node.running()
-        throttle = node.throttle = Throttle(share)
-
-        async def stop() -> int:
-            process.signal_group(signal.SIGSTOP)
-            return now_us()
-
-        async def go_on() -> int:
-            node.go_on()
-            return now_us()
-
-        def end() -> None:
-            throttle.ended = True
-            node.go_on()
-
-        self._nursery.start_soon(throttle.run, stop, go_on)
-        return NodeFault(end)
 
     async def _watch(self, node: Node, process: NodeProcess) -> None:
         code = await process.wait()

@@ -18,9 +18,7 @@ import contextlib
 import json
 import random
 import secrets
-import signal
-from collections.abc import AsyncIterator, Callable, Sequence
-from functools import partial
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TextIO
 
@@ -29,15 +27,19 @@ import trio
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import BATTERY
 from node.disk import DiskError
+from node.io.schema import Reader, shown
 from sim.faults import node_faults
+from sim.faults.catalogue import IN_SCENARIOS, cuts_links
+from sim.faults.fault_keys import FaultKeys
 from sim.local import results
 from sim.local.folder.layout import LocalClusterFolder, load
 from sim.local.network.links import Links, LinksError, Pair, total
 from sim.local.network.relay import Relay
 from sim.local.power_loss import Disks, damage_journal, declare_disk_lost, erase_disk
-from sim.local.process import is_stopped, now_us
+from sim.local.process import now_us
 from sim.local.results import Phase
-from sim.local.supervisor.node_processes import Command, Node, NodeFault, NodeProcesses
+from sim.local.supervisor.node_faults import BEGIN, Victim
+from sim.local.supervisor.node_processes import Command, Node, NodeProcesses
 from sim.scenario.scenario import ALL
 from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
@@ -47,7 +49,6 @@ _TRAP_POLL_SECONDS: Final = 0.001
 
 PARTITION: Final = "partition"
 """Cause of silence for a domain that is cut off from the network but still has power."""
-_MAX_SYNC_DELAY_US: Final = 3_600_000_000
 _BACKLOG: Final = 4096
 """Number of unread events after which a watcher is disconnected."""
 
@@ -92,27 +93,30 @@ class LinkFaults:
         self.active: dict[str, results.LinkFault] = {}
         """The active faults, by their labels."""
 
+    async def begin_on_links(
+        self, label: str, pairs: Sequence[Sequence[str]], kind: str, keys: Mapping[str, Any], seed: int = 0
+    ) -> results.LinkFaultBegun:
+        """Begin a fault in the directions (sender, receiver), until `heal`. `keys`: those of `FaultKeys` that it has."""
+        if kind not in IN_SCENARIOS or not IN_SCENARIOS[kind].hits_links:
+            raise ClusterError(f"this supervisor knows no fault of links {shown(kind)}")
+        if label in self.active:
+            raise ClusterError(f"fault {label!r} is already active; `heal` it first")
+        if not pairs:
+            raise ClusterError(f"fault {label!r} names no direction")
+        try:
+            if cuts_links(kind):
+                at = self._links.block(label, _pairs(pairs))
+            else:
+                at = self._links.slow_down(label, _pairs(pairs), kind, _read_keys(keys), seed)
+        except (ValueError, LinksError) as error:
+            raise ClusterError(str(error)) from None
+        self.active[label] = results.LinkFault(kind, _pairs(pairs))
+        self._emit(kind, at, label=label, pairs=[list(pair) for pair in pairs])
+        return results.LinkFaultBegun(label=label, laid_at=at)
+
     async def partition(self, label: str, pairs: Sequence[Sequence[str]]) -> results.LinkFaultBegun:
         """Block the directions (sender, receiver) until `heal`."""
-        return self._begin("partition", label, pairs, lambda: self._links.block(label, _pairs(pairs)))
-
-    async def delay(
-        self, label: str, pairs: Sequence[Sequence[str]], delay_us: int, jitter_us: int = 0, seed: int = 0, rise_us: int = 0
-    ) -> results.LinkFaultBegun:
-        """Delay everything sent in these directions until `heal`."""
-
-        def begin() -> int:
-            return self._links.delay(label, _pairs(pairs), delay_us, jitter_us, seed, rise_us)
-
-        return self._begin("delay", label, pairs, begin)
-
-    async def rate(self, label: str, pairs: Sequence[Sequence[str]], bytes_per_s: int) -> results.LinkFaultBegun:
-        """Limit the rate of each of these directions until `heal`."""
-        return self._begin("rate", label, pairs, lambda: self._links.limit(label, _pairs(pairs), bytes_per_s))
-
-    async def loss(self, label: str, pairs: Sequence[Sequence[str]], share: float, seed: int = 0) -> results.LinkFaultBegun:
-        """Lose this share of the packets in these directions until `heal`."""
-        return self._begin("loss", label, pairs, lambda: self._links.lose(label, _pairs(pairs), share, seed))
+        return await self.begin_on_links(label, pairs, "partition", {})
 
     async def heal(self, label: str) -> results.LinkFaultEnded:
         """End a fault and return its effects."""
@@ -132,19 +136,6 @@ class LinkFaults:
         that it broke go on losing bytes."""
         return {label: self._counts(label) for label in labels}
 
-    def _begin(self, kind: str, label: str, pairs: Sequence[Sequence[str]], begin: Callable[[], int]) -> results.LinkFaultBegun:
-        if label in self.active:
-            raise ClusterError(f"fault {label!r} is already active; `heal` it first")
-        if not pairs:
-            raise ClusterError(f"fault {label!r} names no direction")
-        try:
-            at = begin()
-        except (ValueError, LinksError) as error:
-            raise ClusterError(str(error)) from None
-        self.active[label] = results.LinkFault(kind, _pairs(pairs))
-        self._emit(kind, at, label=label, pairs=[list(pair) for pair in pairs])
-        return results.LinkFaultBegun(label=label, laid_at=at)
-
     def _counts(self, label: str) -> results.LinkFaultCounts:
         by_direction = self._links.fault_counters(label)
         return results.LinkFaultCounts(
@@ -162,6 +153,15 @@ def _pairs(pairs: Sequence[Sequence[str]]) -> list[Pair]:
         if len(pair) != 2 or not all(isinstance(end, str) for end in pair):
             raise ValueError(f"{pair!r} is not a direction; write [sender, receiver]")
     return [(pair[0], pair[1]) for pair in pairs]
+
+
+def _read_keys(keys: Mapping[str, Any]) -> FaultKeys:
+    """Raises ClusterError if a request has keys that a scenario could not have."""
+    reader = Reader(json=True)
+    found = reader.read(FaultKeys, keys)
+    if reader.problems:
+        raise ClusterError(reader.summary())
+    return found
 
 
 class Supervisor:
@@ -259,103 +259,54 @@ class Supervisor:
             await self._processes.kill([state])
             return results.NodeKilled(node=node, pid=pid, killed_at=at)
 
-    async def pause(self, node: str, quiet: bool = False) -> results.NodePaused:
-        """Stop a node's process with SIGSTOP. Its connections stay open but silent, and its clock continues. `quiet`: emit
-        no event."""
-        async with self._beginning(node, "pause") as state:
-            process = state.running()
-            state.faults["pause"] = NodeFault(state.go_on)  # first, so that a throttle does not continue the process
-            process.signal_group(signal.SIGSTOP)
-            while process.alive and not is_stopped(process.pid):
-                await trio.sleep(_TRAP_POLL_SECONDS)
-            at = now_us()
-            state.running()  # it may have ended meanwhile
-            state.enter(Phase.PAUSED)
-            if not quiet:
-                self._emit("pause", at, node=node, domain=state.place.domain)
-            return results.NodePaused(node=node, pid=process.pid, paused_at=at)
+    # Faults of running nodes
 
-    async def resume(self, node: str, quiet: bool = False) -> results.NodeResumed:
-        """Continue a paused node. `quiet`: emit no event."""
+    async def begin_on_node(
+        self, node: str, kind: str, keys: Mapping[str, Any], quiet: bool = False
+    ) -> results.NodeFaultSwitched:
+        """Begin a fault of a running node. `keys`: those of `FaultKeys` that it has. `quiet`: emit no event."""
+        _require_node_fault(kind)
+        state, fault_keys = self._node(node), _read_keys(keys)
+        async with self._locks[state.place.domain]:
+            self._refuse_if_stopping()
+            state.running()
+            node_faults.require_inactive(node, kind, state.faults)
+            marks_folder = self._durability_record(state)
+            victim = Victim(node=state, disks=self._disks, marks_folder=marks_folder, nursery=self._processes.nursery)
+            state.faults[kind] = await BEGIN[kind](victim, fault_keys)
+            event, fields = node_faults.first_event(kind, fault_keys)
+            return self._switched(state, event, fields, quiet)
+
+    async def end_on_node(self, node: str, kind: str, quiet: bool = False) -> results.NodeFaultSwitched:
+        """End a fault of a running node. `quiet`: emit no event."""
+        _require_node_fault(kind)
         state = self._node(node)
         async with self._locks[state.place.domain]:
-            self._end_fault(state, "pause")
-            state.enter(Phase.STARTING if state.ready_at is None else Phase.SERVING)
-            at = now_us()
-            if not quiet:
-                self._emit("resume", at, node=node, domain=state.place.domain)
-            return results.NodeResumed(node=node, resumed_at=at)
+            node_faults.require_active(node, kind, state.faults, running=state.process is not None)
+            state.faults.pop(kind).end()
+            return self._switched(state, node_faults.last_event(kind), {}, quiet)
 
-    async def throttle(self, node: str, share: float) -> results.NodeFaultSwitched:
-        """Take this share of its CPU time from a node's process, until `unthrottle`."""
-        if not 0 < share < 1:
-            raise ClusterError(f"the share of CPU time must be above 0 and below 1, not {share}")
-        async with self._beginning(node, "throttle") as state:
-            state.faults["throttle"] = self._processes.throttle(state, share)
-            return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "throttle", share=share))
+    def _switched(self, node: Node, event: str, fields: Mapping[str, Any], quiet: bool) -> results.NodeFaultSwitched:
+        at = now_us()
+        if not quiet:
+            self._emit(event, at, node=node.place.id, domain=node.place.domain, **fields)
+        return results.NodeFaultSwitched(node=node.place.id, at=at)
 
-    async def unthrottle(self, node: str) -> results.NodeFaultSwitched:
-        """End `throttle`."""
-        state = self._node(node)
-        self._end_fault(state, "throttle")
-        return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "unthrottle"))
+    async def pause(self, node: str, quiet: bool = False) -> results.NodePaused:
+        """Stop a node's process with SIGSTOP. Its connections stay open but silent, and its clock continues."""
+        begun = await self.begin_on_node(node, "pause", {}, quiet)
+        return results.NodePaused(node=node, pid=self._node(node).running().pid, paused_at=begun.at)
+
+    async def resume(self, node: str, quiet: bool = False) -> results.NodeResumed:
+        """Continue a paused node."""
+        return results.NodeResumed(node=node, resumed_at=(await self.end_on_node(node, "pause", quiet)).at)
 
     async def throttled(self, node: str) -> results.TimeTaken:
         """Return for how long the latest `throttle` has stopped a node."""
         throttle = self._node(node).throttle
         return results.TimeTaken(node=node, taken_us=0 if throttle is None else throttle.taken_us)
 
-    @contextlib.asynccontextmanager
-    async def _beginning(self, node: str, kind: str) -> AsyncIterator[Node]:
-        """Hold the lock of a node on which a fault can begin. Raises ClusterError if it cannot."""
-        state = self._node(node)
-        async with self._locks[state.place.domain]:
-            self._refuse_if_stopping()
-            state.running()
-            node_faults.require_inactive(node, kind, state.faults)
-            yield state
-
-    def _end_fault(self, node: Node, kind: str) -> None:
-        node_faults.require_active(node.place.id, kind, node.faults, running=node.process is not None)
-        node.faults.pop(kind).end()
-
-    def _emit_of(self, node: Node, event: str, **fields: Any) -> int:
-        at = now_us()
-        self._emit(event, at, node=node.place.id, domain=node.place.domain, **fields)
-        return at
-
     # Disks
-
-    async def hang(self, node: str) -> results.DiskHung:
-        """Let a node's disk hang: nothing that it writes becomes durable until `unhang`."""
-        async with self._beginning(node, "hang") as state:
-            set_hanging = partial(self._disks.hang, self._durability_record(state))
-            set_hanging(True)
-            state.faults["hang"] = NodeFault(end=partial(set_hanging, False), renew=partial(set_hanging, True))
-            return results.DiskHung(node=node, hung_at=self._emit_of(state, "hang"))
-
-    async def unhang(self, node: str) -> results.DiskReleased:
-        """End `hang`."""
-        state = self._node(node)
-        self._end_fault(state, "hang")
-        return results.DiskReleased(node=node, released_at=self._emit_of(state, "unhang"))
-
-    async def slow(self, node: str, delay_us: int) -> results.NodeFaultSwitched:
-        """Let each sync of a node take this much longer, until `unslow`."""
-        if not 0 < delay_us <= _MAX_SYNC_DELAY_US:
-            raise ClusterError(f"the delay of a disk must be above 0 and at most an hour, not {delay_us} us")
-        async with self._beginning(node, "slow_disk") as state:
-            set_delay = partial(self._disks.slow, self._durability_record(state))
-            if not set_delay(delay_us) and state.ready_at is not None:
-                raise ClusterError(f"node {node} runs a version whose disk cannot be slowed down; upgrade it first")
-            state.faults["slow_disk"] = NodeFault(end=partial(set_delay, 0), renew=partial(set_delay, delay_us))
-            return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "hang", delay_us=delay_us))
-
-    async def unslow(self, node: str) -> results.NodeFaultSwitched:
-        """End `slow`."""
-        state = self._node(node)
-        self._end_fault(state, "slow_disk")
-        return results.NodeFaultSwitched(node=node, at=self._emit_of(state, "unhang"))
 
     async def damage(self, node: str, seed: int) -> results.DiskDamaged:
         """Change a bit in the journal of a stopped node. `seed` decides which one."""
@@ -620,6 +571,11 @@ class Supervisor:
         exits = {name: node.last_exit.code for name, node in self.nodes.items() if node.last_exit}
         self._emit("down", killed=killed)
         return results.ClusterStopped(pids=pids, killed=killed, exit_codes=exits)
+
+
+def _require_node_fault(kind: str) -> None:
+    if kind not in BEGIN:
+        raise ClusterError(f"this supervisor knows no fault of a running node {shown(kind)}")
 
 
 def _require_no_process(node: Node) -> None:

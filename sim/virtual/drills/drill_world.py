@@ -10,10 +10,8 @@ import dataclasses
 import json
 import math
 import time
-from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
 from pathlib import Path
 from random import Random
 from types import TracebackType
@@ -22,7 +20,7 @@ from typing import Any, Final, cast
 import trio
 
 from consensus import marks
-from consensus.core import NEVER, CoreView
+from consensus.core import CoreView
 from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, EventHook
@@ -38,17 +36,18 @@ from sim.faults.byzantine.lie_counts import LIES_FILE
 from sim.faults.byzantine.naming import strategy_name
 from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
 from sim.faults.fault import Fault
+from sim.faults.fault_keys import FaultKeys
 from sim.faults.journal_damage import place_to_damage
-from sim.faults.node_faults import NoProcess, in_order, require_active, require_inactive
+from sim.faults.node_faults import NoProcess, first_event, last_event
 from sim.faults.shapes import Pair
-from sim.faults.shaping import Loss, Rise, Shaper
-from sim.faults.throttle import PERIOD_US, Throttle
 from sim.scenario.scenario import ALL, OUTSIDE, Scenario, ScenarioError
 from sim.scenario.targets import NoTarget
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.context import ActiveFault
-from sim.virtual.determinism.streams import between
 from sim.virtual.determinism.trio_clock import TimelineClock
+from sim.virtual.drills.fault_log import FaultLog
+from sim.virtual.drills.link_faults import LinkFaults
+from sim.virtual.drills.node_faults import NodeFaults
 from sim.virtual.drills.scenario_plan import plan_of, seconds_of
 from sim.virtual.hosts.disk.faults import overwrite
 from sim.virtual.hosts.disk.unsynced_bytes import FATES, LOST, PowerLoss
@@ -75,19 +74,6 @@ UNSYNCED_POLL_US: Final = 50
 def silence_label(domain: str) -> str:
     """Returns the label of the partition that silences a domain."""
     return f"network {domain}"
-
-
-class PairFault(ActiveFault):
-    """Counts the effects of a link fault on the messages from node `pair[0]` to node `pair[1]`."""
-
-    def __init__(self, world: World, fault: Fault, pair: Pair) -> None:
-        super().__init__(world, fault)
-        self.pair = pair
-
-    def counts(self) -> dict[str, int]:
-        """Returns the numbers of `dropped_messages` and `delayed_messages`, without those that are 0."""
-        found = {"dropped_messages": self.effects["dropped"], "delayed_messages": self.effects["delayed"]}
-        return {name: count for name, count in found.items() if count}
 
 
 @dataclasses.dataclass(slots=True, frozen=True)
@@ -131,26 +117,15 @@ class VirtualDrillWorld:
             dialler.clock = self.clock
         self._shapes = {f"fault {number}": fault.what for number, fault in enumerate(scenario.faults, 1)}
         """Label of a link fault -> the affected links in words, for reports."""
-        self.schedule: list[Fault] = []
-        """All faults so far, in order."""
-        self.by_number: dict[int, int] = {}
-        """Number in `schedule` -> how often the fault had an effect."""
-        self._note: Callable[..., None] = lambda event, **fields: None
-        """Called with the name and fields of each operation that `watching` reports."""
+        self.fault_log = FaultLog(world)
+        self.link_faults = LinkFaults(world, self.fault_log)
+        self.node_faults = {name: NodeFaults(world, host, self.fault_log) for name, host in world.hosts.items()}
         self._attacker: Attacker | None = None
         self._attack_scope = trio.CancelScope()
-        self._link_faults: dict[str, tuple[Fault, dict[Pair, PairFault]]] = {}
-        """By label, also those that have ended."""
-        self._active_labels: list[str] = []
-        self._shapers: dict[Pair, Shaper] = {}
         self._under_way: dict[str, Fault] = {}
         """Power cuts, kills and attacks that have not ended, by domain, node or `ATTACK`."""
-        self._node_faults: dict[str, dict[str, tuple[Fault, Callable[[], None]]]] = {node: {} for node in domains}
-        """Node -> kind of an active fault of its process or disk -> its record, and what undoes it."""
-        self._throttles: dict[str, Throttle] = {}
-        """The latest one of each node."""
         self._changes_members = any(fault.members for fault in scenario.faults)
-        world.observers.went_down.append(self._end_node_faults)
+        world.observers.went_down.append(lambda host: self.node_faults[host.name].end_all())
         self._lying: list[ActiveFault] = []
         self._real_s = 0.0
         self.losses: dict[str, PowerLoss] = {}
@@ -192,7 +167,7 @@ class VirtualDrillWorld:
         if world.protocol.liar is None:
             raise ScenarioError(f"[[liars]]: the protocol {world.protocol.name} does not tolerate Byzantine nodes")
         strategy = world.protocol.liar(world, node.id, node.lies, world.streams.of(f"liar/{node.id}"))
-        running = ActiveFault(world, self._begin("byzantine", {"node": node.id, "variant": node.lies}))
+        running = ActiveFault(world, self.fault_log.begin("byzantine", {"node": node.id, "variant": node.lies}))
         self._lying.append(running)
         world.hosts[node.id].lie(strategy, running)
 
@@ -244,34 +219,12 @@ class VirtualDrillWorld:
             domain = self.simulation.power.paths[host.name].split("/")[1]
             note("role", node=host.name, domain=domain, role=view.role, term=view.term)
 
-        self._note = note
+        self.fault_log.note = note
         self.simulation.observers.changed.append(changed)
         try:
             yield receive
         finally:
             self.simulation.observers.changed.remove(changed)
-
-    # Records for reports
-
-    def _begin(self, kind: str, params: dict[str, Any]) -> Fault:
-        """Record that a fault begins now. Returns the record, which `_end` needs."""
-        now = self.now()
-        fault = Fault(len(self.schedule) + 1, kind, now, NEVER, params)
-        self.schedule.append(fault)
-        self.simulation.unplanned_faults[fault.number] = kind
-        if self.simulation.trace is not None:
-            text = " ".join(f"{key}={value}" for key, value in params.items())
-            self.simulation.trace.tell(now, "fault", number=fault.number, name=kind, text=f"{kind} {text}")
-        return fault
-
-    def _end(self, fault: Fault, effects: int) -> None:
-        """Record that a fault ends now. `effects`: how often it had an effect."""
-        now = self.now()
-        self.schedule[fault.number - 1] = dataclasses.replace(fault, until=now)
-        self.by_number[fault.number] = effects
-        self.simulation.unplanned_faults.pop(fault.number, None)
-        if self.simulation.trace is not None:
-            self.simulation.trace.tell(now, "calm", number=fault.number)
 
     # Power
 
@@ -287,7 +240,7 @@ class VirtualDrillWorld:
         if trap:
             await self._wait_for_unsynced_bytes(hosts)
         now = self.now()
-        fault = self._begin("outage", {"place": domain})
+        fault = self.fault_log.begin("outage", {"place": domain})
         with_unsynced = [host.name for host in hosts if host.running and host.disk.unsynced_bytes]
         for name in domains:
             self._under_way[name] = fault
@@ -300,7 +253,7 @@ class VirtualDrillWorld:
             self.losses[host.name] = host.cut_power()
             host.disk.fates = FATES
         for name in domains:
-            self._note("cut", domain=name)
+            self.fault_log.note("cut", domain=name)
         losses = [self.losses[host.name] for host in hosts]
         torn = sum(bool(loss.torn_bytes) for loss in losses)
         return CutEffects(now, bool(with_unsynced), sum(loss.dropped_bytes for loss in losses), torn)
@@ -327,10 +280,10 @@ class VirtualDrillWorld:
         for node in self.simulation.power.restore(f"site/{domain}"):
             self.simulation.hosts[node].boot()
             if node in self._under_way:  # it was killed before the cut
-                self._end(self._under_way.pop(node), 1)
-        self._note("restore", domain=domain)
+                self.fault_log.end(self._under_way.pop(node), 1)
+        self.fault_log.note("restore", domain=domain)
         if fault not in self._under_way.values():
-            self._end(fault, 1)
+            self.fault_log.end(fault, 1)
         return self.now()
 
     async def battery(self, domain: str, on: bool) -> None:
@@ -338,14 +291,14 @@ class VirtualDrillWorld:
         for node, at in self._domains.items():
             if domain in (ALL, at):
                 self.simulation.hosts[node].set_battery(on)
-        self._note("battery", domain=domain, on=on)
+        self.fault_log.note("battery", domain=domain, on=on)
 
     async def silence(self, domain: str) -> int:
         """Disconnect the nodes of a domain from each other, all other nodes and all clients. They keep running."""
         nodes = [node for node, at in self._domains.items() if at == domain]
         others = [OUTSIDE, *self._domains]
         pairs = [(a, b) for node in nodes for other in others if other != node for a, b in ((node, other), (other, node))]
-        return await self.partition(silence_label(domain), pairs)
+        return await self.begin_on_links(silence_label(domain), pairs, "partition", FaultKeys(), self._seed)
 
     async def unsilence(self, domain: str) -> int:
         """Reconnect a domain."""
@@ -353,68 +306,34 @@ class VirtualDrillWorld:
 
     # Processes
 
-    async def pause(self, node: str) -> int:
-        """Pause a node's process."""
-        host = self._host(node)
+    async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
+        """Begin a fault of a running node."""
+        self._running_host(node)
+        self.node_faults[node].begin(kind, keys)
+        event, fields = first_event(kind, keys)
+        return self._note_of(node, event, **fields)
 
-        def undo() -> None:
-            host.resume()
-            if self.trace is not None:  # otherwise, the picture of the run would show a pause without an end
-                self.trace.tell(self.now(), "pause", node, until=self.now())
-
-        self._begin_on_node(node, "pause", undo=undo)
-        host.pause(NEVER)
-        return self._note_of(node, "pause")
-
-    async def resume(self, node: str) -> int:
-        """Resume a paused process."""
-        self._end_on_node(node, "pause")
-        return self._note_of(node, "resume")
-
-    async def throttle(self, node: str, share: float) -> int:
-        """Take this share of its CPU time from a node's process, until `unthrottle`."""
-        host, throttle = self._host(node), Throttle(share)
-
-        def begin_period(_: Any) -> None:
-            if not throttle.ended:
-                if "pause" not in self._node_faults[node]:
-                    host.pause(self.now() + throttle.stop_us)
-                self.simulation.timeline.after(throttle.stop_us, count)
-                self.simulation.timeline.after(PERIOD_US, begin_period)
-
-        def count(_: Any) -> None:
-            if not throttle.ended:
-                throttle.taken_us += throttle.stop_us
-
-        def undo() -> None:
-            throttle.ended = True
-            if "pause" not in self._node_faults[node]:
-                host.resume()
-
-        self._begin_on_node(node, "throttle", undo=undo)
-        self._throttles[node] = throttle
-        begin_period(None)
-        return self._note_of(node, "throttle", share=share)
-
-    async def unthrottle(self, node: str) -> int:
-        """End `throttle`."""
-        self._end_on_node(node, "throttle")
-        return self._note_of(node, "unthrottle")
+    async def end_on_node(self, node: str, kind: str) -> int:
+        """End a fault of a running node."""
+        self._host(node)
+        self.node_faults[node].end(kind)
+        return self._note_of(node, last_event(kind))
 
     async def throttled_us(self, node: str) -> int:
         """Returns for how long the latest `throttle` has stopped a node."""
-        return self._throttles[node].taken_us if node in self._throttles else 0
+        throttle = self.node_faults[node].throttle
+        return 0 if throttle is None else throttle.taken_us
 
     async def kill(self, node: str) -> int:
         """Kill a node's process. Its machine still runs: it keeps the written data and resets the client connections."""
         self._end_process(self._running_host(node))
-        self._under_way[node] = self._begin("kill", {"node": node})
+        self._under_way[node] = self.fault_log.begin("kill", {"node": node})
         return self._note_of(node, "kill")
 
     async def stop(self, node: str) -> int:
         """Shut down a node in an orderly way."""
         host = self._running_host(node)
-        self._end_node_faults(host)  # they would keep it from shutting down in time
+        self.node_faults[node].end_all()  # they would keep it from shutting down in time
         host.leave()
         await trio.sleep(SHUTDOWN_S)
         self._end_process(host)
@@ -424,8 +343,8 @@ class VirtualDrillWorld:
         """Shut down a node in an orderly way, and start it again. On virtual time there is only one version of the program."""
         await self.stop(node)
         self.simulation.hosts[node].boot()
-        fault = self._begin("restart", {"node": node})
-        self._end(fault, 1)
+        fault = self.fault_log.begin("restart", {"node": node})
+        self.fault_log.end(fault, 1)
         return self.now()
 
     async def start(self, node: str) -> int:
@@ -437,7 +356,7 @@ class VirtualDrillWorld:
         host.boot()
         if node not in self._under_way:
             return self.now()
-        self._end(self._under_way.pop(node), 1)
+        self.fault_log.end(self._under_way.pop(node), 1)
         return self._note_of(node, "start")
 
     def _end_process(self, host: Host) -> None:
@@ -446,29 +365,6 @@ class VirtualDrillWorld:
             dialler.reset(host.name)
 
     # Disks
-
-    async def hang(self, node: str) -> int:
-        """Let a node's disk hang: no sync returns until `unhang`."""
-        host = self._host(node)
-        host.stall = ActiveFault(self.simulation, self._begin_on_node(node, "hang", undo=host.unstall))
-        return self._note_of(node, "hang")
-
-    async def unhang(self, node: str) -> int:
-        """End `hang`."""
-        self._end_on_node(node, "hang")
-        return self._note_of(node, "unhang")
-
-    async def slow(self, node: str, delay_us: int) -> int:
-        """Let each sync of a node take this much longer, until `unslow`."""
-        host = self._host(node)
-        self._begin_on_node(node, "slow_disk", undo=host.lanes.end_delay)
-        host.sync_delay_us = delay_us
-        return self._note_of(node, "hang", delay_us=delay_us)
-
-    async def unslow(self, node: str) -> int:
-        """End `slow`."""
-        self._end_on_node(node, "slow_disk")
-        return self._note_of(node, "unhang")
 
     async def damage(self, node: str, seed: int) -> None:
         """Change a bit in the journal of a node that does not run. `seed` decides which bit."""
@@ -493,11 +389,7 @@ class VirtualDrillWorld:
         forgetting.declare_lost(host.disk)
         host.lost = ""
 
-    # The faults of a running node (`sim.faults.node_faults`)
-
-    def node_faults(self, node: str) -> list[str]:
-        """Returns the node's active faults, among `pause`, `throttle`, `hang` and `slow_disk`."""
-        return in_order(self._node_faults[self._host(node).name])
+    # Finding nodes
 
     def _host(self, node: str) -> Host:
         if node not in self._domains:
@@ -516,28 +408,8 @@ class VirtualDrillWorld:
             raise NoProcess(f"node {node} is not running")
         return host
 
-    def _begin_on_node(self, node: str, kind: str, undo: Callable[[], None]) -> Fault:
-        self._running_host(node)
-        require_inactive(node, kind, self._node_faults[node])
-        fault = self._begin(kind, {"node": node})
-        self._node_faults[node][kind] = fault, undo
-        return fault
-
-    def _end_on_node(self, node: str, kind: str) -> None:
-        require_active(node, kind, self.node_faults(node), running=self._host(node).running)
-        self._undo(node, kind)
-
-    def _end_node_faults(self, host: Host) -> None:
-        for kind in self.node_faults(host.name):
-            self._undo(host.name, kind)
-
-    def _undo(self, node: str, kind: str) -> None:
-        fault, undo = self._node_faults[node].pop(kind)
-        undo()
-        self._end(fault, 1)
-
     def _note_of(self, node: str, event: str, **fields: Any) -> int:
-        self._note(event, node=node, domain=self._domains[node], **fields)
+        self.fault_log.note(event, node=node, domain=self._domains[node], **fields)
         return self.now()
 
     # Clients
@@ -545,15 +417,15 @@ class VirtualDrillWorld:
     async def attack(self, seed: int) -> None:
         """Start a hostile client."""
         world = self.simulation
-        name = f"x{len(self.schedule) + 1}"
+        name = f"x{len(self.fault_log.schedule) + 1}"
         world.connect(name)
         dialler = Dialler(world, world.hosts, name)
         dialler.clock = self.clock
         workload = world.machine.workload(name, world.streams.of(f"client/{name}"))
         query, command = workload.query(), KV_COMMAND if world.plan.machine == "kv" else workload.command(0, 0)
         attacker = self._attacker = Attacker(dialler.members(), dialler.dial, CLUSTER, query, command, Random(seed))
-        self._under_way[ATTACK] = self._begin("hostile client", {"client": name})
-        self._note("attack", client=name)
+        self._under_way[ATTACK] = self.fault_log.begin("hostile client", {"client": name})
+        self.fault_log.note("attack", client=name)
 
         async def attack() -> None:
             with self._attack_scope:
@@ -565,13 +437,13 @@ class VirtualDrillWorld:
     async def burn(self, share: float) -> None:
         """Record a busy program, which has no effect: on virtual time it takes no CPU time from the nodes."""
         self._attacker = None
-        self._under_way[ATTACK] = self._begin("busy program", {})
+        self._under_way[ATTACK] = self.fault_log.begin("busy program", {})
 
     async def end_attack(self) -> AttackEffects:
         """End the attack or the busy program. Returns how often each kind of attack reached a node."""
         self._attack_scope.cancel()
         counts = dict(self._attacker.counts) if self._attacker is not None else {}
-        self._end(self._under_way.pop(ATTACK), sum(counts.values()))
+        self.fault_log.end(self._under_way.pop(ATTACK), sum(counts.values()))
         return AttackEffects(counts, 0.0)
 
     def memory(self) -> Mapping[str, MemoryUse]:
@@ -580,88 +452,23 @@ class VirtualDrillWorld:
 
     # Links
 
-    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        """Cut links. `pairs`: (sender, receiver). `label`: the name under which `heal` ends the fault."""
-        for pair_fault in self._lay("partition", label, pairs):
-            for link in self.simulation.network.between(*pair_fault.pair):
-                link.cut(pair_fault)
-        return self.now()
-
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        """Delay every message from the sender to the receiver of a pair by `delay_us` plus at most `jitter_us`. `seed` is
-        ignored; the seed of the run decides how long."""
-        rise = Rise(self.now(), rise_us)
-        for pair_fault in self._lay("delay", label, pairs):
-            self._shaper(pair_fault.pair).delay(label, delay_us, partial(between, pair_fault.rng, (0, jitter_us)), rise)
-            self._shape_links(pair_fault.pair)
-        return self.now()
-
-    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        """Limit the bandwidth from the sender to the receiver of each pair. Messages that exceed it wait. `OUTSIDE` in a pair
-        stands for all clients; they share the limit."""
-        for pair_fault in self._lay("rate", label, pairs):
-            self._shaper(pair_fault.pair).limit(label, bytes_per_s)
-            self._shape_links(pair_fault.pair)
-        return self.now()
-
-    async def loss(self, label: str, pairs: Sequence[Pair], share: float, seed: int) -> int:
-        """Stall links as TCP does if this share of the packets is lost. `seed` is ignored, as for `delay`."""
-        for pair_fault in self._lay("loss", label, pairs):
-            self._shaper(pair_fault.pair).lose(label, Loss(share, pair_fault.rng))
-            self._shape_links(pair_fault.pair)
-        return self.now()
-
-    def _lay(self, kind: str, label: str, pairs: Sequence[Pair]) -> list[PairFault]:
-        """Record that a fault on links begins. Returns what counts its effects in each direction. Raises ClusterError."""
-        if label in self._active_labels:
-            raise ClusterError(f"fault {label!r} is already active; `heal` it first")
+    async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
+        """Begin a fault of links. `seed` is ignored; the seed of the run decides what the fault draws."""
         ends = [*self._domains, OUTSIDE]
         for sender, receiver in pairs:
             if sender == receiver or sender not in ends or receiver not in ends:
                 raise ClusterError(f"no link joins {sender} to {receiver}; endpoints are: {', '.join(ends)}")
-        fault = self._begin(kind, {"links": self._shapes.get(label, label)})
-        pair_faults = {(a, b): PairFault(self.simulation, fault, (a, b)) for a, b in pairs}
-        self._link_faults[label] = fault, pair_faults
-        self._active_labels.append(label)
-        self._note(kind, label=label, pairs=[list(pair) for pair in pairs])
-        return list(pair_faults.values())
-
-    def _shaper(self, pair: Pair) -> Shaper:
-        if pair not in self._shapers:
-            self._shapers[pair] = Shaper(lambda label, _: self._link_faults[label][1][pair].took_effect("delayed"))
-        return self._shapers[pair]
-
-    def _shape_links(self, pair: Pair, plan_again: bool = False) -> None:
-        sender, receiver = pair
-        for link in self.simulation.network.between(sender, receiver):
-            link.shape(self._shaper(pair), self._shaper((receiver, sender)), plan_again)
+        self.link_faults.begin(label, pairs, kind, keys, what=self._shapes.get(label, label))
+        return self.now()
 
     async def heal(self, label: str) -> int:
         """End the link fault with this label."""
-        if label not in self._active_labels:
-            raise ClusterError(f"no fault {label!r} is active; active faults: {', '.join(self._active_labels) or 'none'}")
-        self._active_labels.remove(label)
-        fault, pair_faults = self._link_faults[label]
-        for pair, pair_fault in pair_faults.items():
-            if fault.kind == "partition":
-                for link in self.simulation.network.between(*pair):
-                    link.mend(pair_fault)
-            else:
-                self._shape_links(pair, plan_again=self._shaper(pair).lift(label))
-        self._end(fault, sum(sum(pair_fault.effects.values()) for pair_fault in pair_faults.values()))
-        self._note("heal", label=label, **dataclasses.asdict(await self.effects(label)))
+        self.link_faults.heal(label)
         return self.now()
 
     async def effects(self, label: str) -> LinkEffects:
         """Returns the numbers of messages that a link fault has dropped and delayed."""
-        total: Counter[str] = Counter()
-        rows: list[dict[str, str | int]] = []
-        for pair_fault in self._link_faults[label][1].values() if label in self._link_faults else ():
-            found = pair_fault.counts()
-            if found:
-                rows.append({"sender": pair_fault.pair[0], "receiver": pair_fault.pair[1], **found})
-            total.update(found)
-        return LinkEffects(dict(total), rows)
+        return self.link_faults.effects(label)
 
     # Oracles
 
@@ -709,7 +516,7 @@ class VirtualDrillWorld:
                 path = self._folder / "cluster" / "nodes" / node.id / LIES_FILE
                 path.write_text(json.dumps(counts) + "\n", encoding="utf-8")
         for running in self._lying:
-            self._end(running.fault, sum(running.effects.values()))
+            self.fault_log.end(running.fault, sum(running.effects.values()))
         return {
             "real_s": round(self._real_s, 2),
             "surprises": [f"a process ended by itself: {world.core_error}"] if world.core_error else [],

@@ -13,6 +13,7 @@ from typing import Final
 
 from consensus.raft import Timing
 from node.settings import Settings
+from sim.faults.catalogue import plan_kinds
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.faults.members import Operator
 from sim.virtual.faults.sickness import LATE, SICKNESSES, SLOW_DISK, STEADY, Sickness
@@ -91,7 +92,7 @@ class SickRounds:
         self._healing.wait_for_lost_entries()
         # A pulse that an earlier fault has held back may still be under way, with a verdict from that time.
         for fault in world.plan.schedule:
-            if fault.kind in ("delay", "duplicate", "reorder"):
+            if fault.kind in plan_kinds("leaves late messages"):
                 last_arrival = min(fault.until, world.plan.duration) + fault.params.get("high", 0)
                 world.timeline.run(max(world.timeline.now, last_arrival))
         for host in world.hosts.values():

@@ -72,7 +72,7 @@ class Store:
     async def _act(self, *_: object, **__: object) -> int:
         return self.now()
 
-    partition = heal = kill = start = pause = resume = restore = _act
+    begin_on_links = heal = kill = start = begin_on_node = end_on_node = restore = _act
 
     async def cut(self, *_: object) -> CutEffects:
         return CutEffects(self.now())

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
@@ -21,9 +20,12 @@ from sim.drill.faults import Faults, change_members
 from sim.drill.judge import check_reads, faults_without_effect, inactive_byzantine_nodes
 from sim.drill.live import Live
 from sim.drill.view import ClientView
+from sim.faults.catalogue import IN_SCENARIOS
 from sim.faults.effects import LinkEffects
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.node_faults import last_event
 from sim.faults.shapes import Pair
-from sim.scenario.scenario import KINDS, ScenarioError, ScenarioFault, deal
+from sim.scenario.scenario import ScenarioError, ScenarioFault, deal
 from sim.scenario.targets import NoTarget, directions
 from sim.virtual.drills.drill_world import VirtualNode
 
@@ -44,14 +46,8 @@ class Switch:
         self.calls.append((op, arguments))
         return self.now()
 
-    async def partition(self, label: str, pairs: Sequence[Pair]) -> int:
-        return self.called("partition", label=label, pairs=pairs)
-
-    async def delay(self, label: str, pairs: Sequence[Pair], delay_us: int, jitter_us: int, seed: int, rise_us: int = 0) -> int:
-        return self.called("delay", label=label)
-
-    async def rate(self, label: str, pairs: Sequence[Pair], bytes_per_s: int) -> int:
-        return self.called("rate", label=label)
+    async def begin_on_links(self, label: str, pairs: Sequence[Pair], kind: str, keys: FaultKeys, seed: int) -> int:
+        return self.called(kind, label=label, pairs=pairs)
 
     async def heal(self, label: str) -> int:
         return self.called("heal", label=label)
@@ -59,13 +55,17 @@ class Switch:
     async def effects(self, label: str) -> LinkEffects:
         return LinkEffects(self.counts, self.by_direction)
 
-    async def on_node(self, op: str, node: str, share: float = 0) -> int:
-        return self.called(op, node=node)
+    async def begin_on_node(self, node: str, kind: str, keys: FaultKeys) -> int:
+        return self.called(kind, node=node)
 
-    pause, resume = partialmethod(on_node, "pause"), partialmethod(on_node, "resume")
-    kill, start = partialmethod(on_node, "kill"), partialmethod(on_node, "start")
-    hang, unhang = partialmethod(on_node, "hang"), partialmethod(on_node, "unhang")
-    throttle, unthrottle = partialmethod(on_node, "throttle"), partialmethod(on_node, "unthrottle")
+    async def end_on_node(self, node: str, kind: str) -> int:
+        return self.called(last_event(kind), node=node)
+
+    async def kill(self, node: str) -> int:
+        return self.called("kill", node=node)
+
+    async def start(self, node: str) -> int:
+        return self.called("start", node=node)
 
     async def throttled_us(self, node: str) -> int:
         return 1
@@ -371,4 +371,4 @@ async def test_a_fault_is_noted_before_the_alarms_that_it_causes(
 
 def test_each_kind_of_fault_has_a_handler() -> None:
     handlers = Faults(world=Switch({}), view=ClientView(Led()), live=Live(), seed=1).handlers  # type: ignore[arg-type]
-    assert set(handlers) == set(KINDS)
+    assert set(handlers) == set(IN_SCENARIOS), "a kind with a course of its own needs a handler in sim/drill/faults.py"

@@ -32,7 +32,7 @@ NODES = ("n1", "n2", "n3", "n4")
 
 def fault(kind: str, at_s: float, until_s: float, node: str | None = None, **more: Any) -> dict[str, Any]:
     times = {"at_us": int(at_s * S), "until_us": int(until_s * S)}
-    return {"label": "fault", "kind": kind, "what": node or "", "node": node, "leader": "n1", "bit": True, **times, **more}
+    return {"label": "fault", "kind": kind, "what": "", "node": node, "leader": "n1", "bit": True, **times, **more}
 
 
 def change(at_s: float, *members: str) -> dict[str, Any]:
@@ -49,7 +49,10 @@ def recorded(*events: dict[str, Any]) -> tuple[Any, Scenario]:
     cuts = [dict(event) for event in events if "kind" not in event]
     facts = {"faults": faults, "cuts": cuts, "nodes": dict.fromkeys(NODES), "load_begin_us": 0, "load_end_us": 10 * S}
     plan = scenario.load("bridge")
-    planned = tuple(ScenarioFault(0, 1, one["kind"], members=one.get("members", ())) for one in faults)
+    planned = tuple(
+        ScenarioFault(0, 1, one["kind"], shape=one.get("shape", ""), node=one.get("named", ""), members=one.get("members", ()))
+        for one in faults
+    )
     return facts | {"protocol": "raft", "machine": "kv"}, replace(plan, faults=planned, cluster=replace(plan.cluster, founders=3))
 
 
@@ -67,8 +70,8 @@ DEAF_N2 = fault("partition", 1, 4, pairs=["n1>n2", "n3>n2"])
         ([fault("erase", 1, 2, "n2"), fault("kill", 3, 4, "n2")], "had lost its files"),
         ([change(1, "n1", "n2", "n3")], "the members already"),
         ([change(1, *NODES), change(3, *NODES)], "the members already"),
-        ([fault("kill", 1, 3, "n1"), fault("partition", 2, 4, what="leader")], "there was no leader"),
-        ([cut(1, 3, "n1"), fault("delay", 2, 4, what="leader:out")], "there was no leader"),
+        ([fault("kill", 1, 3, "n1"), fault("partition", 2, 4, shape="leader")], "there was no leader"),
+        ([cut(1, 3, "n1"), fault("delay", 2, 4, shape="leader:out")], "there was no leader"),
         ([fault("hang", 2.02, 2.08, "n2")], "no sync had to wait"),
         ([DEAF_N2, fault("hang", 2, 3, "n2")], "no write could reach n2"),
         ([cut(1, 4, "n2"), fault("hang", 2, 3, "n2")], "no write could reach n2"),
@@ -91,12 +94,12 @@ def test_a_cut_or_fault_that_could_do_no_harm_is_named(events: list[dict[str, An
 @pytest.mark.parametrize(
     "events",
     [
-        [fault("kill", 2.02, 2.03, "n1", what="leader")],
+        [fault("kill", 2.02, 2.03, "n1", named="leader")],
         [fault("damage", 1, 2, "n4"), change(3, *NODES)],
         [change(1, *NODES), fault("kill", 3, 4, "n4")],
         [change(1, *NODES), change(3, "n1", "n2", "n3")],
         [cut(1, 4, "n4"), change(2, *NODES)],
-        [fault("kill", 1, 2, "n1"), fault("partition", 3, 4, what="leader")],
+        [fault("kill", 1, 2, "n1"), fault("partition", 3, 4, shape="leader")],
         [DEAF_N2, fault("hang", 3, 5, "n2")],
         [cut(0, 1, "n1"), cut(2, 3, "n3", "n4")],
     ],

@@ -17,7 +17,7 @@ from sim.cli.drill.explore import explore
 from sim.drill.explore import runs
 from sim.drill.explore.campaign import Campaign, Progress
 from sim.drill.explore.exploration import Exploration
-from sim.drill.explore.schedules import WEIGHTS, Drawer, Event, events_of
+from sim.drill.explore.schedules import DRAWN, Drawer, Event, events_of
 from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
 from sim.drill.run import DrillOptions
@@ -35,7 +35,7 @@ def drawn(seeds, name=None, kinds=(), **options):
 def test_schedules_have_every_kind_and_target_and_overlap_and_half_have_the_model(protocol):
     scenarios = drawn(100, protocol=protocol)
     schedules = [events_of(values) for values in scenarios.values()]
-    assert {event.kind for events in schedules for event in events} == set(WEIGHTS)
+    assert {event.kind for events in schedules for event in events} == set(DRAWN)
     targets = {event.target for events in schedules for event in events if event.kind in ("kill", "pause")}
     assert targets >= {"leader", "minority", "majority", "all", "A"}
     assert sum(any(b.at_s < a.end_s for a, b in pairwise(events)) for events in schedules) > 70
@@ -54,6 +54,8 @@ def test_a_scenario_gives_its_cluster_and_load_but_not_its_faults():
 def test_a_kind_that_is_not_possible_is_refused_with_the_reason():
     with pytest.raises(ScenarioError, match="did you mean 'partition'"):
         drawn(1, kinds=["partiton"])
+    with pytest.raises(ScenarioError, match="'erase' cannot be drawn, because"):
+        drawn(1, kinds=["erase"])
     with pytest.raises(ScenarioError, match="damage needs the protocol raft or bft"):
         drawn(1, kinds=["damage"], protocol="sim.examples.fixed_leader:FixedLeader")
 
@@ -196,7 +198,7 @@ def test_a_summary_names_the_nodes_that_a_system_without_leads_never_did_without
     assert "a failover from n1 or n3" in failovers
 
 
-@pytest.mark.parametrize("kinds", [["partition"], ["cut"], list(WEIGHTS)])
+@pytest.mark.parametrize("kinds", [["partition"], ["cut"], list(DRAWN)])
 def test_three_seeds_of_another_program_keep_each_node_away_for_long(kinds):
     base = {"seconds": 1, "cluster": {"nodes": 3, "domains": 3}, "workload": {"machine": "kv"}}
     away = set()

@@ -16,6 +16,7 @@ import pytest
 import trio
 from standin_cluster import STANDIN
 
+from sim.faults.fault_keys import FaultKeys
 from sim.local.folder import layout
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, LinksError, Pair
@@ -130,7 +131,7 @@ def test_an_open_connection_loses_its_packets_too_and_goes_on_after_the_heal(lin
 @needs_namespaces
 def test_packets_above_a_rate_limit_are_dropped(links: NamespaceLinks) -> None:
     with ends(links, "n1", "n2") as sockets:
-        links.limit("slow", [("n1", "n2")], 1000)
+        links.slow_down("slow", [("n1", "n2")], "rate", FaultKeys(kbytes_per_s=1))
         for _ in range(100):
             sockets["n1"].sendto(bytes(1000), (address(2), 7000))
         counters = links.fault_counters("slow")["n1", "n2"]
@@ -179,8 +180,8 @@ def test_namespaces_of_a_killed_run_are_removed_and_those_in_use_are_not(links: 
 
 
 def test_a_delay_is_refused_with_what_to_do_instead() -> None:
-    with pytest.raises(LinksError, match=r"delays.*--links relay"):
-        NamespaceLinks({"n1": "A", "n2": "A"}).delay("x", [("n1", "n2")], 1000)
+    with pytest.raises(LinksError, match=r"delay.*--links relay"):
+        NamespaceLinks({"n1": "A", "n2": "A"}).slow_down("x", [("n1", "n2")], "delay", FaultKeys(delay_ms=1))
 
 
 def test_a_missing_command_is_named_with_its_package(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,6 +11,7 @@ import trio
 from relay_world import RelayWorld, hears_nothing, listening, pair, until
 from trio.testing import MockClock
 
+from sim.faults.fault_keys import FaultKeys
 from sim.local.network import relay as relay_module
 from sim.local.network.links import LinkFaultCounters
 from sim.local.network.relay import Relay
@@ -101,7 +102,7 @@ async def test_rule_7_a_delayed_direction_is_late_by_its_delay_and_the_other_is_
 ) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.delay("slow", [("n1", "n2")], 400_000)
+        world.relay.slow_down("slow", [("n1", "n2")], "delay", FaultKeys(delay_ms=400))
         assert await timed(dialled, accepted, b"late") == pytest.approx(0.4, abs=0.001)
         assert world.relay.fault_counters("slow")["n1", "n2"].delayed_bytes == 4
         back_before = trio.current_time()
@@ -116,7 +117,7 @@ async def test_rule_7_random_delays_keep_the_order_of_the_bytes_and_the_end(worl
     data = os.urandom(200_000)
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.delay("jitter", [("n1", "n2")], 5_000, 60_000, seed=3)
+        world.relay.slow_down("jitter", [("n1", "n2")], "delay", FaultKeys(delay_ms=5, jitter_ms=60), seed=3)
         for start in range(0, len(data), 10_000):
             await dialled.send_all(data[start : start + 10_000])
             await trio.sleep(0.002)  # separate pieces, each with its own random delay
@@ -131,7 +132,7 @@ async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_c
     async with listening(world.target) as listener:
         one, one_end = await pair(world, listener)
         two, two_end = await pair(world, listener)
-        world.relay.limit("trickle", [("n1", "n2")], 100_000)
+        world.relay.slow_down("trickle", [("n1", "n2")], "rate", FaultKeys(kbytes_per_s=100))
         took: list[float] = []
 
         async def send(sender: trio.SocketStream, receiver: trio.SocketStream) -> None:
@@ -147,7 +148,7 @@ async def test_rule_7_a_rate_limit_applies_to_all_connections_together(virtual_c
 
 def test_rule_7_data_that_is_lost_in_a_power_cut_does_not_use_up_a_rate_limit() -> None:
     relay = RelayWorld().relay
-    relay.limit("trickle", [("n1", "n2")], 1000)
+    relay.slow_down("trickle", [("n1", "n2")], "rate", FaultKeys(kbytes_per_s=1))
     direction = relay.direction("n1", "n2")
     assert direction.shaper.due(60_000, now=1_000_000, stalls={}, back=None) == 61_000_000
     relay.silence("B")
@@ -158,7 +159,7 @@ def test_rule_7_data_that_is_lost_in_a_power_cut_does_not_use_up_a_rate_limit() 
 async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.limit("wide", [("n1", "n2")], 1_000_000)
+        world.relay.slow_down("wide", [("n1", "n2")], "rate", FaultKeys(kbytes_per_s=1_000))
         await timed(dialled, accepted, bytes(1000))
         assert not world.relay.fault_counters("wide").get(("n1", "n2"), LinkFaultCounters()).as_json()
 
@@ -166,7 +167,7 @@ async def test_a_rate_limit_that_is_not_reached_delays_nothing(world: RelayWorld
 async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_clock: MockClock, world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.limit("trickle", [("n1", "n2")], 1)
+        world.relay.slow_down("trickle", [("n1", "n2")], "rate", FaultKeys(kbytes_per_s=0.001))
         backlog = bytes(range(200))
         await dialled.send_all(backlog)
         await until(lambda: world.relay.fault_counters("trickle").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes > 0)
@@ -179,7 +180,7 @@ async def test_rule_7_the_backlog_of_a_rate_limit_ends_with_the_fault(virtual_cl
 async def test_rule_7_after_the_fault_new_data_waits_behind_delayed_data(virtual_clock: MockClock, world: RelayWorld) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.delay("slow", [("n1", "n2")], 300_000)
+        world.relay.slow_down("slow", [("n1", "n2")], "delay", FaultKeys(delay_ms=300))
         await dialled.send_all(b"first")
         await until(lambda: world.relay.fault_counters("slow").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes == 5)
         world.relay.lift("slow")
@@ -191,7 +192,7 @@ async def test_delayed_data_is_lost_and_counted_when_its_direction_is_blocked(
 ) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.delay("slow", [("n1", "n2")], 150_000)
+        world.relay.slow_down("slow", [("n1", "n2")], "delay", FaultKeys(delay_ms=150))
         await dialled.send_all(b"x" * 900)
         await dialled.send_eof()
         await until(lambda: world.relay.fault_counters("slow").get(("n1", "n2"), LinkFaultCounters()).delayed_bytes == 900)
@@ -207,7 +208,7 @@ async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(
 ) -> None:
     async with listening(world.target) as listener:
         dialled, accepted = await pair(world, listener)
-        world.relay.delay("slow", [("n1", "n2")], 60_000_000)
+        world.relay.slow_down("slow", [("n1", "n2")], "delay", FaultKeys(delay_ms=60_000))
         for _ in range(64):
             with trio.move_on_after(0.5) as scope:
                 await dialled.send_all(bytes(1 << 20))
@@ -224,8 +225,7 @@ async def test_rule_7_a_slow_direction_buffers_a_window_and_then_stops_reading(
     ("act", "words"),
     [
         (lambda relay: relay.block("x", [("n1", "n9")]), "no link joins n1 to n9; endpoints are: n1, n2, n3"),
-        (lambda relay: relay.delay("x", [("n1", "n2")], -1), "neither can be below 0"),
-        (lambda relay: relay.limit("x", [("n1", "n2")], 0), "at least 1 is needed"),
+        (lambda relay: relay.slow_down("x", [("n1", "n2")], "loss", FaultKeys()), "must be above 0"),
     ],
 )
 def test_a_fault_that_makes_no_sense_is_refused(act: Callable[[Relay], int], words: str) -> None:

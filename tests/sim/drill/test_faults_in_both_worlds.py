@@ -11,17 +11,32 @@ from virtual_drills import KV, explained, made, run
 from node.admin.errors import ClusterError
 from node.kv import machine as kv
 from node.protocol import Ping
-from sim.drill.handlers import lay_on_links, node_operations
+from sim.faults.catalogue import IN_SCENARIOS
+from sim.faults.entry import Drawn
+from sim.faults.node_faults import in_order
 from sim.local.drill_world import started
 from sim.local.process import is_stopped
+from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
 from sim.report.story import RunFacts, build_story
 from sim.scenario.tables import ScenarioFault
 from sim.virtual.drills.drill_world import VirtualDrillWorld
 
 fault = partial(ScenarioFault, 0, 1)
+
+
+def strongest(kind):
+    """Returns a fault with the last of the values that `drill explore` may draw."""
+    choices = kind.drawn.choices if isinstance(kind.drawn, Drawn) else {}
+    return fault(kind.name, **{key: values[-1] for key, values in choices.items()})
+
+
+OF_LINKS = [strongest(kind) for kind in IN_SCENARIOS.values() if kind.hits_links]
 # The slow disk would outlast every deadline here, unless its end also releases a sync that has begun.
-OF_NODES = [fault("pause"), fault("throttle", share=0.5), fault("hang"), fault("slow_disk", delay_ms=60_000)]
+SLOW_DISK = fault("slow_disk", delay_ms=60_000)
+OF_NODES = [
+    SLOW_DISK if name == "slow_disk" else strongest(kind) for name, kind in IN_SCENARIOS.items() if kind.hits_running_node
+]
 ONE_NODE = 'seconds = 1\ncluster = { nodes = 1, domains = 1 }\nworkload = { machine = "kv" }\n'
 TO_NODE = [("outside", "n1")]
 
@@ -50,13 +65,17 @@ def process_of(world):
 
 
 def faults_of(world):
-    return world.node_faults("n1") if world.links == "virtual" else process_of(world).faults
+    return in_order(world.node_faults["n1"].active) if world.links == "virtual" else process_of(world).faults
 
 
 def stands_still(world):
     return (
         world.simulation.hosts["n1"].paused_until > world.now() if world.links == "virtual" else is_stopped(process_of(world).pid)
     )
+
+
+async def begin(world, plan):
+    return await world.begin_on_node("n1", plan.entry.name, plan)
 
 
 async def write_ms(world, count=1):
@@ -73,33 +92,31 @@ async def write_ms(world, count=1):
 
 @pytest.mark.parametrize("plan", OF_NODES, ids=lambda plan: plan.kind)
 def test_a_fault_can_neither_begin_nor_end_twice(world, plan):
-    operations = node_operations(world, plan)
-
     async def script():
-        await operations.begin("n1")
+        await begin(world, plan)
         with pytest.raises(ClusterError, match="already"):
-            await operations.begin("n1")
-        await operations.end("n1")
+            await begin(world, plan)
+        await world.end_on_node("n1", plan.kind)
         for node in ("n1", "n9"):
             with pytest.raises(ClusterError, match=node):
-                await operations.end(node)
+                await world.end_on_node(node, plan.kind)
 
     world.run(script)
 
 
 @pytest.mark.parametrize("how", ["kill", "cut"])
 def test_all_faults_of_a_node_end_with_its_process(world, how):
-    operations = [node_operations(world, plan) for plan in OF_NODES]
-
     async def script():
-        for one in operations:
-            await one.begin("n1")
+        for plan in OF_NODES:
+            await begin(world, plan)
         assert faults_of(world) == [plan.kind for plan in OF_NODES]
 
         await (world.kill("n1") if how == "kill" else world.cut("A", False, 1))
 
         assert faults_of(world) == []
-        for operation in [world.kill, *(one.begin for one in operations), *(one.end for one in operations)]:
+        begins = [partial(world.begin_on_node, kind=plan.kind, keys=plan) for plan in OF_NODES]
+        ends = [partial(world.end_on_node, kind=plan.kind) for plan in OF_NODES]
+        for operation in [world.kill, *begins, *ends]:
             with pytest.raises(ClusterError, match="not running"):
                 await operation("n1")
         await (world.start("n1") if how == "kill" else world.restore("A"))
@@ -110,32 +127,30 @@ def test_all_faults_of_a_node_end_with_its_process(world, how):
 
 def test_a_throttle_goes_on_by_itself_and_does_not_end_a_pause(world):
     async def script():
-        await world.pause("n1")
-        await world.throttle("n1", 0.5)
+        await begin(world, fault("pause"))
+        await begin(world, fault("throttle", share=0.5))
         with trio.fail_after(40):
             while await world.throttled_us("n1") < 60_000:
                 await trio.sleep(0.007)
                 assert stands_still(world)
 
-        await world.unthrottle("n1")
+        await world.end_on_node("n1", "throttle")
 
         assert stands_still(world)
-        await world.resume("n1")
+        await world.end_on_node("n1", "pause")
 
     world.run(script)
 
 
 def test_a_slow_disk_delays_writes_even_if_it_began_while_the_node_started(world):
-    operations = node_operations(world, fault("hang", delay_ms=80))
-
     async def script():
-        await world.throttle("n1", 0.9)
+        await begin(world, fault("throttle", share=0.9))
         await world.upgrade("n1")
-        await operations.begin("n1")
+        await begin(world, fault("hang", delay_ms=80))
 
         assert faults_of(world) == ["slow_disk"]
         assert await write_ms(world) >= 80
-        await operations.end("n1")
+        await world.end_on_node("n1", "slow_disk")
 
     world.run(script)
 
@@ -143,11 +158,11 @@ def test_a_slow_disk_delays_writes_even_if_it_began_while_the_node_started(world
 def test_the_end_of_a_slow_disk_releases_the_sync_that_waits(world):
     async def script():
         await write_ms(world)
-        await world.slow("n1", 60_000_000)
+        await begin(world, SLOW_DISK)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(write_ms, world)
             await trio.sleep(0.2)
-            await world.unslow("n1")
+            await world.end_on_node("n1", "slow_disk")
 
     world.run(script)
 
@@ -163,7 +178,7 @@ def test_the_end_of_a_slow_disk_releases_the_sync_that_waits(world):
 def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, writes, least_ms):
     async def script():
         for number, plan in enumerate(plans):
-            await lay_on_links(world, plan, str(number), TO_NODE, 1)
+            await world.begin_on_links(str(number), TO_NODE, plan.kind, plan, 1)
 
         took_ms = await write_ms(world, writes)
 
@@ -176,6 +191,57 @@ def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, w
     world.run(script)
 
 
+@pytest.mark.process
+@pytest.mark.medium
+def test_the_requests_of_earlier_releases_do_the_same_as_those_of_today(real, monkeypatch):
+    of_nodes = [plan for plan in OF_NODES if plan.kind in ("pause", "throttle", "hang", "slow_disk")]
+    of_links = [plan for plan in OF_LINKS if plan.kind in ("partition", "delay", "rate", "loss")]
+    seen = []
+
+    async def script():
+        async with real.watching() as events:
+            for plan in of_nodes:
+                assert await begin(real, plan) <= await real.end_on_node("n1", plan.kind)
+            for plan in of_links:
+                assert await real.begin_on_links("x", TO_NODE, plan.kind, plan, 1) <= await real.heal("x")
+            rows = []
+            while sum(row["event"] == "heal" for row in rows) < len(of_links):
+                rows.append(await events.receive())
+        seen.append([(row["event"], row.get("share"), row.get("delay_us")) for row in rows if row["event"] != "ready"])
+
+    real.run(script)
+    monkeypatch.setattr(Control, "takes_any_kind", False)
+    real.run(script)
+
+    assert seen[0] == seen[1]
+
+
+@pytest.mark.process
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("kind", "keys", "words"), [("kill", {}, "'kill'"), ("delay", {}, "'delay'"), ("throttle", {"share": 2}, "share")]
+)
+def test_a_supervisor_refuses_a_fault_that_a_running_node_cannot_have(real, kind, keys, words):
+    with pytest.raises(ClusterError, match=words):
+        real.control.ask(Supervisor.begin_on_node, "n1", kind, keys)
+    assert faults_of(real) == []
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+@pytest.mark.parametrize(
+    "plan", [one for one in OF_LINKS + OF_NODES if isinstance(one.entry.drawn, Drawn)], ids=lambda one: one.kind
+)
+def test_a_drill_with_the_mildest_drawn_fault_of_a_kind_passes(tmp_path, plan):
+    keys = "".join(f", {key} = {values[0]}" for key, values in plan.entry.drawn.choices.items())
+    target = 'shape = "leader"' if plan.entry.hits_links else 'node = "leader"'
+    faults = f'faults = [{{ at_s = 0.5, for_s = 1.5, kind = "{plan.kind}", {target}{keys} }}]'
+
+    verdict = run(made(tmp_path, faults + KV.format(nodes=3)), tmp_path / "run")
+
+    assert not explained(verdict), "check the function that begins it, and `harm` and `drawn` in its entry"
+
+
 @pytest.mark.parametrize("bulk", [0, 10])
 @pytest.mark.parametrize("worst", [fault("loss", share=0.95), fault("rate", kbytes_per_s=0.01)])
 def test_messages_stay_in_order_and_their_backlog_ends_with_its_fault(virtual, worst, bulk):
@@ -186,7 +252,7 @@ def test_messages_stay_in_order_and_their_backlog_ends_with_its_fault(virtual, w
 
     async def script():
         for label, plan in plans.items():
-            await lay_on_links(virtual, plan, label, [("n1", "outside")], 1)
+            await virtual.begin_on_links(label, [("n1", "outside")], plan.kind, plan, 1)
         for number in range(200):
             link.send(Ping(number), bulk)
             await trio.sleep(0.001)
@@ -201,14 +267,17 @@ def test_messages_stay_in_order_and_their_backlog_ends_with_its_fault(virtual, w
 
 def test_the_picture_of_a_run_shows_the_end_of_a_pause(tmp_path):
     async def script():
-        for operation in (world.pause, world.resume):
-            await operation("n1")
-            await trio.sleep(0.25)
+        await begin(world, fault("pause"))
+        await trio.sleep(0.25)
+        await world.end_on_node("n1", "pause")
+        await trio.sleep(0.25)
 
     with VirtualDrillWorld(made(tmp_path, ONE_NODE), 1, tmp_path, True) as world:
         world.run(script)
 
-    story = build_story(world.trace, [], world.schedule, RunFacts(seed=1, command="", nodes=["n1"], domains={"n1": "A"}))
+    story = build_story(
+        world.trace, [], world.fault_log.schedule, RunFacts(seed=1, command="", nodes=["n1"], domains={"n1": "A"})
+    )
     assert [(span.begin, span.end) for span in story.pauses] == [(0, 250_000)]
 
 

@@ -1,0 +1,95 @@
+"""Carries out the faults of a running node on a real process. `sim.faults.node_faults` has their rules.
+
+Each kind is a function in `BEGIN`, which begins the fault and returns what ends it. It may raise ClusterError.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from node.admin.errors import ClusterError
+from sim.faults.fault_keys import FaultKeys
+from sim.faults.throttle import Throttle
+from sim.local.power_loss import Disks
+from sim.local.process import is_stopped, now_us
+from sim.local.results import Phase
+from sim.local.supervisor.node_processes import Node, NodeFault
+
+_POLL_SECONDS: Final = 0.001
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Victim:
+    """A node that runs, and the means by which a fault can act on it."""
+
+    node: Node
+    disks: Disks
+    marks_folder: Path
+    """Names the node's disk in the calls of `disks`."""
+    nursery: trio.Nursery
+    """For a fault that goes on acting by itself."""
+
+
+async def _pause(victim: Victim, keys: FaultKeys) -> NodeFault:
+    node, process = victim.node, victim.node.running()
+
+    def end() -> None:
+        node.go_on()
+        if node.process is process and node.phase is Phase.PAUSED:
+            node.enter(Phase.STARTING if node.ready_at is None else Phase.SERVING)
+
+    fault = node.faults["pause"] = NodeFault(end)  # before the wait, so that a throttle does not continue the process
+    process.signal_group(signal.SIGSTOP)
+    while process.alive and not is_stopped(process.pid):
+        await trio.sleep(_POLL_SECONDS)
+    node.running()  # it may have ended meanwhile
+    node.enter(Phase.PAUSED)
+    return fault
+
+
+async def _throttle(victim: Victim, keys: FaultKeys) -> NodeFault:
+    node, process = victim.node, victim.node.running()
+    throttle = node.throttle = Throttle(keys.share)
+
+    async def stop() -> int:
+        process.signal_group(signal.SIGSTOP)
+        return now_us()
+
+    async def go_on() -> int:
+        node.go_on()
+        return now_us()
+
+    def end() -> None:
+        throttle.ended = True
+        node.go_on()
+
+    victim.nursery.start_soon(throttle.run, stop, go_on)
+    return NodeFault(end)
+
+
+async def _hang(victim: Victim, keys: FaultKeys) -> NodeFault:
+    set_hanging = partial(victim.disks.hang, victim.marks_folder)
+    set_hanging(True)
+    return NodeFault(end=partial(set_hanging, False), renew=partial(set_hanging, True))
+
+
+async def _slow_disk(victim: Victim, keys: FaultKeys) -> NodeFault:
+    set_delay = partial(victim.disks.slow, victim.marks_folder)
+    if not set_delay(keys.sync_delay_us) and victim.node.ready_at is not None:
+        raise ClusterError(f"node {victim.node.place.id} runs a version whose disk cannot be slowed down; upgrade it first")
+    return NodeFault(end=partial(set_delay, 0), renew=partial(set_delay, keys.sync_delay_us))
+
+
+BEGIN: Final[Mapping[str, Callable[[Victim, FaultKeys], Awaitable[NodeFault]]]] = {
+    "pause": _pause,
+    "throttle": _throttle,
+    "hang": _hang,
+    "slow_disk": _slow_disk,
+}
