@@ -94,19 +94,20 @@ class ScriptedCluster(ABC):
         name `clients` in it.
 
         `one_way`: drop only what a group sends to later groups."""
-        return self._lay(_fault("partition"), targets.across(self.domains, groups, one_way))
+        return self._begin_on_links(_fault("partition"), targets.across(self.domains, groups, one_way))
 
     def disconnect(self, a: Group, b: Group | None = None, *, one_way: bool = False) -> results.LinksAffected:
         """Cut only the links between `a` and `b`, until `heal`. Each is a node, a domain, `clients`, or a list of these. Without
         `b`, all other nodes are meant. `one_way`: affect only what `a` sends to `b`."""
-        return self._lay(_fault("partition"), targets.between(self.domains, a, b, one_way))
+        return self._begin_on_links(_fault("partition"), targets.between(self.domains, a, b, one_way))
 
     def delay(
         self, a: Group | None = None, b: Group | None = None, *, delay_ms: float, jitter_ms: float = 0, one_way: bool = False
     ) -> results.LinksAffected:
         """Delay all data between `a` and `b` by `delay_ms` plus at most `jitter_ms` in each direction, until `heal`. The links
         are named as for `disconnect`. Without `a`, all links between nodes are meant."""
-        return self._lay(_fault("delay", delay_ms=delay_ms, jitter_ms=jitter_ms), targets.between(self.domains, a, b, one_way))
+        fault = _fault("delay", delay_ms=delay_ms, jitter_ms=jitter_ms)
+        return self._begin_on_links(fault, targets.between(self.domains, a, b, one_way))
 
     def rate(
         self, a: Group | None = None, b: Group | None = None, *, kbytes_per_s: float, one_way: bool = False
@@ -114,48 +115,48 @@ class ScriptedCluster(ABC):
         """Limit the bandwidth of each link in each direction, until `heal`. The links are named as for `delay`."""
         if kbytes_per_s == 0:
             raise ClusterError("rate(): kbytes_per_s must be above 0; disconnect() stops all data")
-        return self._lay(_fault("rate", kbytes_per_s=kbytes_per_s), targets.between(self.domains, a, b, one_way))
+        return self._begin_on_links(_fault("rate", kbytes_per_s=kbytes_per_s), targets.between(self.domains, a, b, one_way))
 
     def loss(
         self, a: Group | None = None, b: Group | None = None, *, share: float, one_way: bool = False
     ) -> results.LinksAffected:
         """Lose this share of the packets, until `heal`. TCP sends them again, so the nodes see stalls, and no gaps. The links are
         named as for `delay`."""
-        if share == 0:  # the first step of a sweep
+        if share == 0:  # a scenario may not have this value, but a script that tries a range of shares begins with it
             return self.delay(a, b, delay_ms=0, one_way=one_way)
-        return self._lay(_fault("loss", share=share), targets.between(self.domains, a, b, one_way))
+        return self._begin_on_links(_fault("loss", share=share), targets.between(self.domains, a, b, one_way))
 
-    def _lay(self, fault: ScenarioFault, pairs: list[Pair]) -> results.LinksAffected:
+    def _begin_on_links(self, fault: ScenarioFault, pairs: list[Pair]) -> results.LinksAffected:
         label = self._new_label(fault.kind)
-        laid_at = self._act(lambda world: world.begin_on_links(label, pairs, fault.kind, fault, self.seed))
-        return results.LinksAffected(label, laid_at, pairs)
+        began_at = self._act(lambda world: world.begin_on_links(label, pairs, fault.kind, fault, self.seed))
+        return results.LinksAffected(label, began_at, pairs)
 
     # Faults of nodes
 
     def pause(self, node: Group) -> results.NodesAffected:
         """Suspend the process of a node, or those of a domain or a list, until `resume` or `heal`. Its connections stay open, and
         its clock goes on. Like the other faults of a node, this also ends with its process."""
-        return self._afflict(_fault("pause"), node)
+        return self._begin_on_nodes(_fault("pause"), node)
 
     def resume(self, node: Group) -> list[results.HealedFault]:
         """End `pause`."""
-        return [self._relieve("pause", name) for name in targets.nodes_in(self.domains, node)]
+        return [self._end_on_node("pause", name) for name in targets.nodes_in(self.domains, node)]
 
     def throttle(self, node: Group, *, share: float) -> results.NodesAffected:
         """Take this share of its CPU time away from a node, until `heal`."""
-        if share == 0:  # the first step of a sweep
+        if share == 0:  # a scenario may not have this value, but a script that tries a range of shares begins with it
             return results.NodesAffected("throttle", self._state().now, nodes=[])
-        return self._afflict(_fault("throttle", share=share), node)
+        return self._begin_on_nodes(_fault("throttle", share=share), node)
 
     def slow_disk(self, node: Group, *, delay_ms: float) -> results.NodesAffected:
         """Let each sync of a node's disk take this much longer, until `heal`."""
-        return self._afflict(_fault("slow_disk", delay_ms=delay_ms), node)
+        return self._begin_on_nodes(_fault("slow_disk", delay_ms=delay_ms), node)
 
     def hang(self, node: Group) -> results.NodesAffected:
         """Let no sync of a node's disk return, until `heal`."""
-        return self._afflict(_fault("hang"), node)
+        return self._begin_on_nodes(_fault("hang"), node)
 
-    def _afflict(self, fault: ScenarioFault, group: Group) -> results.NodesAffected:
+    def _begin_on_nodes(self, fault: ScenarioFault, group: Group) -> results.NodesAffected:
         nodes = targets.nodes_in(self.domains, group)
 
         async def begin_on_all_or_none(world: DrillWorld) -> int:
@@ -176,31 +177,31 @@ class ScriptedCluster(ABC):
     def heal(self, partition: results.LinksAffected | results.NodesAffected | None = None) -> list[results.HealedFault]:
         """End a fault of links or nodes, given what its method has returned. Without an argument, end all of them. A power cut
         needs `restore` instead, a killed node `start`, and a silenced domain `unsilence`."""
-        fault: object = partition
+        fault: object = partition  # the argument has this name because releases have offered it
         if isinstance(fault, results.LinksAffected):
-            return [self._lift(fault.label)]
+            return [self._end_on_links(fault.label)]
         if not isinstance(fault, results.NodesAffected | None):
             raise ClusterError(f"heal({fault!r}): give what partition() or another fault has returned, or nothing to heal all")
         state = self._state()
-        # The supervisor of an earlier release does not list the faults of nodes.
+        # With the supervisor of an earlier release this is empty, because its status does not list the faults of nodes.
         on_nodes = [(kind, name) for name, node in state.nodes.items() for kind in node.faults]
         if fault is not None:
-            return [self._relieve(kind, name) for kind, name in on_nodes if kind == fault.kind and name in fault.nodes]
-        return [*map(self._lift, state.faults), *(self._relieve(kind, name) for kind, name in on_nodes)]
+            return [self._end_on_node(kind, name) for kind, name in on_nodes if kind == fault.kind and name in fault.nodes]
+        return [*map(self._end_on_links, state.faults), *(self._end_on_node(kind, name) for kind, name in on_nodes)]
 
     def heal_partitions(self) -> list[results.HealedFault]:
         """End what `partition` and `disconnect` have begun. Other faults stay, such as the delays between regions."""
-        return [self._lift(label) for label, fault in self._state().faults.items() if cuts_links(fault.kind)]
+        return [self._end_on_links(label) for label, fault in self._state().faults.items() if cuts_links(fault.kind)]
 
-    def _lift(self, label: str) -> results.HealedFault:
-        async def lift(world: DrillWorld) -> results.HealedFault:
+    def _end_on_links(self, label: str) -> results.HealedFault:
+        async def heal(world: DrillWorld) -> results.HealedFault:
             healed_at = await world.heal(label)
             counts = dict((await world.effects(label)).counts)
             return results.HealedFault(label, healed_at, counts.get("dropped_bytes", 0), counts)
 
-        return self._act(lift)
+        return self._act(heal)
 
-    def _relieve(self, kind: str, node: str) -> results.HealedFault:
+    def _end_on_node(self, kind: str, node: str) -> results.HealedFault:
         healed_at = self._act(lambda world: world.end_on_node(node, kind))
         return results.HealedFault(f"{kind} {node}", healed_at, dropped_bytes=0)
 
@@ -251,8 +252,8 @@ class ScriptedCluster(ABC):
                 return False
             if target is None:
                 # A new Raft leader has all committed entries, but does not know yet that they are committed.
-                leading = status.nodes[status.leader].status
-                known = leading.last_index if leading is not None and leading.role == "leader" else 0
+                leader = _raft_leader(status)
+                known = leader.last_index if leader is not None else 0
                 target = max(known, *(answer.commit_index for answer in answers))
             return all(answer.applied_index >= target and not answer.rejoining for answer in answers)
 
@@ -262,10 +263,20 @@ class ScriptedCluster(ABC):
 def _members_in(status: ClusterStatus) -> list[results.NodeStatus]:
     """Return the nodes, without those that a Raft leader does not count as members. A node that has missed its removal goes on
     running, and never catches up."""
-    leading = None if status.leader is None else status.nodes[status.leader].status
-    members = leading.fields.get("members") if leading is not None and leading.role == "leader" else None
-    names = read_texts(members).names if members and isinstance(members, list) else status.nodes
+    leader = _raft_leader(status)
+    members = leader.fields.get("members") if leader is not None else None
+    if not members or not isinstance(members, list):
+        return list(status.nodes.values())
+    names = read_texts(members).names
     return [node for name, node in status.nodes.items() if name in names]
+
+
+def _raft_leader(status: ClusterStatus) -> results.ReplicaStatus | None:
+    """Return the leader's own status, if it has answered and has the role `leader`."""
+    if status.leader is None:
+        return None
+    answer = status.nodes[status.leader].status
+    return answer if answer is not None and answer.role == "leader" else None
 
 
 def _fault(kind: str, **keys: float) -> ScenarioFault:

@@ -40,13 +40,13 @@ from sim.virtual.net.network import Link
 from sim.virtual.plan import MAX_NODES, Plan
 
 ENDPOINTS: Final = 8
-"""So many clients have links of their own, and a lane of their own in the picture. Further ones share those."""
+"""The first eight clients each have their own links, and their own lane in the picture. Later clients share these."""
 FIRST_PID: Final = 1 << 30
 """Simulated processes have ids that no real one can have, in case a script sends them a signal."""
 LOG_LINES: Final = 1000
 """Lines that are kept of each node's log."""
 KEPT_MOMENTS: Final = 100_000
-"""The trace keeps at least its latest moments of this number, which is more than a picture can show."""
+"""The trace keeps at least this many of its latest moments, which is more than a picture can show."""
 _TRIM_EVERY_US: Final = 1_000_000
 _NOT_ADDED: Final = "it is not a node of the cluster"
 
@@ -94,22 +94,24 @@ class Blueprint:
             tables = read_as(NodeTables, {name: dict(table) for name, table in settings.items()}, "settings")
         except ScenarioError as error:
             raise ClusterError(str(error)) from None
-        first_command = switching.first_command(model) if model else b""
-        return cls(scenario, tables, _plan(options, scenario, tables, seed), first_command if machine == "ranking" else None)
+        first_command = None
+        if machine == "ranking":
+            first_command = switching.first_command(model) if model else b""  # the first model needs no command
+        return cls(scenario, tables, _plan(options, scenario, tables, seed), first_command)
 
 
 def _plan(options: ClusterOptions, scenario: Scenario, tables: NodeTables, seed: int) -> Plan:
     shape = scenario.cluster
-    plan = plan_with(tables, scenario, seed, clients=ENDPOINTS + 1)
+    plan = plan_with(tables, scenario, seed, clients=ENDPOINTS + 1)  # the last one is the operator, who changes the members
     if options.leaders == config.BY_NAMES:
         del plan.timing["switch_height"]
-    # Without a place above them, the domains have the same names in a node's status as on real processes.
-    places = [f"{domain}/{node}" for node, domain in shape.domain_of.items()]
+    # These paths begin with the domain, so that a node's status has the same name for it as on real processes.
+    power_paths = [f"{domain}/{node}" for node, domain in shape.domain_of.items()]
     if not abilities_of(shape.protocol).changes_members:
-        return replace(plan, domains=tuple(places))
+        return replace(plan, domains=tuple(power_paths))
     # Links and oracles must know all hosts from the start. So those that `add` may need exist already, but do not run.
-    places += [f"unused/n{number}" for number in range(shape.nodes + 1, MAX_NODES + 1)]
-    return replace(plan, nodes=MAX_NODES, founders=shape.nodes, witnesses=0, domains=tuple(places))
+    power_paths += [f"unused/n{number}" for number in range(shape.nodes + 1, MAX_NODES + 1)]
+    return replace(plan, nodes=MAX_NODES, founders=shape.nodes, witnesses=0, domains=tuple(power_paths))
 
 
 class VirtualScriptWorld(VirtualDrillWorld):
@@ -135,7 +137,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
             world.machine = replace(world.machine, first_command=blueprint.first_command)
             world.settings = replace(world.settings, first_command=blueprint.first_command)
         for name, host in world.hosts.items():
-            host.lost = _NOT_ADDED if name in self._unused else ""
+            host.lost = _NOT_ADDED if name in self._unused else ""  # a host that is lost does not boot
             host.settings = replace(world.settings, witness=name in world.witnesses)
 
         self.endpoints: dict[str, str] = {}
@@ -165,7 +167,8 @@ class VirtualScriptWorld(VirtualDrillWorld):
         return self._diallers[endpoint].open_client(name, self._seed, settings=settings)
 
     def _add_endpoint_beside(self, node: str) -> None:
-        """It exists before any client uses it, so that it has all faults that began earlier."""
+        """Add the endpoint for clients that use a node's links. It is made before any client needs it, because it would miss the
+        faults that began before it."""
         endpoint = self.simulation.network.beside[node] = f"at {node}"
         self.simulation.connect(endpoint)
         self._diallers[endpoint] = Dialler(self.simulation, self.simulation.hosts, endpoint)
@@ -202,8 +205,8 @@ class VirtualScriptWorld(VirtualDrillWorld):
         if not self._unused:
             raise ClusterError(f"a VirtualCluster can have {MAX_NODES} nodes, including those that were removed")
         world, name = self.simulation, self._unused.pop(0)
-        places = world.plan.power_paths | {name: f"{domain}/{name}"}
-        world.plan = replace(world.plan, domains=tuple(places.values()))
+        power_paths = world.plan.power_paths | {name: f"{domain}/{name}"}
+        world.plan = replace(world.plan, domains=tuple(power_paths.values()))
         world.power.paths[name] = f"site/{domain}/{name}"
         self._domains[name] = domain
         self._add_endpoint_beside(name)
@@ -297,7 +300,8 @@ class VirtualScriptWorld(VirtualDrillWorld):
             phase = Phase.PAUSED if "pause" in faults else Phase.SERVING
         elif why := host.lost or host.crashed:
             phase = Phase.EXITED
-            last_exit = ProcessExit(code=1, tail=[why], at_us=last_exit.at_us if last_exit else 0, expected=False, all_gone=True)
+            at_us = last_exit.at_us if last_exit else 0
+            last_exit = ProcessExit(code=1, tail=[why], at_us=at_us, expected=False, all_gone=True)
         else:
             phase = Phase.STOPPED
         return NodeStatus(
@@ -326,10 +330,12 @@ class VirtualScriptWorld(VirtualDrillWorld):
         host, process = self.simulation.hosts[node.id], state.nodes[node.id]
         # A real node could not answer in these cases.
         is_mute = process.phase == Phase.PAUSED or state.domains[node.domain].silenced
-        answer = None if host.replica is None or is_mute else host.replica.status(host.clock.read(self.now()))
+        answer = None
+        if host.replica is not None and not is_mute:
+            answer = ReplicaStatus.read(host.replica.status(host.clock.read(self.now())))
         return dataclasses.replace(
             process,
-            status=None if answer is None else ReplicaStatus.read(answer),
+            status=answer,
             error=f"{node.id} does not answer" if host.running and is_mute else None,
             lies=node.lies or None,
             lies_told=None if host.lies is None else dict(host.lies.counts),
@@ -343,6 +349,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         self._log(host, "started", {})
 
     def _ended(self, host: Host) -> None:
+        # A real process that is killed has the code -9, for SIGKILL.
         self.exits[host.name] = ProcessExit(code=-9, tail=[], at_us=self.now(), expected=True, all_gone=True)
 
     def _changed(self, host: Host, view: CoreView) -> None:
@@ -355,7 +362,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         """Forget old messages and disk work, but not the faults, nor the roles that the nodes have where the rest begins."""
         assert self.trace is not None
         moments = self.trace.moments
-        if len(moments) > 2 * KEPT_MOMENTS:
+        if len(moments) > 2 * KEPT_MOMENTS:  # trimming copies the list, so it is done seldom
             old = moments[:-KEPT_MOMENTS]
             last_roles = {moment.node: moment for moment in old if moment.kind == "role"}
             lasting = ("fault", "calm", "boot", "down")
