@@ -27,10 +27,14 @@ LEAST_STATE_BYTES: Final = 40_000
 """`ranking/churn` never reaches this limit. Its oracle does not count bytes, so it could not say which ids expire for them."""
 OVERLOAD_SHARE: Final = 0.25
 """Share of Raft's ranking seeds in which a query takes so long that nodes give cheaper answers."""
+OVERLOADED_QUERY_US: Final = 30_000
+"""How long a query takes in these seeds. A node then answers about 30 a second, so the queries of a few clients queue up."""
 RANKING_BATCH: Final = 3
 """The largest `Load.batch` of ranking seeds. They have fewer commands than others, because each costs much more."""
 QUICK_DIGESTS_SHARE: Final = 0.15
 """Share of the ranking seeds in which a digest entry closely follows each write, so that the next writes overtake it."""
+QUICK_DIGEST_US: Final = 50_000
+"""The interval between digests in these seeds. By default it is a second."""
 
 
 def usual_machine(protocol: str, has_own_code: bool) -> str:
@@ -76,9 +80,9 @@ def with_machine(plan: Plan) -> Plan:
     settings["max_state_bytes"] = rng.choice((LEAST_STATE_BYTES, 1 << 30, 1 << 30, 1 << 30))
     settings["digest_parts"] = rng.choice((1, 2, 8))
     if rng.random() < QUICK_DIGESTS_SHARE:
-        settings["digest"] = 50_000
+        settings["digest"] = QUICK_DIGEST_US
     # A BFT client needs equal answers from several nodes, so it has no use for cheaper ones.
     if rng.random() < OVERLOAD_SHARE and not subjects.protocol(plan.protocol).byzantine:
-        settings["model"] = 30_000
+        settings["model"] = OVERLOADED_QUERY_US
     load = replace(plan.load, batch=min(plan.load.batch, RANKING_BATCH))
     return replace(plan, machine=machine, settings=settings, load=load)

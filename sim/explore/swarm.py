@@ -508,9 +508,10 @@ _AGAINST_REJOINS: Final = ("rewind", "rewind", "rewind", "equivocate", "stale", 
 def _with_process_restarts(plan: Plan) -> Plan:
     """Let some of the plan's disk errors be followed by a restart of the process alone."""
     rng = Streams(plan.seed).fresh("reboots")
+    rebooting = [name for name, entry in IN_PLANS.items() if "reboot" in (entry.params or ())]
     schedule = [
         replace(fault, params={**fault.params, "reboot": False})
-        if fault.kind in ("sync error", "write error") and rng.random() < NO_REBOOT_SHARE
+        if fault.kind in rebooting and rng.random() < NO_REBOOT_SHARE
         else fault
         for fault in plan.schedule
     ]
