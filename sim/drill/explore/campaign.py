@@ -16,7 +16,7 @@ from node.admin.errors import ClusterError
 from sim import invocation
 from sim.check.catalogue import kind_of
 from sim.drill.explore.exploration import Exploration, Finding
-from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs
+from sim.drill.explore.runs import NOT_POSSIBLE, Outcome, Runs, stored_kinds
 from sim.drill.explore.schedules import Event, Values, events_of, with_events
 from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
@@ -59,7 +59,7 @@ class Campaign:
         `kinds`: of cuts and faults; empty: the usual ones. Raises ScenarioError or SystemUnavailable."""
         if not 0 < len(seeds) <= MAX_SEEDS or seeds[0] < 0 or seeds[-1] > MAX_SEED:
             raise ScenarioError(f"a campaign has 1 to {MAX_SEEDS} seeds, from 0 to {MAX_SEED}; change --seeds or --first")
-        chosen = kinds_to_draw(kinds, options)
+        chosen = kinds_to_draw(kinds, options, stored_kinds(out))
         replicas: list[str] = []
         has_leads = True
         if options.system is None:

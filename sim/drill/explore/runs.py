@@ -135,6 +135,16 @@ class Runs:
             os.fsync(rows.fileno())
 
 
+def stored_kinds(out: Path | None) -> list[str]:
+    """Return the kinds of faults that the campaign in a folder draws; empty if there is none, or `Runs` will refuse it."""
+    if out is None:
+        return []
+    try:
+        return [str(kind) for kind in json.loads((out / SETTINGS).read_text(encoding="utf-8-sig"))["faults"]]
+    except (OSError, ValueError, LookupError, TypeError):
+        return []
+
+
 def _with_causes(stored: Outcome) -> Outcome:
     """Release 0.5.0 stored only sentences, all of the form "Not tested: ..., because ...."."""
     for name, sentence in stored.untested.items():

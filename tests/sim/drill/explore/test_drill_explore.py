@@ -132,6 +132,25 @@ def test_an_interrupted_campaign_makes_no_run_twice(tmp_path, monkeypatch, limit
         campaign(tmp_path / "out", ["cut"])
 
 
+@pytest.mark.parametrize(
+    ("wanted", "stored"),
+    [
+        ([], ["cut", "partition", "kill", "pause", "hang", "damage", "delay", "throttle"]),
+        (["partition", "cut"], ["cut", "partition"]),
+    ],
+)
+def test_a_campaign_of_0_6_0_is_resumed_with_the_kinds_that_it_has_stored(tmp_path, monkeypatch, wanted, stored):
+    drills = Drills(monkeypatch)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("sim.drill.explore.campaign.kinds_to_draw", lambda *_: stored)
+        campaign(tmp_path / "out", wanted).run(shrinks=False)
+    made = list(drills.made)
+
+    campaign(tmp_path / "out", wanted).run(shrinks=False)
+
+    assert drills.made == made
+
+
 @pytest.mark.medium
 def test_a_campaign_does_not_pass_if_a_kind_had_no_effect_or_a_run_was_not_possible(tmp_path, monkeypatch):
     drills = Drills(monkeypatch)
