@@ -78,6 +78,7 @@ class InScenarios:
     keys: tuple[str, ...] = ()
     """The fields of `FaultKeys` that it may have."""
     needs: tuple[Need, ...] = ()
+    """Only scenarios must meet these. A script's sweep may begin at zero, so its method decides what that means."""
     drawn: Drawn | NotDrawn
     any_program: bool = False
     """Whether it is also possible with another program (`--system`). A fault of links then also works with `--links
@@ -101,7 +102,7 @@ class InScenarios:
     # How it is shown
 
     shown: str = ""
-    """What the dashboard says when it begins. It may contain `{links}` or `{node}`, and the fault's keys."""
+    """What the dashboard says when it begins. It may contain `{links}`, or else `{node}` and the fault's keys."""
     shown_at_end: str = ""
     """The same for the end of a fault of a running node."""
     state: str = ""

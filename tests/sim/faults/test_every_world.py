@@ -72,6 +72,7 @@ def test_an_entry_says_what_it_does_to_a_quorum_and_how_it_is_shown(name: str) -
     if kind.hits_links:
         assert kind.harm == "cuts" or kind.slows, "step 2: the `harm` of a fault of links is `cuts` or `Slows`"
         assert describe({"event": name, "pairs": [["n1", "n2"]]}), "step 2: give the entry `shown`"
+        assert not any(f"{{{key}" in kind.shown for key in KEYS), "step 2: the events of links have no keys for `shown`"
     else:
         assert kind.harm not in ("cuts", "none"), "step 2: the `harm` of a fault of a node is `stops`, `stalls` or `Slows`"
         assert all([kind.state, kind.shown, kind.shown_at_end]), "step 2: give the entry `state`, `shown` and `shown_at_end`"
@@ -110,6 +111,11 @@ def test_a_shaper_has_a_fault_from_its_beginning_until_it_is_lifted(name: str) -
 
     shaping.BEGIN[name](direction, FaultKeys(**drawn_keys(name)[0]))
     assert shaper.active, "step 3: links bypass a shaper unless `Shaper.active` knows of the fault"
+
+    # A hundred packets in a second, so that even a light loss hits one.
+    sent_us = range(0, 1_000_000, 10_000)
+    due_us = [shaper.due(shaping.SEGMENT_BYTES, now=at_us, stalls={}, back=None) for at_us in sent_us]
+    assert sum(due_us) > sum(sent_us), "step 3: `Shaper.due` must delay some data"
 
     shaper.lift("it")
     assert not shaper.active, "step 3: `Shaper.lift` must end the fault"
