@@ -198,7 +198,7 @@ def test_a_delay_is_refused_for_namespaces_before_anything_starts(tmp_path: Path
     out = tmp_path / "run"
     done = run_inside("drill.py", "run", str(plan), "--links", "namespaces", "--out", str(out))
     assert done.returncode == 2
-    assert "[[faults]] number 1: delays are not possible" in done.stderr
+    assert "[[faults]] number 1: delay is not possible" in done.stderr
     assert not out.exists()
 
 
