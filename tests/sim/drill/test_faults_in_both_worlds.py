@@ -104,6 +104,18 @@ def test_a_fault_can_neither_begin_nor_end_twice(world, plan):
     world.run(script)
 
 
+@pytest.mark.parametrize("plan", OF_NODES, ids=lambda plan: plan.kind)
+def test_a_fault_of_the_only_node_holds_up_its_writes(virtual, plan):
+    async def script():
+        usual_ms = await write_ms(virtual, 50)
+        await begin(virtual, plan)
+
+        with trio.move_on_after(5):  # some kinds let no write through
+            assert await write_ms(virtual, 50) > 2 * usual_ms, "step 3: on virtual time, this fault has no effect"
+
+    virtual.run(script)
+
+
 @pytest.mark.parametrize("how", ["kill", "cut"])
 def test_all_faults_of_a_node_end_with_its_process(world, how):
     async def script():
