@@ -764,6 +764,9 @@ class BftWrites(Commands):
             return
         attentive = now < self._next_check_at + _CHECK_INTERVAL_S  # else this process was busy, and answers may be unread
         self._next_check_at = now + _CHECK_INTERVAL_S
+        shared = [bundle.shared_at for bundle in self.bundles if len(bundle.carriers) >= self._need]
+        if shared:
+            self._answer_timeout.keep(now - min(shared), now)
         preferred = self._preferred(now)
         if preferred is None:
             return

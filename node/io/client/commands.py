@@ -143,6 +143,12 @@ class AnswerTimeout:
         if patience.timeout > before_us:
             self._grows_at = now + before_us / 2e6
 
+    def keep(self, waited_s: float, now: float) -> None:
+        """Note that a request has waited this long so far. That stretches nothing, because it may never get an outcome. But it
+        keeps the time-out from shrinking during an outage, after which a slow cluster is no quicker than before."""
+        patience = self._patience
+        patience.needed(min(int(2e6 * waited_s), patience.timeout), int(now * 1e6))
+
     def seconds(self, round_trip_s: float, now: float) -> float:
         """Returns the time-out for the first copy of a request."""
         patience = self._patience

@@ -161,6 +161,30 @@ async def test_a_bft_client_stays_with_its_node_when_every_write_takes_ten_secon
         await writes[-1].wait()
 
 
+@pytest.mark.medium
+async def test_a_bft_client_keeps_its_long_time_out_during_an_outage_of_a_slow_cluster(
+    autojump_clock: MockClock, signed_world: SignedWorld
+) -> None:
+    events: list[Event] = []
+    async with signed_peers.client_of(signed_world, events) as client:
+        delay_all(signed_world, 10.0, SignedOpen, SignedSubmit)
+        await write_for(client, 60)
+        delay_all(signed_world, 1000.0, SignedSubmit)
+        events.clear()
+
+        await write_for(client, 70)  # longer than the client's memory
+
+        assert count(events, "leader") == 1, "each switch sends the whole backlog again"
+
+
+def test_a_request_without_an_outcome_does_not_stretch_the_time_out() -> None:
+    timeout = AnswerTimeout(1000)
+
+    timeout.keep(30.0, now=50.0)
+
+    assert timeout.seconds(0.0, now=50.0) == 1.0
+
+
 async def test_a_bft_client_sends_few_of_its_rare_slow_writes_twice(autojump_clock: MockClock, signed_world: SignedWorld) -> None:
     async with signed_peers.client_of(signed_world) as client:
         delay_all(signed_world, 1.5, SignedOpen, SignedSubmit)  # longer than the configured time-out
