@@ -226,7 +226,8 @@ def test_a_class_of_ones_own_survives_a_replacement_and_a_restart(kind):
 
 
 def test_a_script_chooses_the_leader_of_a_raft_cluster_and_of_no_other(cluster, client):
-    follower = next(node for node in cluster.nodes if node != cluster.leader())
+    leader = cluster.leader()  # asked only once, because a BFT leader changes with every block
+    follower = next(node for node in cluster.nodes if node != leader)
 
     if len(cluster.nodes) == PROTOCOLS["raft"][1]:
         # A fault of an earlier test may not be forgotten yet.
