@@ -514,7 +514,7 @@ class RaftCore:
 
     def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
         self.health.on_echo(sender, message, now)
-        self.timeouts.on_echo(sender, now - message.sent_at, message.sync)
+        self.timeouts.on_echo(sender, message.sent_at, message.sync, now)
 
     def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         self.reach.on_ping(sender, message, now, out)

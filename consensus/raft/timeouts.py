@@ -31,7 +31,7 @@ FRESH_TICKS: Final = 4
 class _Peer:
     """The measurements of one peer. Times are in microseconds."""
 
-    __slots__ = ("echo_tick", "link_needs", "sync_time", "usual_round_trip")
+    __slots__ = ("echo_tick", "echoed", "link_needs", "sync_time", "usual_round_trip")
 
     def __init__(self) -> None:
         self.usual_round_trip = 0
@@ -40,6 +40,8 @@ class _Peer:
         self.sync_time = 0
         self.echo_tick = -FRESH_TICKS
         """The tick after which its latest echo has arrived."""
+        self.echoed = -NEVER
+        """When the newest pulse that it has echoed was sent."""
 
 
 class Timeouts:
@@ -63,11 +65,15 @@ class Timeouts:
         self._peers: dict[NodeId, _Peer] = {}
         self._ticks = 0
 
-    def on_echo(self, sender: NodeId, round_trip: int, sync_time: int) -> None:
+    def on_echo(self, sender: NodeId, sent_at: int, sync_time: int, now: int) -> None:
         """Note how long the echo of a pulse has taken, and what it reports of the peer's disk."""
         peer = self._peers.get(sender)
-        if peer is None or round_trip < 0:  # the pulse may be from before a restart, and so from another clock
+        if peer is None or sent_at > now:  # the pulse may be from before a restart, and so from another clock
             return
+        if sent_at <= peer.echoed:
+            return  # a late copy says nothing about the link, because the same or a newer echo has come sooner
+        peer.echoed = sent_at
+        round_trip = now - sent_at
         if peer.usual_round_trip == 0:
             peer.usual_round_trip = round_trip
         # As in TCP (RFC 6298), a steady delay needs only a small margin. A sudden one counts twice, as the next may be longer.

@@ -20,7 +20,7 @@ def measure(timeouts, *, members=THREE, round_trips=None, syncs=None, leader=Non
     syncs = syncs or {}
     for now in range(since, since + 3 * SECOND, 150 * MS):
         for peer, round_trip in round_trips.items():
-            timeouts.on_echo(peer, round_trip, syncs.get(peer, MS))
+            timeouts.on_echo(peer, now - round_trip, syncs.get(peer, MS), now)
         timeouts.tick("n1", read_texts(members), leader, syncs.get("n1", MS), now)
     return timeouts
 
@@ -45,6 +45,18 @@ CONFIGURED = (DEFAULT.election, DEFAULT.election, DEFAULT.stall)
 )
 def test_the_time_outs_keep_their_configured_values_while_a_quorum_is_quick_or_silent(world):
     assert values(measure(Timeouts(DEFAULT), **world)) == CONFIGURED
+
+
+def test_late_copies_of_echoes_stretch_nothing():
+    timeouts = measure(Timeouts(DEFAULT))
+
+    for now in range(3 * SECOND, 5 * SECOND, 150 * MS):
+        for peer in ("n2", "n3"):
+            timeouts.on_echo(peer, now - MS, MS, now)
+            timeouts.on_echo(peer, now - MS - 1_950 * MS, MS, now)
+        timeouts.tick("n1", read_texts(THREE), None, MS, now)
+
+    assert values(timeouts) == CONFIGURED
 
 
 def test_late_links_to_a_quorum_stretch_the_election_time_out_beyond_the_round_trip():

@@ -63,6 +63,7 @@ from sim.virtual.world import observed
 # bft-copies-of-a-query-fill-the-queue: a false alarm. The network delivered queries twice, and each copy took a place in the
 # queue. The oracle counted both as one, which left with the first reply.
 # a-recovered-leader-on-links-with-jitter: n5 was called slow until all of its debt was paid, and the jitter kept adding to it.
+# late-copies-of-echoes: copies that came two seconds late counted as round trips, so the followers waited long for a lost leader.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
