@@ -118,10 +118,17 @@ class Healing:
                 Operator(world.hosts[core.node]).ask(wanted)
             return False
 
-        if not self.wait(done) and not self.divergence_has_spread():
+        if not self._wait_for_transfer(done) and not self.divergence_has_spread():
             raise self._stuck(
                 f"{', '.join(wanted)} have not become the members within {self._limit}, although everything is repaired"
             )
+
+    def _wait_for_transfer(self, done: Callable[[], bool], extra_us: int = 0) -> bool:
+        """Like `wait`, for something that may need a snapshot. A repair does not speed up the pieces that are under way, so the
+        limit begins when they have arrived."""
+        world = self._world
+        under_way_us = max(world.bulk_until - world.timeline.now, 0)
+        return self.wait(done, world.plan.patience + under_way_us + extra_us)
 
     def wait_for_lost_entries(self) -> None:
         """Check that nodes with damaged disks get their lost log entries back from the others. Until then, a majority that
@@ -132,7 +139,7 @@ class Healing:
         def lacking() -> list[str]:
             return [host.name for host in hosts if host.replica is not None and host.replica.core.observe().lost_up_to]
 
-        if lacking() and not self.wait(lambda: not lacking()) and not self.divergence_has_spread():
+        if lacking() and not self._wait_for_transfer(lambda: not lacking()) and not self.divergence_has_spread():
             raise self._stuck(
                 f"{', '.join(lacking())}: lost entries are still missing after {self._limit}, although everything else "
                 "is repaired"
@@ -145,7 +152,7 @@ class Healing:
         self.heal()
         # The others ignore the batches of a member that has sent an invalid one, and so its nonce.
         penalty = IGNORED_US if any(world.hosts[name].lied for name in world.forgetful()) else 0
-        if self.wait(lambda: not world.forgetful(), world.plan.patience + penalty) or self.divergence_has_spread():
+        if self._wait_for_transfer(lambda: not world.forgetful(), extra_us=penalty) or self.divergence_has_spread():
             return True
         if world.plan.over_budget and len(world.lost()) + len(world.forgetful()) > world.budget:
             return False
@@ -299,9 +306,7 @@ class Healing:
             )
         for client in world.clients:
             client.active = False
-        # The repair has not sped up the pieces of snapshots that were under way.
-        under_way_us = max(world.bulk_until - world.timeline.now, 0)
-        caught_up = self.wait(self._caught_up, world.plan.patience + under_way_us)
+        caught_up = self._wait_for_transfer(self._caught_up)
         if not caught_up and self.divergence_has_spread():
             # A possible reason: a diverged node leads. Its answers are dropped, so clients still wait for writes.
             if self.heal_and_await_divergence_alarm():

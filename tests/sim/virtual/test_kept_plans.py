@@ -64,6 +64,7 @@ from sim.virtual.world import observed
 # queue. The oracle counted both as one, which left with the first reply.
 # a-recovered-leader-on-links-with-jitter: n5 was called slow until all of its debt was paid, and the jitter kept adding to it.
 # late-copies-of-echoes: copies that came two seconds late counted as round trips, so the followers waited long for a lost leader.
+# lost-entries-behind-a-slow-piece: a false alarm. A piece of a snapshot, sent before the repair, needed longer than the limit.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
