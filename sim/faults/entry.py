@@ -52,7 +52,7 @@ class Drawn:
     weight: int
     """How often it is drawn, compared with other kinds. Most have 1."""
     choices: Mapping[str, tuple[float, ...]] = field(default_factory=dict)
-    """Key -> the values from which one is chosen. Each must have an effect on the usual loads."""
+    """Key -> the values from which one is chosen, from the mildest to the strongest. Each must affect the usual loads."""
 
 
 @dataclass(slots=True, frozen=True)

@@ -5,7 +5,6 @@ Each kind is a function in `BEGIN`, which begins the fault and returns what ends
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -41,12 +40,12 @@ async def _pause(victim: Victim, keys: FaultKeys) -> NodeFault:
     node, process = victim.node, victim.node.running()
 
     def end() -> None:
-        node.go_on()
+        node.release("pause")
         if node.process is process and node.phase is Phase.PAUSED:
             node.enter(Phase.STARTING if node.ready_at is None else Phase.SERVING)
 
-    fault = node.faults["pause"] = NodeFault(end)  # before the wait, so that a throttle does not continue the process
-    process.signal_group(signal.SIGSTOP)
+    fault = node.faults["pause"] = NodeFault(end)  # before the wait, so that it ends if the process dies meanwhile
+    node.stop_for("pause")
     while process.alive and not is_stopped(process.pid):
         await trio.sleep(_POLL_SECONDS)
     node.running()  # it may have ended meanwhile
@@ -55,20 +54,20 @@ async def _pause(victim: Victim, keys: FaultKeys) -> NodeFault:
 
 
 async def _throttle(victim: Victim, keys: FaultKeys) -> NodeFault:
-    node, process = victim.node, victim.node.running()
+    node = victim.node
     throttle = node.throttle = Throttle(keys.share)
 
     async def stop() -> int:
-        process.signal_group(signal.SIGSTOP)
+        node.stop_for("throttle")
         return now_us()
 
     async def go_on() -> int:
-        node.go_on()
+        node.release("throttle")
         return now_us()
 
     def end() -> None:
         throttle.ended = True
-        node.go_on()
+        node.release("throttle")
 
     victim.nursery.start_soon(throttle.run, stop, go_on)
     return NodeFault(end)

@@ -81,6 +81,8 @@ class Node:
     """Set when the process that was started last has ended."""
     faults: dict[str, NodeFault] = field(default_factory=dict)
     """The active faults of the process, by kind."""
+    stopped_by: set[str] = field(default_factory=set)
+    """The kinds of faults that keep the process stopped at this moment."""
     throttle: Throttle | None = None
     """The latest one, which may have ended."""
 
@@ -90,9 +92,20 @@ class Node:
             with contextlib.suppress(OSError):  # its folder may have been removed
                 self.faults.popitem()[1].end()
 
+    def stop_for(self, kind: str) -> None:
+        """Stop the process on behalf of a fault, until `release`."""
+        if self.process is not None:
+            self.stopped_by.add(kind)
+            self.process.signal_group(signal.SIGSTOP)
+
+    def release(self, kind: str) -> None:
+        """End a fault's stop. The process goes on when the stops of all other faults have ended, too."""
+        self.stopped_by.discard(kind)
+        self.go_on()
+
     def go_on(self) -> None:
-        """Let the process run, unless it is paused."""
-        if self.process is not None and "pause" not in self.faults:
+        """Let the process run, unless a fault keeps it stopped."""
+        if self.process is not None and not self.stopped_by:
             self.process.signal_group(signal.SIGCONT)
 
     def enter(self, phase: Phase) -> None:

@@ -34,6 +34,8 @@ class NodeFaults:
         """The latest one, which may have ended."""
         self._log = log
         self._ends: dict[str, End] = {}
+        self._stopped_until: dict[str, int] = {}
+        """Kind -> when its latest stop of the process ends."""
 
     def begin(self, kind: str, keys: FaultKeys) -> None:
         """Begin a fault of a node that runs. Raises ClusterError if it has that fault already."""
@@ -50,6 +52,25 @@ class NodeFaults:
         for kind in in_order(self.active):
             self._end(kind)
 
+    def stop_for(self, kind: str, until: int) -> None:
+        """Stop the process on behalf of a fault, until this time or until `release`."""
+        if until > self._last_stop_ends():
+            self.host.pause(until)
+        self._stopped_until[kind] = until
+
+    def release(self, kind: str) -> None:
+        """End a fault's stop. The process goes on when the stops of all other faults have ended, too."""
+        self._stopped_until.pop(kind, None)
+        until = self._last_stop_ends()
+        if until == NEVER:
+            return
+        self.host.resume()  # a host's pause cannot be shortened, only ended and begun again
+        if until > self.simulation.timeline.now and self.host.running:
+            self.host.pause(until)
+
+    def _last_stop_ends(self) -> int:
+        return max(self._stopped_until.values(), default=0)
+
     def _end(self, kind: str) -> None:
         record = self.active.pop(kind)
         self._ends.pop(kind)()
@@ -60,11 +81,11 @@ def _pause(node: NodeFaults, keys: FaultKeys) -> End:
     timeline, trace = node.simulation.timeline, node.simulation.trace
 
     def end() -> None:
-        node.host.resume()
         if trace is not None:  # otherwise, the picture of the run would show a pause without an end
             trace.tell(timeline.now, "pause", node.host.name, until=timeline.now)
+        node.release("pause")
 
-    node.host.pause(NEVER)
+    node.stop_for("pause", NEVER)
     return end
 
 
@@ -74,8 +95,7 @@ def _throttle(node: NodeFaults, keys: FaultKeys) -> End:
 
     def begin_period(_: object) -> None:
         if not throttle.ended:
-            if "pause" not in node.active:
-                node.host.pause(timeline.now + throttle.stop_us)
+            node.stop_for("throttle", timeline.now + throttle.stop_us)
             timeline.after(throttle.stop_us, count)
             timeline.after(PERIOD_US, begin_period)
 
@@ -85,8 +105,7 @@ def _throttle(node: NodeFaults, keys: FaultKeys) -> End:
 
     def end() -> None:
         throttle.ended = True
-        if "pause" not in node.active:
-            node.host.resume()
+        node.release("throttle")
 
     begin_period(None)
     return end

@@ -107,11 +107,12 @@ def test_a_fault_can_neither_begin_nor_end_twice(world, plan):
 @pytest.mark.parametrize("plan", OF_NODES, ids=lambda plan: plan.kind)
 def test_a_fault_of_the_only_node_holds_up_its_writes(virtual, plan):
     async def script():
-        usual_ms = await write_ms(virtual, 50)
+        usual_ms = await write_ms(virtual, 500)
         await begin(virtual, plan)
 
-        with trio.move_on_after(5):  # some kinds let no write through
-            assert await write_ms(virtual, 50) > 2 * usual_ms, "step 3: on virtual time, this fault has no effect"
+        with trio.move_on_after(30):  # some kinds let no write through
+            # So many writes take over a second, and so also meet a fault that acts only now and then.
+            assert await write_ms(virtual, 500) > 2 * usual_ms, "step 3: on virtual time, this fault has no effect"
 
     virtual.run(script)
 
@@ -152,6 +153,20 @@ def test_a_throttle_goes_on_by_itself_and_does_not_end_a_pause(world):
         await world.end_on_node("n1", "pause")
 
     world.run(script)
+
+
+def test_the_end_of_a_pause_does_not_cut_short_the_stop_of_a_throttle(virtual):
+    async def script():
+        await begin(virtual, fault("pause"))
+        await begin(virtual, fault("throttle", share=0.9))
+
+        await virtual.end_on_node("n1", "pause")
+
+        assert stands_still(virtual)
+        await virtual.end_on_node("n1", "throttle")
+        assert not stands_still(virtual)
+
+    virtual.run(script)
 
 
 def test_a_slow_disk_delays_writes_even_if_it_began_while_the_node_started(world):

@@ -3,6 +3,7 @@ of "A new fault" (docs/explanation/architecture.md) that is missing."""
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import inspect
 from itertools import product
@@ -11,6 +12,8 @@ from random import Random
 
 import pytest
 
+from node.admin.errors import ClusterError
+from node.kv import machine as kv
 from sim.check.reasons import because, in_words
 from sim.dashboard.board import describe
 from sim.drill.run import DrillOptions, for_own_nodes
@@ -26,6 +29,7 @@ from sim.local.supervisor import node_faults as local_node_faults
 from sim.scenario import scenario
 from sim.scenario.scenario import ScenarioError
 from sim.script.cluster import ScriptedCluster
+from sim.script.virtual_cluster import VirtualCluster
 from sim.systems.ridethrough import Ridethrough
 from sim.virtual.drills import node_faults as virtual_node_faults
 
@@ -147,6 +151,18 @@ def test_scripts_have_a_documented_method_with_the_keys_of_the_kind(name: str) -
     assert set(drawn_keys(name)[0]) <= set(arguments), "step 4: name the method's arguments like the keys"
     page = (DOCS / "local-cluster.md").read_text(encoding="utf-8")
     assert f"`{name}(" in page, "step 5: add the method to the table of faults in docs/reference/local-cluster.md"
+
+
+@pytest.mark.simulation
+@pytest.mark.parametrize(("name", "key"), [(name, key) for name in BEGUN_AND_ENDED for key in drawn_keys(name)[0]])
+def test_a_script_handles_or_refuses_a_zero(name: str, key: str) -> None:
+    """Step 4. A zero that gets through usually divides something, or makes a timer repeat for ever at one instant."""
+    keys = {**drawn_keys(name)[0], key: 0}
+    with VirtualCluster(nodes=2, domains=2, machine="kv", seed=1) as cluster, cluster.client() as client:
+        with contextlib.suppress(ClusterError):
+            getattr(cluster, name)("n1", **keys)
+
+        assert client.submit(kv.put(b"key", b"value")).index > 0
 
 
 @pytest.mark.parametrize("key", sorted(KEYS))
