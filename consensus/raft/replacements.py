@@ -12,9 +12,9 @@ FIRST_PAUSE: Final = 32
 PAUSE_FACTOR: Final = 4
 LONGEST_PAUSE: Final = 4000
 """After a replacement, the next one waits for a pause. That grows with each replacement that has not helped."""
-HELPED_AFTER: Final = 84
-"""A replacement has helped if no other follows this soon after its pause. That is enough to find a leader that is only sometimes
-slow."""
+HELPED_AFTER: Final = 400
+"""A replacement has helped if no other follows this soon after its pause. So a slowness that wanders from node to node
+cannot go on causing more than one election a minute."""
 FIRST_BAN: Final = 400
 LONGEST_BAN: Final = 24_000
 """For the time of a ban, `priority` does not bring the leadership back to a replaced leader's domain. A narrow link, for
