@@ -194,6 +194,20 @@ def test_the_end_of_a_slow_disk_releases_the_sync_that_waits(world):
     world.run(script)
 
 
+@pytest.mark.parametrize("plan", OF_LINKS, ids=lambda plan: plan.kind)
+def test_a_fault_of_links_ends_once_and_then_lets_writes_through(world, plan):
+    async def script():
+        await world.begin_on_links("it", TO_NODE, plan.kind, plan, 1)
+
+        await world.heal("it")
+
+        await write_ms(world)
+        with pytest.raises(ClusterError, match="no fault"):
+            await world.heal("it")
+
+    world.run(script)
+
+
 @pytest.mark.parametrize(
     ("plans", "writes", "least_ms"),
     [

@@ -110,7 +110,8 @@ def test_a_world_carries_out_exactly_the_kinds_that_the_catalogue_gives_it(carri
 
 @pytest.mark.parametrize("name", sorted(SLOWING_LINKS & set(shaping.BEGIN)))
 def test_a_shaper_has_a_fault_from_its_beginning_until_it_is_lifted(name: str) -> None:
-    shaper = shaping.Shaper(lambda label, size: None)
+    counted = set()
+    shaper = shaping.Shaper(lambda label, size: counted.add(label))
     direction = shaping.ShapedDirection(shaper=shaper, label="it", rng=Random(1), now_us=0)
 
     shaping.BEGIN[name](direction, FaultKeys(**drawn_keys(name)[0]))
@@ -120,6 +121,7 @@ def test_a_shaper_has_a_fault_from_its_beginning_until_it_is_lifted(name: str) -
     sent_us = range(0, 1_000_000, 10_000)
     due_us = [shaper.due(shaping.SEGMENT_BYTES, now=at_us, stalls={}, back=None) for at_us in sent_us]
     assert sum(due_us) > sum(sent_us), "step 3: `Shaper.due` must delay some data"
+    assert counted == {"it"}, "step 3: `Shaper.due` must count the data that it delays, or a drill is void"
 
     shaper.lift("it")
     assert not shaper.active, "step 3: `Shaper.lift` must end the fault"

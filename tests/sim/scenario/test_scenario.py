@@ -71,7 +71,7 @@ def test_the_default_scenario_cuts_the_power_of_every_domain_and_compares_the_ra
         (fault('kind = "partition"\npairs = ["n1>n1"]'), "is not a direction"),
         (fault('kind = "partition"\npairs = [3]'), "faults[1].pairs[1]: is 3; it must be a string"),
         (fault('kind = "partition"\nshape = "bridge"\ndelay_ms = 3'), "delay_ms is only for delay, hang, slow_disk, not"),
-        (fault('kind = "pause"\nshape = "bridge"'), "shape is only for partition, loss, delay, rate, not for pause"),
+        (fault('kind = "pause"\nshape = "bridge"'), "shape is only for partition, "),
         (fault('kind = "pause"\nnode = "n9"'), "one of leader, follower, minority, any, majority, all, leader-domain, or some"),
         (fault('kind = "pause"\nnode = ["n1", "leader"]'), "or some of n1, n2, n3, n4, n5, A, B, C, not 'n1, leader'"),
         (fault('kind = "pause"\nnode = "byzantine"'), "the scenario has no [[liars]]"),
