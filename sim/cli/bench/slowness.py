@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
 import click
@@ -17,7 +18,7 @@ from sim import engine
 from sim.bench import slowness
 from sim.bench.machine import environment
 from sim.bench.page import settings_text
-from sim.bench.slowness import Case, Row, Slowness
+from sim.bench.slowness import Case, Phase, Row, Slowness
 from sim.bench.systems.system import BenchError
 from sim.cli.bench.measurement import json_option
 from sim.cli.bench.outages import check_image, plot_option
@@ -88,11 +89,17 @@ def _measure_all(cases: Sequence[Case], seeds: int, jobs: int) -> list[Row]:
     rows: list[Row] = []
     with engine.processes(jobs) as workers:
         baselines = {case: workers.executor.submit(slowness.measure_by_hand, case) for case in cases}
+
+        # All runs are queued before the first is awaited, because one case may have fewer seeds than there are workers.
+        runs: dict[Case, Iterator[list[Phase]]] = {}
+        for case, baseline in baselines.items():
+            if baseline.exception() is None:
+                runs[case] = workers.executor.map(partial(slowness.measure, case, baseline.result()), range(1, seeds + 1))
+
         for case, baseline in baselines.items():
             try:
                 by_hand = baseline.result()
-                runs = workers.executor.map(slowness.measure, [case] * seeds, [by_hand] * seeds, range(1, seeds + 1))
-                of_case = list(slowness.rows_of(case, by_hand, list(runs)))
+                of_case = list(slowness.rows_of(case, by_hand, list(runs[case])))
             except BenchError as error:
                 say(f"{case.protocol}, {case.slowness}: not measured: {error}")
                 continue
