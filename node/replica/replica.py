@@ -267,8 +267,15 @@ class Replica:
                 self._search.failed()
             self._compaction.install(self._repair.reached, self._effects)
 
+    @property
+    def hears_long_messages(self) -> bool:
+        """Whether `receiving` has any effect now."""
+        return self.abilities.long_messages is not None or self._compaction.fetched_pieces > 0
+
     def receiving(self, sender: NodeId, now: int) -> None:
         """Note that a long message from another member is still arriving (`consensus.core.HearsLongMessages`)."""
+        if self._compaction.fetched_pieces:  # the first piece, the manifest, is short
+            self._compaction.receiving(sender, now)
         if self.abilities.long_messages is not None:
             self.abilities.long_messages.receiving(sender, now, self._out)
             self._carry_out(now)

@@ -316,6 +316,11 @@ class Compaction:
         finally:
             self._set_deadline()  # also after an error, because a bad piece may end the transfer
 
+    def receiving(self, sender: NodeId, now: int) -> None:
+        """Note that a long message is still arriving, which may be a piece."""
+        self._transfer.receiving(sender, now)
+        self._set_deadline()
+
     def timeout(self, now: int, effects: Effects) -> None:
         """Request a missing piece again."""
         self._ask(self._transfer.timeout(now), effects)

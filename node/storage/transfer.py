@@ -24,7 +24,8 @@ from node.storage.segment import Identity
 
 PIECE_TIMEOUT_US: Final = 1_000_000
 """Microseconds to wait for a piece before it is requested again. On a slow link it is longer: twice as long as the last piece
-took, and doubled after each request. Otherwise the link would be busy with copies of pieces that are on their way already."""
+took, or as the one that is arriving has taken so far, and doubled after each request. Otherwise the link would be busy with
+copies of pieces that are on their way already."""
 MAX_PIECE_TIMEOUT: Final = 16 * PIECE_TIMEOUT_US
 """But it is never longer than this. A request may also have been lost because the link had failed."""
 OPENING_BYTES: Final = 128 << 10
@@ -43,6 +44,11 @@ SERVED_EVERY_US: Final = 100_000
 requests in that time are ignored. Without this limit, a peer could keep the disk busy with short requests."""
 
 
+def _timeout_for(took: int) -> int:
+    """Return how long to wait for a piece, on a link on which one has taken this many microseconds."""
+    return min(max(PIECE_TIMEOUT_US, 2 * took), MAX_PIECE_TIMEOUT)
+
+
 @dataclass(slots=True)
 class _AskedPeer:
     """A peer that was asked for pieces of the current snapshot. In a BFT cluster, the core names another peer several times a
@@ -50,6 +56,7 @@ class _AskedPeer:
 
     piece: int = -1
     """The piece for which it was asked last."""
+    asked_at: int = 0
     busy_until: int = 0
     """It gets no further request until then, unless it answers."""
     patience: int = PIECE_TIMEOUT_US
@@ -64,6 +71,11 @@ class _AskedPeer:
         if self.busy_until and piece == self.piece:
             self.repeated = True
         self.piece, self.busy_until = piece, now + self.patience
+        self.asked_at = now
+
+    def note_receiving(self, now: int) -> None:
+        if self.busy_until:
+            self.busy_until = max(self.busy_until, self.asked_at + _timeout_for(now - self.asked_at))
 
     def note_answer(self, chunk: Chunk, now: int) -> None:
         # A second answer shows that the link is slow. Silence does not: the link may have failed for a while.
@@ -101,7 +113,7 @@ class Transfer:
         self._offered: SnapshotMeta | None = None
         """The snapshot of the last offer. It may be newer than the one that is being fetched."""
         self._offered_at = -NEVER
-        """When the last offer came."""
+        """When the last offer came, or a part of a long message behind which the next one may be waiting."""
         self._stalled_at = 0
         """Until then, a newer snapshot does not replace the one that is being fetched."""
         self._piece_time = PIECE_TIME
@@ -191,6 +203,17 @@ class Transfer:
                 return [(name, ChunkRequest(self.assembly.meta.index, wanted))]
         return []
 
+    def receiving(self, sender: NodeId, now: int) -> None:
+        """Note that a long message from `sender` is still arriving. It is probably the missing piece, so the wait for that grows.
+        It may be another message, so `MAX_PIECE_TIMEOUT` still holds."""
+        if sender not in self._asked:
+            return
+        self._asked[sender].note_receiving(now)
+        if sender == self.source:
+            self._offered_at = now
+            self.piece_timeout = max(self.piece_timeout, _timeout_for(now - self._asked_at))
+            self.deadline = max(self.deadline, self._asked_at + self.piece_timeout)
+
     def receive(self, sender: NodeId, chunk: Chunk, now: int) -> list[tuple[NodeId, ChunkRequest]]:
         """Add a piece, and return the request for the next one, if any. Raises SnapshotError if the piece does not match the
         announced hash; without `distrust`, this also ends the transfer."""
@@ -227,7 +250,7 @@ class Transfer:
         # snapshot: if honest peers delete theirs early, the one that is left must be allowed to finish.
         if self._piece_time > PIECE_TIME or not self._has_few_holders(self.assembly.meta):
             self._stalled_at = min(now + STALLED, self._stalled_at + self._piece_time)
-        self.piece_timeout = min(max(PIECE_TIMEOUT_US, 2 * (now - self._asked_at)), MAX_PIECE_TIMEOUT)
+        self.piece_timeout = _timeout_for(now - self._asked_at)
         self._asked_at, self._repeated = now, 0
         return self._ask(now, sender)
 

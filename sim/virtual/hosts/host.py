@@ -303,7 +303,7 @@ class Host(BaseHost):
 
     def hear_part(self, sender: str, message: Any) -> None:
         """Tell the replica that a message from another node is still arriving. A paused process reads nothing."""
-        if self.replica is None or self.replica.abilities.long_messages is None or self.paused_until > self._timeline.now:
+        if self.replica is None or not self.replica.hears_long_messages or self.paused_until > self._timeline.now:
             return
         if self.hears_only is None or self.hears_only(sender, message):
             self.queue_or_handle((PART_FROM_PEER, sender, None))

@@ -11,6 +11,7 @@ from node.storage.segment import Identity
 from node.storage.snapshot import Manifest, SnapshotCorrupt, make_manifest, snapshot_name, write_ops
 from node.storage.transfer import (
     FETCHING_US,
+    MAX_PIECE_TIMEOUT,
     OPENING_BYTES,
     PIECE_TIME,
     PIECE_TIMEOUT_US,
@@ -293,6 +294,26 @@ def test_repeated_offers_do_not_shorten_the_growing_wait_for_a_piece() -> None:
     here.fetch("you", meta(9), 2 * PIECE_TIMEOUT_US)
     here.timeout(3 * PIECE_TIMEOUT_US)
     assert here.deadline == (3 + 4) * PIECE_TIMEOUT_US
+
+
+@pytest.mark.parametrize("distrust", [False, True])
+@pytest.mark.parametrize(("sender", "repeated_at"), [("you", MAX_PIECE_TIMEOUT), ("somebody else", PIECE_TIMEOUT_US)])
+def test_bytes_from_the_source_put_off_the_next_request_but_not_for_ever(distrust: bool, sender: str, repeated_at: int) -> None:
+    here = Transfer(MemoryDisk(), ME, distrust=distrust)
+    here.fetch("you", meta(9), 0)
+
+    for now in range(0, repeated_at, 100_000):
+        here.receiving(sender, now)
+        assert here.timeout(now) == []
+
+    assert here.timeout(repeated_at) == [("you", ChunkRequest(9, 0))]
+
+
+def test_an_offer_that_has_waited_behind_a_piece_does_not_renew_the_request() -> None:
+    here = Transfer(MemoryDisk(), ME)
+    here.fetch("you", meta(9), 0)
+    here.receiving("you", STALLED)
+    assert here.fetch("you", meta(9), STALLED + 1) == []
 
 
 def test_each_piece_of_the_first_snapshot_protects_it_from_newer_ones_for_one_more_piece_time() -> None:
