@@ -20,7 +20,8 @@ A machine runs model 1 until CONFIGURE switches it to model 2 or 3. Only these c
 byte for byte like a node that does not know them.
 
     CONFIGURE [9, 2 | 3 | nil, names, values, expected revision | nil]     the model's number and all its settings
-              The last name may be `rules` or `first_rules`, with the value 2 or 3. `expire` may be left out.
+              The last name may be `rules` or `first_rules`, with the value 2 or 3. Before it may come `expire`, and
+              then `forgetting` or `first_forgetting`.
     OBSERVE_SIGNED [10, ...]   IMPORT_SIGNED [11, ...]           like OBSERVE and IMPORT; values may be negative
     HIDE      [12, items, hidden]       DELETE [13, items]       FORGET [14, users]       1 .. 256 ids
     SET       [15, table, row ids, values, add]                  like DELTA, but rows may have any length
@@ -40,15 +41,17 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import EXPIRE_KEY, RULES, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, ModelSettings, RankingSettings
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 """Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
-version 5 its rules 2, and version 6 its rules 3 with the setting `expire`."""
+version 5 its rules 2, version 6 its rules 3 with the setting `expire`, and version 7 the setting `forgetting`."""
 RULES_KEY: Final = "rules"
 """Among the names in CONFIGURE: model 3 follows these rules from now on (`settings.RULES`)."""
 FIRST_RULES_KEY: Final = "first_rules"
 """The same, but only if this command is the one that switches to model 3."""
+FIRST_FORGETTING_KEY: Final = "first_forgetting"
+"""Among the names in CONFIGURE: the value of the setting `forgetting`, if this command is the one that switches to model 3."""
 MAX_ROWS: Final = 256
 """Maximum number of interactions, delta rows or items in one command."""
 MAX_VALUE: Final = 1_000_000
@@ -309,10 +312,12 @@ def configure(
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
     3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
     `rules`: switch model 3 to these rules, 1 to 3, unless it has later ones. None: a machine that this command switches to
-    model 3 gets the newest rules, and the others keep theirs. Release 0.4.0 needs `rules=1` or `model=2`, and release
-    0.5.0 at most `rules=2`."""
+    model 3 gets the newest rules, and `forgetting=1` unless `settings` say otherwise; the others keep theirs. Release 0.4.0 needs
+    `rules=1` or `model=2`, release 0.5.0 at most `rules=2`, and release 0.6.0 a number for `rules`."""
     table = (settings or ModelSettings()).stored_table()
     if rules is None and model != 2:
+        if FORGETTING_KEY not in table:
+            table[FIRST_FORGETTING_KEY] = 1
         table[FIRST_RULES_KEY] = RULES
     elif rules not in (None, 1):
         table[RULES_KEY] = rules
@@ -405,7 +410,7 @@ class UnknownToModel1(CommandError):
 
 def decode(command: bytes, settings: RankingSettings | None = None) -> list[Any]:
     """Return [kind, *fields] of a command. The name of a table is replaced by its `Table`, and ids by the form in which they are
-    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model, name -> value of the rules that it names].
+    stored (`ids.stored`). CONFIGURE becomes [kind, ModelSettings, expected, model, name -> value of what else it names].
     Raises CommandError if it is malformed. `settings` is ignored; callers of earlier releases pass it."""
     fields = _unpack(command)
     if type(fields) is not list or not fields or type(fields[0]) is not int or fields[0] not in _FIELDS:
@@ -455,9 +460,12 @@ def _check(fields: list[Any]) -> None:
 
 _REQUIRED_SETTINGS: Final = tuple(ModelSettings().stored_table())
 _NAMES_IN_CONFIGURE: Final = [
-    [*_REQUIRED_SETTINGS, *expire, *rules] for expire in ((), (EXPIRE_KEY,)) for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))
+    [*_REQUIRED_SETTINGS, *expire, *forgetting, *rules]
+    for expire in ((), (EXPIRE_KEY,))
+    for forgetting in ((), (FORGETTING_KEY,), (FIRST_FORGETTING_KEY,))
+    for rules in ((), (RULES_KEY,), (FIRST_RULES_KEY,))
 ]
-"""The lists of names that CONFIGURE accepts: the required settings, then perhaps `expire`, then perhaps one key for the rules."""
+"""The lists of names that CONFIGURE accepts."""
 
 
 def _check_configure(fields: list[Any]) -> None:
@@ -465,17 +473,19 @@ def _check_configure(fields: list[Any]) -> None:
     if model is not None and (type(model) is not int or model not in (2, 3)):
         raise CommandError(f"CONFIGURE: this release knows the settings of models 2 and 3, not of model {show(model)}")
     if names not in _NAMES_IN_CONFIGURE or type(values) is not list or len(values) != len(names):
-        raise CommandError(f"CONFIGURE takes a value for each of: {', '.join(_REQUIRED_SETTINGS)}, and perhaps expire and rules")
+        required = ", ".join(_REQUIRED_SETTINGS)
+        raise CommandError(f"CONFIGURE takes a value for each of: {required}, and may add expire, forgetting and rules")
     _check_column(values, "value", 0, MAX_ROW_NUMBER, "setting")
-    rules = {}
-    if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
-        number = rules[names[-1]] = values.pop()  # the remaining values are those of `ModelSettings`
-        if not 2 <= number <= RULES:
-            raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {number}")
+    settings = dict(zip(names, values, strict=True))
+    others = {name: settings.pop(name) for name in (RULES_KEY, FIRST_RULES_KEY, FIRST_FORGETTING_KEY) if name in settings}
+    if names[-1] in (RULES_KEY, FIRST_RULES_KEY) and not 2 <= values[-1] <= RULES:
+        raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {values[-1]}")
+    if others.get(FIRST_FORGETTING_KEY, 1) != 1:
+        raise CommandError(f"CONFIGURE: {FIRST_FORGETTING_KEY} must be 1, or be left out")
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:
-        fields[1:] = ModelSettings(*values), expected, model, rules
+        fields[1:] = ModelSettings(**settings), expected, model, others
     except ValueError as error:
         raise CommandError(str(error)) from None
 

@@ -21,6 +21,7 @@ from node.ranking.answering.rows import encode_rows
 from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import LEARNED, LIMIT, ONE, RECORDED
 from node.ranking.commands import (
+    FIRST_FORGETTING_KEY,
     FIRST_RULES_KEY,
     FORMAT,
     LIVE,
@@ -44,7 +45,7 @@ from node.ranking.learning import runs
 from node.ranking.learning.admission import Admission, unknown
 from node.ranking.learning.learner import FADED_VOTES, VOTES, Learner, VoteCount
 from node.ranking.learning.surge import Surge
-from node.ranking.model import import_counts, recent, regulars, snapshots
+from node.ranking.model import forgetting, import_counts, recent, regulars, snapshots
 from node.ranking.model.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.model.state import VACANT, Image, State
 from node.ranking.model.versions import Version
@@ -62,7 +63,7 @@ from node.ranking.queries import (
 from node.ranking.removal import turnover
 from node.ranking.removal.expiry import EXPIRED
 from node.ranking.removal.turnover import Turnover
-from node.ranking.settings import FIXED, RankingSettings
+from node.ranking.settings import FIXED, FORGETTING_KEY, RankingSettings
 from node.ranking.tables import lists
 
 _ROW_BYTES: Final = 8
@@ -331,6 +332,8 @@ class RankingMachine:
             self._surge.clear()
             regulars.clear(state.extra)
             state.counters[LEARNED], state.extra[recent.CLOCK] = published.learned, recent.clock(published)
+            if state.can_forget:
+                forgetting.reset(state.extra, published)
         self._state.serving = version
         return encode_result(Status.OK, version)
 
@@ -374,7 +377,7 @@ class RankingMachine:
         return encode_result(Status.OK, new)
 
     def _configure(self, fields: list[Any]) -> bytes:
-        _, settings, expected, named, named_rules = fields
+        _, settings, expected, named, others = fields
         state = self._state
         model, revision = state.model, state.extra.get(_REVISION, 0)
         if expected is not None and expected != revision:
@@ -387,17 +390,23 @@ class RankingMachine:
         if named is None:
             named = 3 if model == 1 else model
         new_model = max(model, named)
-        if RULES_KEY in named_rules and new_model < 3:
+        if RULES_KEY in others and new_model < 3:
             return encode_result(Status.CONFLICT, f"later rules need model 3, not model {new_model}; nothing was changed")
         earlier, earlier_rules = state.settings, state.rules
         wanted_rules = 1
-        if RULES_KEY in named_rules:
-            wanted_rules = named_rules[RULES_KEY]
+        if RULES_KEY in others:
+            wanted_rules = others[RULES_KEY]
         elif model < 3 <= new_model:
-            wanted_rules = named_rules.get(FIRST_RULES_KEY, 1)
+            wanted_rules = others.get(FIRST_RULES_KEY, 1)
         rules = max(earlier_rules, wanted_rules)
         if settings.expire and rules < 3:
             return encode_result(Status.CONFLICT, f"expire needs the rules 3, not the rules {rules}; nothing was changed")
+        wanted_forgetting = settings.forgetting
+        if wanted_forgetting is None and model < 3 <= new_model:
+            wanted_forgetting = others.get(FIRST_FORGETTING_KEY)
+        if wanted_forgetting and rules < 3:
+            return encode_result(Status.CONFLICT, f"forgetting needs the rules 3, not the rules {rules}; nothing was changed")
+        settings = replace(settings, forgetting=self._forgetting_after(wanted_forgetting))
         # The few bytes that the rules 3 add to each row are never refused, because these rules are a way out of a full model.
         user_bytes, item_bytes = bytes_of_rows(settings, new_model, earlier_rules)
         full = self._admission.too_large(
@@ -418,6 +427,13 @@ class RankingMachine:
         state.extra[_REVISION] = revision + 1
         self._use(state, self._turnover)
         return encode_result(Status.OK, model, revision + 1)
+
+    def _forgetting_after(self, wanted: int | None) -> int | None:
+        """Return the setting `forgetting` after a command that gives it this value. None leaves it as it is."""
+        state = self._state
+        if not state.can_forget:
+            return wanted or None  # with 0, the state stays one that release 0.6.0 can read
+        return state.settings_of(state.live()).forgetting if wanted is None else wanted
 
     def _hide(self, fields: list[Any]) -> bytes:
         state = self._state
@@ -571,6 +587,9 @@ class RankingMachine:
             later = {RULES_KEY: 2} | {key: state.extra.get(key, 0) // ONE for key in (VOTES, FADED_VOTES)}
         if state.rules >= 3:
             later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}
+        settings = {name: value for name, value in state.settings.stored_table().items() if name != "static"}
+        if state.can_forget:
+            later[FORGETTING_KEY] = settings.pop(FORGETTING_KEY)  # `queries.decode_stats` says why
         data: bytes = msgpack.packb(
             {
                 "users": state.alive(USERS),
@@ -582,7 +601,7 @@ class RankingMachine:
                 "versions": list(state.versions),
                 "model": state.model,
                 "revision": state.extra.get(_REVISION, 0),
-                "settings": {name: value for name, value in state.settings.stored_table().items() if name != "static"},
+                "settings": settings,
                 "hidden": state.extra.get(_HIDDEN, 0),
                 "bytes": state.size(),
                 **later,
@@ -607,6 +626,8 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
+        if self._state.can_forget:
+            return switching.FORMAT_OF_FORGETTING
         return switching.FORMAT_OF_RULES.get(self._state.rules) or switching.FORMAT_OF_MODEL[self._state.model]
 
     def format_of(self, command: bytes) -> int:

@@ -25,7 +25,7 @@ from consensus.wire import unpack_arrays
 from node.machine import QueryError
 from node.ranking.commands import RULES_KEY, SERVING, show
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import EXPIRE_KEY
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY
 
 MAX_K: Final = 1000
 SPARE_ITEMS: Final = 100
@@ -163,7 +163,8 @@ def stats() -> bytes:
     (how often CONFIGURE has set them), `hidden` (the number of hidden items), and `bytes` (the size that counts for
     `max_state_bytes`); nodes of earlier releases leave these out. With the rules 2, there are also `rules`, `votes` (of all
     interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away). With the
-    rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped."""
+    rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped. `settings` has
+    `forgetting` only if that has ever been 1."""
     data: bytes = msgpack.packb((int(QueryKind.STATS),))
     return data
 
@@ -202,6 +203,9 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
         table[RULES_KEY] = table.pop(LATER_RULES_KEY)
     if table.get("model", 1) > 1 and "settings" in table:
         table["settings"].setdefault(EXPIRE_KEY, 0)  # a node leaves it out while it is 0
+    if FORGETTING_KEY in table:
+        # A node has this beside the settings, because the clients of release 0.6.0 could not change any if they saw it there.
+        table["settings"][FORGETTING_KEY] = table.pop(FORGETTING_KEY)
     return table
 
 

@@ -108,6 +108,7 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
     "max_weight": (1, 64),
     "allowance": (1, 1 << 16),
     "expire": (0, 1),
+    "forgetting": (0, 1),
 }
 MODEL: Final = 3
 """The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
@@ -120,6 +121,7 @@ id stays hidden when it is deleted. With the rules 3, removed users and items co
 Like the number of the model, this is no field of `ModelSettings`: it can only rise, and a command that omits it leaves it
 alone."""
 EXPIRE_KEY: Final = "expire"
+FORGETTING_KEY: Final = "forgetting"
 OF_A_VERSION: Final = ("window", "neighbour_weight", "recent_weight", "half_life")
 """The settings on which scores depend. The others affect only learning and limits."""
 FIXED: Final = ("factors", "history", "neighbours")
@@ -162,19 +164,25 @@ class ModelSettings:
     expire: int = 0
     """1: a full model makes room by dropping the users and items that have been idle longest. 0: it refuses new ones. Needs the
     rules 3."""
+    forgetting: int | None = None
+    """1: the neighbours of items fade as fast as popularity moves. 0: they do not. Needs the rules 3. A command with None leaves
+    the setting as it is, so that programs which do not know it change nothing. A model has None until it is first set to 1."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
-        for name, (low, high) in _MODEL_BOUNDS.items():
-            value = getattr(self, name)
+        for name, value in self.to_table().items():
+            low, high = _MODEL_BOUNDS[name]
             if type(value) is not int or not low <= value <= high:
                 raise ValueError(f"model setting {name} must be an integer from {low} to {high}, not {reprlib.repr(value)}")
         if self.window > self.history:
             raise ValueError(f"model setting window ({self.window}) must not exceed history ({self.history})")
 
     def to_table(self) -> dict[str, int]:
-        """Return name -> value of all settings."""
-        return {name: getattr(self, name) for name in _MODEL_FIELDS}
+        """Return name -> value of all settings, without `forgetting` if that is None."""
+        table = {name: getattr(self, name) for name in MODEL_SETTING_NAMES}
+        if self.forgetting is None:
+            del table[FORGETTING_KEY]
+        return table
 
     def stored_table(self) -> dict[str, int]:
         """Return the settings as commands, snapshots and digests have them. Earlier releases do not know `expire`, so it is left
@@ -188,11 +196,11 @@ class ModelSettings:
         """Return these settings with some other values. Raises ValueError if a name is unknown or a value is out of range."""
         for name in changes:
             if name not in _MODEL_BOUNDS:
-                raise ValueError(f"there is no model setting {reprlib.repr(name)}; there are: {', '.join(self.to_table())}")
+                raise ValueError(f"there is no model setting {reprlib.repr(name)}; there are: {', '.join(MODEL_SETTING_NAMES)}")
         return replace(self, **changes)
 
 
-_MODEL_FIELDS: Final = tuple(field.name for field in fields(ModelSettings))
+MODEL_SETTING_NAMES: Final = tuple(field.name for field in fields(ModelSettings))
 
 
 def model_bounds(name: str) -> tuple[int, int]:

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import reprlib
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 import msgpack
 
 from node.protocol import NOT_ALL_UPGRADED
 from node.ranking import commands
-from node.ranking.commands import FIRST_RULES_KEY, RULES_KEY
-from node.ranking.settings import EXPIRE_KEY, MODEL, RULES, ModelSettings, RankingSettings
+from node.ranking.commands import FIRST_FORGETTING_KEY, FIRST_RULES_KEY, RULES_KEY
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, MODEL, RULES, ModelSettings, RankingSettings
 
 MODEL_1_FORMAT: Final = 2
 FORMAT_OF_MODEL: Final = {1: MODEL_1_FORMAT, 2: 3, 3: 4}
 """Model -> the format of commands that a node must know to run it."""
 FORMAT_OF_RULES: Final = {2: 5, 3: 6}
 """The same for the later rules of model 3."""
+FORMAT_OF_FORGETTING: Final = 7
+"""The same for a model that has, or has had, the setting `forgetting=1`."""
 MODEL_KEY: Final = "model"
 """In a table of settings, this key has the number of the model."""
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
@@ -27,6 +30,8 @@ _UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of mode
 """What a release without model 3 says to the switch."""
 _UNKNOWN_RULES: Final = ("CONFIGURE needs these names", "can switch to the rules 2,", "CONFIGURE needs a value for each")
 """What release 0.4.0 says to a command that names rules, and what release 0.5.0 says to the rules 3 and to `expire`."""
+_UNKNOWN_FORGETTING: Final = "and perhaps expire and rules"
+"""What release 0.6.0 says to `forgetting`."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
@@ -48,6 +53,8 @@ def format_of(command: bytes, settings: RankingSettings) -> int:
         return MODEL_1_FORMAT
     if kind == _CONFIGURE:
         _, model, names, values, _ = msgpack.unpackb(command)
+        if FORGETTING_KEY in names or FIRST_FORGETTING_KEY in names:
+            return FORMAT_OF_FORGETTING
         if EXPIRE_KEY in names:
             return FORMAT_OF_RULES[3]
         if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
@@ -75,18 +82,27 @@ def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int
         raise ValueError(f"{RULES_KEY} must be 1, 2 or 3, not {reprlib.repr(rules)}")
     if rules > 1 and model < 3:
         raise OtherModel(f"{RULES_KEY}={rules} is for model 3, not for model {model}; give {MODEL_KEY}=3 as well")
-    if rules < 3 and settings.get(EXPIRE_KEY) == 1:
-        raise OtherModel(f"{EXPIRE_KEY}=1 needs the rules 3 of model 3; give {MODEL_KEY}=3 {RULES_KEY}=3 as well")
+    for name in (EXPIRE_KEY, FORGETTING_KEY):
+        if rules < 3 and settings.get(name) == 1:
+            raise OtherModel(f"{name}=1 needs the rules 3 of model 3; give {MODEL_KEY}=3 {RULES_KEY}=3 as well")
     return rules, settings
 
 
 def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules unless
-    `table` names others. Raises ValueError if the model or the rules do not exist."""
+    """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules, and
+    `forgetting=1`, unless `table` says otherwise. Raises ValueError if the model or the rules do not exist."""
     model, settings = split_model(table, MODEL)
     rules, settings = split_rules(settings, model, RULES)
+    if rules >= 3:
+        settings.setdefault(FORGETTING_KEY, 1)
+    if _is_zero(settings.get(FORGETTING_KEY)):
+        del settings[FORGETTING_KEY]  # it means the same, and release 0.6.0 refuses a file that has this key
     # Release 0.4.0 refuses a file that names rules.
     return {MODEL_KEY: model, **({RULES_KEY: rules} if rules > 1 else {}), **settings}
+
+
+def _is_zero(value: Any) -> bool:
+    return type(value) is int and value == 0
 
 
 def first_command(table: Mapping[str, Any]) -> bytes:
@@ -122,10 +138,10 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
         if settings:
             raise OtherModel(f"the settings of model 1 cannot be changed; {MODEL_KEY}={MODEL} switches the cluster as well")
         return b""
-    if stats[MODEL_KEY] == 1:
-        return commands.configure(ModelSettings().changed(settings), stats["revision"], model=model, rules=rules)
-    before = ModelSettings(**stats["settings"])
+    before = ModelSettings() if stats[MODEL_KEY] == 1 else ModelSettings(**stats["settings"])
     after = before.changed(settings)
+    if bool(after.forgetting) == bool(before.forgetting):
+        after = replace(after, forgetting=before.forgetting)  # None stays None, which the nodes of earlier releases need
     # A script that asks for model 2, or for the rules 2, also works with a new cluster, which has all that these have.
     if after == before and model <= stats[MODEL_KEY] and rules <= present_rules:
         return b""
@@ -145,4 +161,4 @@ def explained(reason: str) -> str:
 
 
 def _is_from_older_node(reason: str) -> bool:
-    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES))
+    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES, _UNKNOWN_FORGETTING))

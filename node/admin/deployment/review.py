@@ -221,7 +221,8 @@ def _in_effect(settings: Tables, machine: str) -> dict[str, Any]:
         if name != "first_state"  # `recover` refuses any other than the one that it has computed
     }
     if machine == "ranking":
-        tables["ranking"] = {MODEL_KEY: MODEL, **ModelSettings().stored_table(), **settings.get("ranking", {MODEL_KEY: 1})}
+        defaults = {MODEL_KEY: MODEL, **ModelSettings(forgetting=0).stored_table()}
+        tables["ranking"] = defaults | dict(settings.get("ranking", {MODEL_KEY: 1}))
     return {f"{name}.{key}": value for name, table in tables.items() for key, value in table.items()}
 
 

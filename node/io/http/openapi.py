@@ -23,7 +23,7 @@ from node.io.monitoring.metrics import CONTENT_TYPE
 from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, TABLE_NAMES
 from node.ranking.ids import MAX_ID_BYTES
-from node.ranking.settings import ModelSettings, model_bounds
+from node.ranking.settings import MODEL_SETTING_NAMES, model_bounds
 from node.version import VERSION
 
 Schema = dict[str, Any]
@@ -293,7 +293,7 @@ FACTORS: Final = {
     "anyOf": [_factors([name for name in TABLE_NAMES if name != "bias"], manage.MAX_FACTORS), _factors(["bias"], 1)]
 }
 _SETTINGS: Final = {"model": {"enum": [1, 2, 3]}, "rules": {"enum": [1, 2, 3]}} | {
-    name: integer_schema(*model_bounds(name)) for name in ModelSettings().to_table()
+    name: integer_schema(*model_bounds(name)) for name in MODEL_SETTING_NAMES
 }
 CONFIGURE: Final = table({}, {"settings": nullable(table({}, _SETTINGS)), **_DEADLINE})
 SETTINGS: Final = table({"revision": COUNT | {"description": "how often they were set"}, "settings": table({}, _SETTINGS)})

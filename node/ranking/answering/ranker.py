@@ -27,7 +27,7 @@ from node.ranking.arithmetic.layout import (
 from node.ranking.commands import show
 from node.ranking.compiling import compiled
 from node.ranking.ids import Id
-from node.ranking.model import recent
+from node.ranking.model import forgetting, recent
 from node.ranking.model.columns import ITEMS, NEIGHBOUR_COLUMNS
 from node.ranking.model.state import NEWEST, State
 from node.ranking.model.versions import PublishedVersion, Version
@@ -39,6 +39,7 @@ History = tuple[int, Int32s, Int64s]
 """(row, rings, totals): a row of arrays like `State.ring` and `State.total`."""
 Blending = tuple[Int64s, tuple[Any, ...]]
 """An array for scores, and the arguments after the first with which `node.ranking.arithmetic.blend_loops.blend` fills it."""
+_NO_EPOCHS: Final = np.zeros(0, np.int32)
 _FACTOR_COLUMNS: Final = ("items", "history", "biases")
 _BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
 SKETCHED_ITEMS: Final = 30_000
@@ -309,7 +310,7 @@ class Ranker:
         return scores, (
             ring, total, blend.window, *tables, blend.neighbour_weight, *neighbours, version.recent, recent.clock(version),
             blend.recent_weight, self._state.hidden, slots, scores, self._places, self._context, self._narrow,
-            self._untrained(version), self._state.model, *self._state.membership(version),
+            self._untrained(version), self._state.model, *self._state.membership(version), *_fading(version),
         )  # fmt: skip
 
     def _untrained(self, version: Version) -> Bytes:
@@ -348,12 +349,14 @@ class Ranker:
         if self._blend:
             others, strengths = (version.some(column, [slot])[slot].tolist() for column in ("neighbours", "strengths"))
             sums = version.some("strength_sums", [slot, *others])
+            epochs, epoch = _fading(version)
+            ages = {row: epoch - int(epochs[row]) if epoch else 0 for row in (slot, *others) if row < version.item_count}
             weight = self._state.settings_of(version).neighbour_weight
             for other, strength in zip(others, strengths, strict=True):
                 if strength and other < version.item_count:
                     # Divided by the sums of both, so that a popular item is not like every other.
-                    mean = isqrt((int(sums[slot]) + SHRINK) * (int(sums[other]) + SHRINK))
-                    scores[slots == other if len(slots) else other] += (weight * strength << 32) // mean
+                    mean = isqrt(((int(sums[slot]) >> ages[slot]) + SHRINK) * ((int(sums[other]) >> ages[other]) + SHRINK))
+                    scores[slots == other if len(slots) else other] += (weight * strength << 32 >> ages[slot]) // mean
         return self._leave_out_hidden(version, self._untrained(version), slots, scores)
 
     def _popularity_scores(self, slots: Int64s, version: Version) -> Int64s:
@@ -389,6 +392,12 @@ class Ranker:
         scores = np.full(state.item_count + 1, UNKNOWN_SCORE, np.int64)  # the last one is for unknown items
         scores[state.item_slots.find(static)] = np.arange(len(static), 0, -1)
         return scores[:-1]
+
+
+def _fading(version: Version) -> tuple[Int32s, int]:
+    """Return the arguments `epochs` and `epoch` of the compiled loop. A version that has never forgotten may lack that column."""
+    epoch = forgetting.epoch(version)
+    return version.strength_epochs if epoch else _NO_EPOCHS, epoch
 
 
 def _latest(history: History, count: int) -> Int32s:

@@ -13,6 +13,10 @@ The factors take no more than that.
 vote advances the clock, and adds the same amount to its item, increased by the part of the epoch that has passed. An item's
 element of `recent` is (epoch of its last vote) * 2**32 + amount. A reader halves the amount for each epoch since then.
 
+**Forgetting.** Where items come and go, yesterday's neighbours are a bad guess. So a second clock, the *drift*, measures how fast
+popularity moves (`_count_vote`), and all strengths halve with each of its epochs. No row is visited for this, either: `epochs`
+says up to which epoch each row has been halved. A writer catches up first, and a reader allows for the rest.
+
 The constants here are part of the meaning of old logs. Those of learning must never change."""
 
 from __future__ import annotations
@@ -22,13 +26,16 @@ from typing import Any, Final
 import numpy as np
 
 from node.ranking.arithmetic.layout import (
+    ALL_LIFETIME_VOTES,
     ALLOWANCE,
     CLOCK,
     DELETED,
     DISLIKED,
+    DRIFT,
     EPOCH_SHIFT,
     EVERY_BIRTH,
     FADED_VOTES,
+    FORGETTING,
     HALF_LIFE,
     KNOWN,
     KNOWN_USERS,
@@ -74,6 +81,17 @@ traffic. With the rules 2, loads fall faster than that where many users are busy
 LEAST_TRAFFIC: Final = ONE // 8
 """A faded interaction still lowers the loads of others like this part of one. Otherwise a site with very few users, which looks
 like a flood, would stop learning altogether."""
+DRIFT_SPEED: Final = 16
+"""The drift can run this many times as fast as the clock of recent popularity."""
+HOT_VOTES: Final = 100
+"""The votes of an item with this many recent ones move the drift half as much as those of a much more popular item."""
+PRIOR_VOTES: Final = 32
+"""Added to an item's votes of all time, so that its first few do not look like a trend."""
+ALL_RECENT: Final = 1_549_082_005
+"""What the recent popularity of all items adds up to in the long run: 1 / ln(2) half-lives, in Q30."""
+MAX_AGE: Final = 40
+"""After this many halvings, nothing is left of a row."""
+_MAX_CLOCK: Final = 1 << 60
 _AMOUNT: Final = (1 << 32) - 1
 _CACHE_LINE: Final = 16
 """The number of int32 in a cache line."""
@@ -93,7 +111,7 @@ def _prefetch_row(row: Any, neighbours: Any, strengths: Any) -> None:
 
 @inlined
 def _prefetch_history(
-    user: Any, window: Any, P: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any
+    user: Any, window: Any, P: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, epochs: Any
 ) -> None:
     """Begin to load what the user's next interaction reads of the latest items."""
     last = (total[user] - 1) % ring.shape[1]
@@ -103,6 +121,7 @@ def _prefetch_history(
         if back < REACH:
             prefetch_start(hidden, other)
             prefetch_start(sums, other)
+            prefetch_start(epochs, other)
             _prefetch_row(other, neighbours, strengths)
 
 
@@ -195,6 +214,48 @@ def faded(packed: Any, epoch: Any) -> Any:
     return (packed & _AMOUNT) >> age if 0 <= age < 32 else 0
 
 
+@inlined
+def _count_vote(item: Any, step: Any, amount: Any, half_life: Any, moves_drift: Any, lifetime_votes: Any, rule: Any) -> None:
+    """Add a vote to `lifetime_votes`, and perhaps advance the drift. `step`: the vote in half-lives, negative for a dislike.
+    `amount`: the item's faded amount of recent popularity. `half_life`: in votes.
+
+    If popularity stands still, the recent votes are the same share of an item's votes as of all votes. The drift advances by the
+    excess of the first share, and falls back by a lack. Votes for hot items count most. A site without any has too few
+    interactions to learn its neighbours anew, and no list of popular items that could take their place."""
+    recent = (amount << 16) // (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))
+    all_recent = min(rule[CLOCK], ALL_RECENT)
+    # If the counting has begun late, the model looks like one whose votes are all recent. So the switch itself is no trend.
+    lifetime, all_lifetime = max(lifetime_votes[item], recent), max(rule[ALL_LIFETIME_VOTES], all_recent, 1)
+    lifetime_votes[item] = min(max(lifetime + step, 0), _MAX_CLOCK)
+    rule[ALL_LIFETIME_VOTES] = min(all_lifetime + max(step, 0), _MAX_CLOCK)
+    if not moves_drift or step <= 0:
+        return
+    one_vote = (1 << EPOCH_SHIFT) // half_life
+    excess = (recent << 24) // (lifetime + PRIOR_VOTES * one_vote) - (all_recent << 24) // all_lifetime
+    heat = (recent << 16) // (recent + HOT_VOTES * one_vote)
+    advance = (DRIFT_SPEED * step * ((excess * heat) >> 16)) >> 24
+    epoch_began = rule[DRIFT] >> EPOCH_SHIFT << EPOCH_SHIFT  # what was halved cannot be doubled again
+    rule[DRIFT] = min(max(rule[DRIFT] + advance, epoch_began), _MAX_CLOCK)
+
+
+@inlined
+def _age(row: Any, epochs: Any, epoch: Any) -> Any:
+    """Return how many halvings of a row are due. `epochs` may be empty if `epoch` is 0."""
+    return min(max(epoch - np.int64(epochs[row]), 0), MAX_AGE) if epoch else 0
+
+
+@inlined
+def _catch_up(row: Any, strengths: Any, sums: Any, epochs: Any, epoch: Any, guard: Any) -> None:
+    """Carry out the halvings of a row that are due."""
+    age = _age(row, epochs, epoch)
+    if age:
+        touch(guard, row)
+        epochs[row] = epoch
+        sums[row] = np.int64(sums[row]) >> age
+        for place in range(strengths.shape[1]):
+            strengths[row, place] = np.int64(strengths[row, place]) >> age
+
+
 @part
 def _link(row: Any, item: Any, strength: Any, neighbours: Any, strengths: Any, sums: Any, guard: Any) -> None:
     """Add `strength`, which may be negative, to `item` as a neighbour of `row`. A new neighbour takes the place of the weakest
@@ -222,7 +283,7 @@ def _link(row: Any, item: Any, strength: Any, neighbours: Any, strengths: Any, s
 @inlined
 def _link_history(
     user: Any, item: Any, vote: Any, ring: Any, total: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, guard: Any,
-    earlier: Any,
+    earlier: Any, epochs: Any, epoch: Any,
 ) -> None:  # fmt: skip
     """Make `item` a neighbour of the user's last REACH items, and these of `item`. A negative vote weakens existing links."""
     width = ring.shape[1]
@@ -240,6 +301,7 @@ def _link_history(
         if twice or entry & DISLIKED or hidden[other] == DELETED:
             continue
         strength = (vote >> 6) // (back + 4)
+        _catch_up(other, strengths, sums, epochs, epoch, guard)
         _link(other, item, strength, neighbours, strengths, sums, guard)
         # Otherwise a user who returns to one item again and again would make it a neighbour of everything.
         if not entry & REPEATED:
@@ -250,18 +312,20 @@ def _link_history(
     "void(int64[::1], int64[::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[:, ::1],"
     "int64[::1], int64[::1], int64[::1], uint8[::1], int32[:, ::1], int32[:, ::1], int32[::1], int32[::1], int64[::1],"
     "int32[::1], int32[::1], int32[:, ::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], int64[::1],"
-    "int64[::1], int64[::1], int64[::1], uint8[::1], int64[::1], uint8[::1], int64[::1], int32[::1], int64[::1])"
+    "int64[::1], int64[::1], int64[::1], uint8[::1], int64[::1], uint8[::1], int64[::1], int32[::1], int64[::1],"
+    "int32[::1], int64[::1])"
 )
 def learn(
     users: Any, items: Any, values: Any, learning: Any, U: Any, V: Any, P: Any, b: Any, ring: Any, total: Any, popularity: Any,
     recent: Any, hidden: Any, neighbours: Any, strengths: Any, sums: Any, loads: Any, stamps: Any, seen_last: Any,
     seen_count: Any, pages: Any, pool: Any, user_guard: Any, item_guard: Any, neighbour_guard: Any, page_guard: Any, rule: Any,
     counters: Any, context: Any, gradient: Any, earlier: Any, dislikes: Any, taught: Any, untrained: Any, living: Any,
-    living_rows: Any, births: Any,
+    living_rows: Any, births: Any, epochs: Any, lifetime_votes: Any,
 ) -> None:  # fmt: skip
-    """Like `loops.observe`, for models 2 and 3. `values` may be negative. The elements CLOCK, TRAFFIC, KNOWN_USERS, VOTES and
-    FADED_VOTES of `rule` are advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither `taught` nor `untrained`.
-    `living`, `living_rows` and `births` may be empty unless the rules 3 have removed items."""
+    """Like `loops.observe`, for models 2 and 3. `values` may be negative. The elements of `rule` that are no settings are
+    advanced. `earlier` is a buffer with REACH elements. Model 2 uses neither `taught` nor `untrained`. `living`, `living_rows`
+    and `births` may be empty unless the rules 3 have removed items. `epochs` and `lifetime_votes` are empty unless the model can
+    forget."""
     width, is_model_3 = ring.shape[1], rule[MODEL_NUMBER] >= 3
     # In model 3, a dislike is no repeat of a like, so it can take that back.
     repeat_mask = SLOT | DISLIKED | UNLEARNED if is_model_3 else SLOT
@@ -287,8 +351,10 @@ def learn(
             prefetch_start(popularity, soon)
             prefetch_start(untrained, soon)
             prefetch_start(sums, soon)
+            prefetch_start(epochs, soon)
+            prefetch_start(lifetime_votes, soon)
             _prefetch_row(soon, neighbours, strengths)
-            _prefetch_history(users[event + 1], rule[WINDOW], P, ring, total, hidden, neighbours, strengths, sums)
+            _prefetch_history(users[event + 1], rule[WINDOW], P, ring, total, hidden, neighbours, strengths, sums, epochs)
         # From its first interaction on, an item can be drawn as a negative sample.
         living_row = np.int64(living_rows[item]) if living_rows.shape[0] else item
         counters[KNOWN] = max(counters[KNOWN], living_row + 1)
@@ -321,14 +387,25 @@ def learn(
                 context, gradient, living, births,
             )  # fmt: skip
             signed = vote if value > 0 else -vote
-            _link_history(user, item, signed, ring, total, hidden, neighbours, strengths, sums, neighbour_guard, earlier)
+            drift_epoch = rule[DRIFT] >> EPOCH_SHIFT
+            _catch_up(item, strengths, sums, epochs, drift_epoch, neighbour_guard)
+            _link_history(
+                user, item, signed, ring, total, hidden, neighbours, strengths, sums, neighbour_guard, earlier, epochs,
+                drift_epoch,
+            )  # fmt: skip
             if repeats == 1 and value > 0:  # an item that users return to is its own neighbour
                 _link(item, item, vote >> 5, neighbours, strengths, sums, neighbour_guard)
         counters[LEARNED] += learning
 
-        step = (vote << (EPOCH_SHIFT - 16)) // (rule[HALF_LIFE] + (counters[KNOWN] >> 2))
+        half_life = rule[HALF_LIFE] + (counters[KNOWN] >> 2)
+        step = (vote << (EPOCH_SHIFT - 16)) // half_life
+        if lifetime_votes.shape[0]:
+            touch(neighbour_guard, item)
+            amount = faded(recent[item], rule[CLOCK] >> EPOCH_SHIFT)
+            moves_drift = learning and rule[FORGETTING]  # a frozen model could not replace what it forgets
+            _count_vote(item, step if value > 0 else -step, amount, half_life, moves_drift, lifetime_votes, rule)
         if value > 0:
-            rule[CLOCK] = min(rule[CLOCK] + step, 1 << 60)
+            rule[CLOCK] = min(rule[CLOCK] + step, _MAX_CLOCK)
         epoch = rule[CLOCK] >> EPOCH_SHIFT
         step = (step * (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))) >> 16
         amount = faded(recent[item], epoch) + (step if value > 0 else -step)
@@ -392,9 +469,15 @@ def _is_overruled(user: Any, ring: Any, newest: Any, back: Any) -> Any:
 
 
 @inlined
+def _divisor(row: Any, sums: Any, epochs: Any, epoch: Any) -> Any:
+    """Return what turns the strengths of a row into shares. Doubling SHRINK has the same effect as halving the whole row."""
+    return np.int64(sums[row]) + (SHRINK << _age(row, epochs, epoch))
+
+
+@inlined
 def _score_neighbours(
     model: Any, user: Any, ring: Any, total: Any, window: Any, weight: Any, neighbours: Any, strengths: Any, sums: Any,
-    scores: Any, every: Any, places: Any,
+    epochs: Any, epoch: Any, scores: Any, every: Any, places: Any,
 ) -> None:  # fmt: skip
     """Add to `scores`, which are zero, the neighbours of the user's last `window` items. Subtract those of disliked ones."""
     known, width = sums.shape[0], ring.shape[1]
@@ -409,7 +492,7 @@ def _score_neighbours(
         entry = np.int64(ring[user, newest - back])  # a negative index counts from the end
         row = entry & SLOT
         if row < known and not (may_be_overruled and _is_overruled(user, ring, newest, back)):
-            scale = share // (np.int64(sums[row]) + SHRINK)
+            scale = share // _divisor(row, sums, epochs, epoch)
             _add_row(row, -scale if entry & DISLIKED else scale, neighbours, strengths, scores, every, places)
             # An item with few interactions borrows the neighbours of its strong neighbours.
             lenders = neighbours.shape[1] if back < 2 and not entry & DISLIKED else 0
@@ -419,7 +502,7 @@ def _score_neighbours(
             for column in range(lenders):
                 other, strength = neighbours[row, column], np.int64(strengths[row, column])
                 if 16 * strength > sums[row] and other != row and other < known:
-                    further = 2 * scale * strength // (np.int64(sums[other]) + SHRINK)
+                    further = 2 * scale * strength // _divisor(other, sums, epochs, epoch)
                     _add_row(other, further, neighbours, strengths, scores, every, places)
         share = (share * FADE) >> 16
     # The user's own items are neighbours of each other, which says nothing about taking them again. Only being its own
@@ -437,7 +520,7 @@ def _score_neighbours(
             for column in range(neighbours.shape[1]):
                 own = np.int32(own + strengths[row, column] * (neighbours[row, column] == np.int32(row)))
             if own:
-                scores[place] += share // (np.int64(sums[row]) + SHRINK) * np.int64(own)
+                scores[place] += share // _divisor(row, sums, epochs, epoch) * np.int64(own)
         share = (share * FADE) >> 16
 
 
@@ -502,19 +585,19 @@ def add_recent(
 @loop(
     "void(int64, int32[:, ::1], int64[::1], int64, int32[:, ::1], int32[:, ::1], int32[:, ::1], int32[::1], int64, int32[:, ::1],"
     "int32[:, ::1], int32[::1], int64[::1], int64, int64, uint8[::1], int64[::1], int64[::1], int32[::1], int64[::1], int32[::1],"
-    "uint8[::1], int64, int64[::1], int64)"
+    "uint8[::1], int64, int64[::1], int64, int32[::1], int64)"
 )
 def blend(
     user: Any, ring: Any, total: Any, window: Any, U: Any, V: Any, P: Any, b: Any, weight: Any, neighbours: Any, strengths: Any,
     sums: Any, recent: Any, clock: Any, recent_weight: Any, hidden: Any, slots: Any, scores: Any, places: Any, context: Any,
-    narrow: Any, untrained: Any, model: Any, births: Any, newest: Any,
+    narrow: Any, untrained: Any, model: Any, births: Any, newest: Any, epochs: Any, epoch: Any,
 ) -> None:  # fmt: skip
     """Like `loops.score`, for models 2 and 3: the factors, the neighbours times `weight`, and recent popularity."""
     every, known, factors = slots.shape[0] == 0, V.shape[0], V.shape[1]
     for place in range(scores.shape[0]):
         scores[place] = 0
     _enter(slots, places, 1)
-    _score_neighbours(model, user, ring, total, window, weight, neighbours, strengths, sums, scores, every, places)
+    _score_neighbours(model, user, ring, total, window, weight, neighbours, strengths, sums, epochs, epoch, scores, every, places)
     _enter(slots, places, 0)
     context_of(user, -1, DISLIKED, known, window, U, P, ring, total, births, newest, context)
     for f in range(factors):

@@ -106,7 +106,13 @@ VOTES: Final = 16
 """The loop adds the votes of its interactions to this, in Q16, as they are before the rule against floods."""
 FADED_VOTES: Final = 17
 """It adds to this what the rule has taken away."""
-RULE_SIZE: Final = 18
+FORGETTING: Final = 18
+"""The setting of that name."""
+DRIFT: Final = 19
+"""The clock by which neighbours fade, which the loop advances."""
+ALL_LIFETIME_VOTES: Final = 20
+"""Like an element of the column `lifetime_votes`, for all items together."""
+RULE_SIZE: Final = 21
 
 # Indexes in the array `counters`, which is part of the state.
 DRAWS: Final = 0

@@ -10,7 +10,7 @@ import numpy as np
 from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import REACH, SLOT, Int64s
 from node.ranking.compiling import compiled
-from node.ranking.model import regulars
+from node.ranking.model import forgetting, regulars
 from node.ranking.model.columns import ITEMS, LIVING, NEIGHBOUR_COLUMNS, USERS
 from node.ranking.model.recent import CLOCK
 from node.ranking.model.state import NEWEST, State
@@ -38,6 +38,8 @@ VOTES, FADED_VOTES = "votes", "faded_votes"
 _MAX_VOTES: Final = 1 << 62
 _ABSENT: Final = (np.zeros(0, np.int64), np.zeros(0, np.uint8))
 """Stand-ins for the columns `taught` and `untrained`, which model 2 lacks."""
+_WITHOUT_FORGETTING: Final = (np.zeros(0, np.int32), np.zeros(0, np.int64))
+"""Stand-ins for the columns `strength_epochs` and `lifetime_votes`."""
 _NO_BIRTHS: Final = np.zeros(0, np.int64)
 _WITHOUT_REMOVALS: Final = (np.zeros(0, np.int64), np.zeros(0, np.int32), _NO_BIRTHS)
 """Stand-ins for `living`, `living_rows` and `item_births`."""
@@ -72,6 +74,7 @@ class Learner:
             self._rule[layout.ALLOWANCE] = settings.allowance
             self._rule[layout.HALF_LIFE] = settings.half_life
             self._rule[layout.SEEN_LIMIT] = settings.max_seen - settings.history
+            self._rule[layout.FORGETTING] = bool(settings.forgetting)
         # Buffers for the compiled loops, which cannot allocate memory themselves.
         self._context: Int64s = np.zeros(settings.factors, np.int64)
         self._gradient: Int64s = np.zeros(settings.factors, np.int64)
@@ -141,21 +144,31 @@ class Learner:
             rule[layout.TRAFFIC] = state.extra.get(_TRAFFIC, state.counters[layout.RECORDED])
             rule[layout.KNOWN_USERS] = state.extra.get(_KNOWN_USERS, 0)
             rule[layout.VOTES] = rule[layout.FADED_VOTES] = 0
+            for index, key in forgetting.KEYS.items():
+                rule[index] = state.extra.get(key, 0)
             of_model_3 = (state.some("taught", users), state.untrained) if state.model >= 3 else _ABSENT
             compiled.learn(
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
                 state.pages, state.pool, state.user_guard, state.item_guard, state.neighbour_guard, state.page_guard, rule,
                 state.counters, self._context, self._gradient, self._earlier, state.dislikes, *of_model_3,
-                *self._of_rules_3(),
+                *self._of_rules_3(), *self._of_forgetting(),
             )  # fmt: skip
         after = rule.tolist()
         if state.model >= 2:
             state.extra[CLOCK] = after[layout.CLOCK]
         if state.model >= 3:
             state.extra[_TRAFFIC], state.extra[_KNOWN_USERS] = after[layout.TRAFFIC], after[layout.KNOWN_USERS]
+        if state.can_forget:
+            for index, key in forgetting.KEYS.items():
+                state.extra[key] = after[index]
         self._count.votes += after[layout.VOTES]
         self._count.faded += after[layout.FADED_VOTES]
         return after[layout.VOTES], after[layout.FADED_VOTES]
+
+    def _of_forgetting(self) -> tuple[Array, ...]:
+        """Return the arguments `epochs` and `lifetime_votes` of the compiled loop."""
+        state = self._state
+        return (state.strength_epochs, state.lifetime_votes) if state.can_forget else _WITHOUT_FORGETTING
 
     def _of_rules_3(self) -> tuple[Array, ...]:
         """Return the arguments `living`, `living_rows` and `births` of the compiled loop."""

@@ -46,8 +46,13 @@ class Column:
     """The first model that has it."""
     rules: int = 1
     """The first rules of model 3 that have it."""
+    forgetting: bool = False
+    """Whether only a model that `can_forget` has it."""
     flags: int = 0
     """Bits that model 2 may set in addition to a value within `bounds`."""
+
+    def exists(self, model: int, rules: int, can_forget: bool) -> bool:
+        return self.model <= model and self.rules <= rules and (can_forget or not self.forgetting)
 
     def is_versioned(self, model: int) -> bool:
         return 0 < self.versioned <= model and self.model <= model
@@ -103,11 +108,14 @@ COLUMNS: Final = (
     Column("living", LIVING, "<i8", bounds=(0, ITEMS), model=3, rules=3),
     Column("living_rows", NEIGHBOURS, "<i4", bounds=(0, LIVING), model=3, rules=3),
     Column("deleted_keys", DELETIONS, "<i8", model=3, rules=3),
+    # The epoch of the drift up to which an item's strengths have been halved, and the item's votes of all time
+    # (`node.ranking.arithmetic.blend_loops`).
+    Column("strength_epochs", NEIGHBOURS, "<i4", versioned=3, bounds=(0, 1 << 30), model=3, rules=3, forgetting=True),
+    Column("lifetime_votes", NEIGHBOURS, "<i8", versioned=3, bounds=_COUNT, model=3, rules=3, forgetting=True),
 )
 """All columns. Their order is part of the digest."""
 BY_NAME: Final = {column.name: column for column in COLUMNS}
-NEIGHBOUR_COLUMNS: Final = tuple(column.name for column in COLUMNS if column.table == NEIGHBOURS and column.versioned)
-VERSIONED: Final = {model: [column for column in COLUMNS if column.is_versioned(model)] for model in (1, 2, 3)}
+NEIGHBOUR_COLUMNS: Final = ("neighbours", "strengths", "strength_sums")
 TABLES_OF: Final = {USERS: (USERS,), ITEMS: (ITEMS, NEIGHBOURS)}
 """The tables that have a row for each user, and those that have one for each item."""
 BIRTHS: Final = {USERS: "user_births", ITEMS: "item_births"}
@@ -116,13 +124,18 @@ ROW_COST: Final = {1: 200, 2: 24}
 """Model -> approximate bytes that a row needs in addition to its columns. Model 1 counts ids and counts as part of this."""
 
 
+def can_forget(settings: RankingSettings | ModelSettings) -> bool:
+    """Return whether a model with these settings has, or has had, `forgetting=1`. It keeps the columns for that for good."""
+    return isinstance(settings, ModelSettings) and settings.forgetting is not None
+
+
 def bytes_of_rows(settings: RankingSettings | ModelSettings, model: int = MODEL, rules: int = RULES) -> tuple[int, int]:
     """Return the approximate bytes of memory for each user, and for each item without its title."""
     if isinstance(settings, RankingSettings):
         return 4 * (settings.factors + settings.history) + ROW_COST[1], 8 * settings.factors + ROW_COST[1]
     sizes = dict.fromkeys(BLOCK_ROWS, 0)
     for column in COLUMNS:
-        if column.model <= model and column.rules <= rules:
+        if column.exists(model, rules, can_forget(settings)):
             sizes[column.table] += np.dtype(column.kind).itemsize * prod(column.shape(1, settings))
     return ROW_COST[2] + sizes[USERS], ROW_COST[2] + sizes[ITEMS] + sizes[NEIGHBOURS] + sizes[LIVING]
 

@@ -6,7 +6,8 @@ little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such 
 array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
-version is the number of the model. With the rules 2 and 3 it is 4 and 5, so that no earlier release goes on by its own rules.
+version is the number of the model. With the rules 2 and 3 it is 4 and 5, and once `forgetting` has been set it is 6, so that no
+earlier release goes on by its own rules.
 
 In format 1, the manifest has the keys `format`, `settings`, `frozen`, `serving`, `versions`, `imports`, `digest` and `arrays`,
 and its settings must equal the machine's. Each later format adds to the one before:
@@ -21,7 +22,9 @@ and its settings must equal the machine's. Each later format adds to the one bef
 - Format 5 adds the columns of the rules 3, of which `deleted_keys` replaces the list `deleted_id`, and their keys of `extra`. It
   leaves out free rows. Its first arrays, `stored_users` and `stored_items`, have a bit for each row, the highest bit of a byte
   first. Of the columns of users and items, and of `title_sizes`, only the rows whose bit is set follow. The shapes in the
-  manifest include the others, which are zero, except that their ids are -1 and `hidden` is 2."""
+  manifest include the others, which are zero, except that their ids are -1 and `hidden` is 2.
+- Format 6 adds the setting `forgetting`, its columns, and its keys of `extra`. A version that was published earlier lacks
+  them."""
 
 from __future__ import annotations
 
@@ -56,18 +59,19 @@ from node.ranking.model.columns import (
     TABLES_OF,
     USERS,
     Column,
+    can_forget,
     kind_of,
 )
 from node.ranking.model.digests import Gradual
 from node.ranking.model.import_counts import ImportCounts
 from node.ranking.model.state import FIRST_UNKNOWN, MODEL_KEY, NEXT_DELETED, Image, State
 from node.ranking.model.versions import PublishedVersion, Version
-from node.ranking.settings import MODEL, ModelSettings, RankingSettings
+from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
 from node.ranking.tables.lists import IdList, TextList
 from node.ranking.tables.slots import Slots, Texts
 from node.ranking.tables.store import Array, FrozenColumn, Values, as_bytes, row_bytes, with_room, zeros
 
-FORMAT: Final = 5
+FORMAT: Final = 6
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
@@ -83,7 +87,7 @@ def write(image: Image) -> Sequence[bytes]:
     live = {name: column for table in image.tables.values() for name, column in table.columns.items()}
     if any(column.is_overtaken for column in live.values()):
         sometimes("a snapshot of the model is overtaken by writes")
-    versioned = [column.name for column in COLUMNS if column.is_versioned(image.model)]
+    versioned = [column.name for column in COLUMNS if column.name in live and column.is_versioned(image.model)]
     arrays = {name: column for name, column in live.items() if name not in versioned}
     arrays["counters"] = _constant(image.counters)
     arrays |= {f"0.{name}": live[name] for name in versioned}
@@ -108,7 +112,7 @@ def write(image: Image) -> Sequence[bytes]:
         arrays = {f"stored_{kind}": _constant(np.packbits(bits)) for kind, bits in are_stored.items()} | arrays
         stored_slots = {kind: np.flatnonzero(bits) for kind, bits in are_stored.items() if not bits.all()}
     head: dict[str, Any] = {
-        "format": _format(image.model, image.rules),
+        "format": _format(image.model, image.rules, image.settings),
         "settings": image.settings.stored_table(),
         "frozen": image.frozen,
         "serving": image.serving,
@@ -142,9 +146,9 @@ def write(image: Image) -> Sequence[bytes]:
     return Lazy(1 + -(-starts[-1] // CHUNK_BYTES), chunk)
 
 
-def _format(model: int, rules: int) -> int:
-    """Models 1 to 3 have the formats 1 to 3, and the later rules of model 3 continue that count."""
-    return model + rules - 1
+def _format(model: int, rules: int, settings: RankingSettings | ModelSettings) -> int:
+    """Models 1 to 3 have the formats 1 to 3. The later rules of model 3 continue that count, and then comes `forgetting`."""
+    return model + rules - 1 + can_forget(settings)
 
 
 def _kind(name: str) -> str:
@@ -215,7 +219,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
             if found != value:
                 raise ValueError(f"the ranking snapshot was made with {name} = {reprlib.repr(found)}; this machine has {value!r}")
     model = min(manifest["format"], MODEL)
-    rules = manifest["format"] - model + 1  # the reverse of `_format`
+    rules = min(manifest["format"] - model + 1, RULES)  # the reverse of `_format`
     state = State(settings if model == 1 else ModelSettings(**manifest["settings"]), model, rules)
     arrays, rooms = _arrays(manifest["arrays"], chunks)
     if not manifest["versions"] or manifest["versions"][0][0] != LIVE:
@@ -248,8 +252,9 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if state.model > 2:
         state.deleted_ids, state.hidden_ids = IdList(_list(arrays, "deleted_id")), IdList(_list(arrays, "hidden_id"))
         state.import_counts = ImportCounts.restored(partial(_list, arrays), state.versions)
-    if manifest["format"] != _format(model, state.rules):
-        raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but the rules {reprlib.repr(state.rules)}")
+    if manifest["format"] != _format(model, state.rules, state.settings):
+        found = f"the rules {reprlib.repr(state.rules)} and {'the' if state.can_forget else 'no'} setting forgetting"
+        raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but {found}")
     state.keep_settings()
     if state.rules >= 3:
         _check_turnover(state)
@@ -404,6 +409,8 @@ def _version(
     if version.user_count > rows[USERS] or version.item_count > rows[ITEMS] or type(learned) is not int:
         raise ValueError("a version in the ranking snapshot has more rows than users or items exist, or `learned` is no integer")
     for column in state.columns():
+        if column.forgetting and f"{place}.{column.name}" not in arrays:
+            continue  # the version is older than the setting
         if column.is_versioned(1 if extra is None else extra.get(MODEL_KEY, 2)):
             _check_column(arrays, f"{place}.{column.name}", column, version.rows(column.name), rows, state)
             version.columns[column.name] = Values(arrays[f"{place}.{column.name}"])

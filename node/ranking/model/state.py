@@ -32,9 +32,9 @@ from node.ranking.model.columns import (
     PAGES,
     TABLES_OF,
     USERS,
-    VERSIONED,
     Column,
     bytes_of_rows,
+    can_forget,
 )
 from node.ranking.model.digests import BlockHashes, FrozenTable, Gradual, Steps
 from node.ranking.model.import_counts import ImportCounts
@@ -71,7 +71,7 @@ _NO_BIRTHS: Final = np.zeros(0, np.int64)
 """An empty array in place of the births tells a compiled loop that it need not check them."""
 FIRST_UNKNOWN: Final = 1 << 60
 """Codes from here on stand for unknown items with text ids: FIRST_UNKNOWN + the item's place among the candidates of a query."""
-_RANKED_WHOLE: Final = ("recent", "untrained", "biases", "items")
+_RANKED_WHOLE: Final = ("recent", "untrained", "strength_epochs", "biases", "items")
 """The columns of which a ranking may read all rows. A new version copies them first."""
 _COPY_COST: Final = 4
 """Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
@@ -169,6 +169,9 @@ class State:
         self.user_bytes = self.item_bytes = 0
         """Approximate bytes of memory for each user, and for each item without its title."""
         self.model = 0
+        self.can_forget = False
+        self._versioned: list[Column] = []
+        """The columns that a version gets if it is published now."""
         self._hashes: dict[str, BlockHashes] = {}
         self._digest: Gradual | None = None
         self._copying: list[Values] = []
@@ -180,7 +183,7 @@ class State:
 
     def __getattr__(self, name: str) -> Any:
         """Return a column. Just after `reset`, this has to copy it: if a few rows are enough, use `some`."""
-        if name not in BY_NAME or BY_NAME[name].model > self.model or BY_NAME[name].rules > self.rules:
+        if name not in BY_NAME or not BY_NAME[name].exists(self.model, self.rules, self.can_forget):
             raise AttributeError(name)
         column = self.__dict__[name] = self._values(name).whole()
         return column
@@ -200,6 +203,7 @@ class State:
         """Use other settings, and perhaps a later model or later rules, whose new columns are zero. The width of a column can
         change only while there are no rows."""
         self.settings = settings
+        self.can_forget = can_forget(settings)
         if rules > self.rules:
             self.extra[RULES_KEY] = rules
         if model > 2:
@@ -212,6 +216,7 @@ class State:
                 table.touch_all()
             for version in self.versions.values():
                 version.forget_hashes()
+        self._versioned = [column for column in self.columns() if column.is_versioned(model)]
         for column in self.columns():
             present = self.tables[column.table].columns.get(column.name)
             if present is None or present.raw.shape[1:] != column.shape(0, settings)[1:]:
@@ -286,12 +291,12 @@ class State:
 
     def columns(self) -> list[Column]:
         """Return the columns of the present model."""
-        return [column for column in COLUMNS if column.model <= self.model and column.rules <= self.rules]
+        return [column for column in COLUMNS if column.exists(self.model, self.rules, self.can_forget)]
 
     def complete(self, version: Version) -> None:
         """Let the columns that a version lacks read as zeros."""
-        for column in self.columns():
-            if column.is_versioned(self.model) and column.name not in version.columns:
+        for column in self._versioned:
+            if column.name not in version.columns:
                 version.absent[column.name] = Values(zeros(column.shape(version.rows(column.name), self.settings), column.kind))
                 version.__dict__.pop(column.name, None)
 
@@ -629,7 +634,7 @@ class State:
         """Return the live tables as a version. Its arrays are views, so they change with the tables."""
         live = self._live
         if live is None or live.item_count != self.item_count:
-            columns = {column.name: self._values(column.name) for column in VERSIONED[self.model]}
+            columns = {column.name: self._values(column.name) for column in self._versioned}
             live = self._live = Version(columns, self.user_count, self.item_count, 0, self.extra if self.model > 1 else None)
         if live.user_count != self.user_count:
             live.user_count = self.user_count
@@ -681,7 +686,7 @@ class State:
         frozen: dict[str, FrozenColumn] = {}
         for table in version.tables.values():
             frozen |= table.freeze_as_sources(list(table.columns))
-        for column in VERSIONED[self.model]:
+        for column in self._versioned:
             self.assign(column.name, frozen.get(column.name))
         if self.rules < 3:
             later = np.arange(version.item_count, self.item_count)

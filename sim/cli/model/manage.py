@@ -16,6 +16,7 @@ from node.admin.model import requests
 from node.io.client.feed import Changed, Declined, Feed
 from node.io.terminal import echo
 from node.ranking.ids import Id
+from node.ranking.settings import FORGETTING_KEY
 from node.ranking.switching import NEEDS_MODEL_2
 from node.wording import counted
 from sim.cli.cluster.model_settings import parse
@@ -46,8 +47,8 @@ def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
 def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
     """Show the model's settings and limits, or change some, such as max_users=5000000.
 
-    `model=3 rules=3` switches a cluster of an earlier release to the model of new clusters. It keeps what was learned, and cannot
-    be undone. All members must be upgraded and running."""
+    `model=3 rules=3 forgetting=1` switches a cluster of an earlier release to the model of new clusters. It keeps what was
+    learned, and cannot be undone. All members must be upgraded and running."""
     changes = parse(assignments)
 
     async def change(feed: Feed) -> dict[str, Any]:
@@ -57,7 +58,10 @@ def configure(assignments: tuple[str, ...], folder: Path) -> dict[str, Any]:
 
     stats = _with_feed(folder, change)
     rules = {"rules": stats["rules"]} if stats["model"] >= 3 else {}
-    rows = [(name, f"{value:,}") for name, value in (rules | stats["settings"]).items()]
+    shown = rules | stats["settings"]
+    if rules:
+        shown.setdefault(FORGETTING_KEY, 0)  # the statistics leave it out until it is set
+    rows = [(name, f"{value:,}") for name, value in shown.items()]
     show(Grid(f"model {stats['model']}", ("setting", "value"), rows, right=frozenset({"value"})))
     say(f"{stats['users']:,} users, {stats['items']:,} items; versions: {', '.join(['live', *stats['versions']])}")
     say(f"Version {stats['serving']} serves.")

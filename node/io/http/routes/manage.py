@@ -14,7 +14,7 @@ from node.ranking import commands, queries, switching
 from node.ranking.batches import in_q16
 from node.ranking.commands import MAX_ROWS, TABLE_NAMES, CommandError
 from node.ranking.ids import Id
-from node.ranking.settings import ModelSettings
+from node.ranking.settings import MODEL_SETTING_NAMES
 
 MAX_FACTORS: Final = 128
 
@@ -70,7 +70,7 @@ async def _configure(call: Call) -> Response:
     table = call.json_object()
     reject_unknown_keys(table, ("settings", "deadline_ms"))
     deadline_ms, changes = read_deadline_ms(table), check_object(table.get("settings"), "settings")
-    reject_unknown_keys(changes, (switching.MODEL_KEY, commands.RULES_KEY, *ModelSettings().to_table()), "settings.")
+    reject_unknown_keys(changes, (switching.MODEL_KEY, commands.RULES_KEY, *MODEL_SETTING_NAMES), "settings.")
     answer = await ask(call, queries.stats(), Consistency.LINEARIZABLE, 0, deadline_ms * 1000)
     stats = switching.model_of(queries.decode_stats(answer.result))
     try:
