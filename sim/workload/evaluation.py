@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
 from itertools import pairwise
 from typing import Final
 
@@ -12,17 +13,34 @@ import numpy as np
 from numpy.typing import NDArray
 
 from node.admin.interactions.reader import Interaction, Step, Watch, unwatched
+from node.machine import Machine
 from node.ranking import ModelSettings, commands
 from node.ranking.ids import Id
 from node.ranking.settings import MODEL
-from sim.workload.baselines import Int64s, baselines
+from sim.workload.baselines import Int64s, baselines, recently_popular
 from sim.workload.quality import GAINS, FullRanking, Lesson, Tally, model, predictable, prequential
 from sim.workload.stream import DEPTH, DataError
 
 POPULARITY: Final = "popularity"
 ITEM_KNN: Final = "item-kNN"
+RECENTLY_POPULAR: Final = "recently popular"
+BASELINES: Final = (ITEM_KNN, POPULARITY, RECENTLY_POPULAR)
+"""In the order of `Evaluation.scores`. Programs may rely on the positions, so a new baseline comes last."""
 QUESTIONS: Final = 10_000
 RESAMPLES: Final = 1000
+FEW_USERS: Final = 30
+"""With fewer users, a bootstrap gives intervals that are too narrow."""
+
+
+class Verdict(StrEnum):
+    """How a model compares with the best baseline."""
+
+    MODEL_WINS = "model_wins"
+    BASELINE_WINS = "baseline_wins"
+    UNDECIDED = "undecided"
+    """The interval of their difference includes 0."""
+    TOO_FEW_USERS = "too_few_users"
+    """The interval cannot be trusted."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -46,6 +64,8 @@ class Score:
     hr_at_10: Estimate
     ndcg_minus_item_knn: Estimate
     """Both are measured on the same resampled users. So this interval can exclude 0 although their own intervals overlap."""
+    ndcg_minus_best_baseline: Estimate
+    """Paired in the same way."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -60,9 +80,23 @@ class Evaluation:
     new_items: int
     """Questions about an item that nobody had taken before. Every recommender misses these."""
     scores: list[Score]
-    """Of the models, then of item-kNN and popularity."""
+    """Of the models, then of the `BASELINES`."""
     faded_votes: dict[str, float] = field(default_factory=dict)
     """Name of a model -> the share of the votes that its rule against floods has taken away."""
+    best_baseline: str
+    """The name of the baseline with the highest NDCG@10."""
+    recent_window: int
+    """The number of interactions in the window with which "recently popular" does best. Its score is that of this window."""
+
+    def verdict(self, score: Score) -> Verdict:
+        """Judge a model by its paired difference from the best baseline."""
+        if self.users_asked < FEW_USERS:
+            return Verdict.TOO_FEW_USERS
+        if score.ndcg_minus_best_baseline.low > 0:
+            return Verdict.MODEL_WINS
+        if score.ndcg_minus_best_baseline.high < 0:
+            return Verdict.BASELINE_WINS
+        return Verdict.UNDECIDED
 
 
 class Trial:
@@ -83,6 +117,8 @@ class Trial:
             raise DataError(
                 "there is nothing to predict: in the second half of the rows, no user who has been seen before takes a new item"
             )
+        self._askers = np.unique(self._users[self.asked], return_inverse=True)[1]
+        self._tallies: dict[str, Tally] = {}  # by the name of the recommender
 
     def interactions(self, start: int, stop: int) -> list[Interaction]:
         """Return a part of the sequence."""
@@ -106,36 +142,58 @@ class Trial:
     ) -> Evaluation:  # fmt: skip
         """Evaluate the models (name -> settings; None: model 1), one after the other, and the baselines. `numbers`: name -> the
         model's number, if it is not the newest; `rules` likewise. Raises DataError if a model refuses interactions."""
-        tallies, shares = {}, {}
+        shares = {}
         for name, settings in models.items():
             machine = model(settings, (numbers or {}).get(name, MODEL), (rules or {}).get(name))
-            with step(name) as watch:
-                [tallies[name]] = prequential(machine, self.lessons(watch), self.exam())
+            self.run(name, machine, step)
             faded, votes = machine.faded_votes()
             shares[name] = faded / max(votes, 1)
-        with step(f"{ITEM_KNN} and {POPULARITY}") as watch:
-            popular, tallies[ITEM_KNN] = baselines(self._users, self._items, self._liked, self.asked, watch)
-        users = np.unique(self._users[self.asked], return_inverse=True)[1]
+        window = self._run_baselines(step)
+        best = max(BASELINES, key=lambda name: self._tallies[name].ndcg_at_10)
         first_taken = np.unique(self._items, return_index=True)[1]
         return Evaluation(
             interactions=len(self._rows),
             users=len(self._user_ids),
             items=len(self._item_ids),
             questions=len(self.asked),
-            users_asked=int(users.max()) + 1,
+            users_asked=int(self._askers.max()) + 1,
             new_items=int(np.isin(self.asked, first_taken).sum()),
-            scores=_scores({**tallies, POPULARITY: popular}, users),
+            scores=[self.score(name, best) for name in (*models, *BASELINES)],
             faded_votes=shares,
+            best_baseline=best,
+            recent_window=window,
         )
 
+    def run(self, name: str, machine: Machine, step: Step = unwatched) -> None:
+        """Let an empty machine learn the interactions and answer the questions, and keep its results under `name`."""
+        with step(name) as watch:
+            [self._tallies[name]] = prequential(machine, self.lessons(watch), self.exam())
 
-def _scores(tallies: Mapping[str, Tally], users: Int64s) -> list[Score]:
-    gains = np.array(GAINS)
-    knn = gains[tallies[ITEM_KNN].places]
-    return [
-        Score(name, *estimates([gains[tally.places], np.array(tally.places) < DEPTH, gains[tally.places] - knn], users))
-        for name, tally in tallies.items()
-    ]
+    def score(self, name: str, best_baseline: str) -> Score:
+        """Return the score of a recommender that has run. The baselines must have run, too."""
+        gains = self._gains(name)
+        hits = np.array(self._tallies[name].places) < DEPTH
+        measures = [gains, hits, gains - self._gains(ITEM_KNN), gains - self._gains(best_baseline)]
+        return Score(name, *estimates(measures, self._askers))
+
+    def difference(self, name: str, other: str) -> Estimate:
+        """Return the NDCG@10 of one recommender minus that of another, with the paired interval. Both must have run."""
+        return estimates([self._gains(name) - self._gains(other)], self._askers)[0]
+
+    def _gains(self, name: str) -> NDArray[np.float64]:
+        return np.array(GAINS)[self._tallies[name].places]
+
+    def _run_baselines(self, step: Step) -> int:
+        """Return the window that suits "recently popular" best."""
+        data = (self._users, self._items, self._liked, self.asked)
+        with step(f"{ITEM_KNN} and {POPULARITY}") as watch:
+            self._tallies[POPULARITY], self._tallies[ITEM_KNN] = baselines(*data, watch)
+        with step(RECENTLY_POPULAR) as watch:
+            by_window = recently_popular(*data, watch)
+        # Choosing on the very questions that are scored favours the baseline a little, so a win of the model is a safe claim.
+        window = max(by_window, key=lambda window: by_window[window].ndcg_at_10)
+        self._tallies[RECENTLY_POPULAR] = by_window[window]
+        return window
 
 
 def estimates(measures: Sequence[NDArray[np.generic]], users: Int64s) -> list[Estimate]:

@@ -20,18 +20,25 @@ from node.ranking.settings import MODEL, RULES
 from node.ranking.switching import split_model, split_rules
 from sim.cli import tables
 from sim.cli.cluster import model_settings
-from sim.cli.cluster.options import say, show, without_cluster
+from sim.cli.cluster.options import runnable, say, show, without_cluster
 from sim.cli.model import floods
 from sim.cli.model.reading import read, reading_of, reading_options, step
 from sim.workload.stream import DataError
 
 if TYPE_CHECKING:
-    from sim.workload.evaluation import Evaluation
+    from sim.workload.advice import Candidate
+    from sim.workload.evaluation import Evaluation, Trial
 
 DEFAULT: Final = "default model"
-FEW_USERS: Final = 30
-"""With fewer users, a bootstrap gives intervals that are too narrow."""
 _PICTURES: Final = (".svg", ".pdf", ".png")
+_MINUS_BASELINE: Final = "NDCG@10 minus best baseline"
+_VERDICTS: Final = {
+    "model_wins": "{model} beats the best baseline, {baseline}.",
+    "baseline_wins": "A baseline wins: {baseline} beats {model}.",
+    "undecided": "The data cannot tell whether {model} or the best baseline, {baseline}, is better.",
+    "too_few_users": "Too few users were asked to tell whether {model} or the best baseline, {baseline}, is better.",
+}
+"""The sentence for each `Verdict`."""
 
 
 class _Model(NamedTuple):
@@ -91,14 +98,15 @@ def evaluate(
     file: Path, models: dict[str, _Model], questions: int, plot: Path, no_plot: bool, skip_invalid: bool,
     **options: Any,
 ) -> dict[str, Any]:  # fmt: skip
-    """Measure how well the model predicts the interactions in a table, and compare it with two simple recommenders
-    (popularity and item-kNN). This needs no cluster.
+    """Measure how well the model predicts the interactions in a table, and compare it with three simple recommenders
+    (item-kNN, popularity and recently popular). If one of them is ahead, try a few other settings, and print the command for
+    those that help. This needs no cluster.
 
     FILE is read as `import` reads it, and sorted by time if it has times. In the second half of the table, the model must
     predict rows before it learns them, by ranking all items that the user has not taken yet."""
     # These import numba, which would delay --help.
     from sim.report.evaluation_plot import draw
-    from sim.workload.evaluation import Trial
+    from sim.workload.evaluation import FEW_USERS, Trial
 
     if not no_plot and not os.access(plot if plot.exists() else plot.parent, os.W_OK):
         raise ClusterError(f"{plot} cannot be written; give another --plot, or --no-plot")
@@ -128,6 +136,9 @@ def evaluate(
     if not no_plot:
         draw(result, Path(name).name, plot)
         say(f"plot: {plot}")
+    # A cluster cannot go back to an older model, so only the newest is worth advising. No other model has these rules.
+    newest = {label: settings for label, settings in tried.items() if settings and models[label].rules == RULES}
+    advice = _advise(trial, result, newest)
     return {
         "file": str(file),
         **asdict(result),
@@ -136,6 +147,8 @@ def evaluate(
         "skipped": survey.file.skipped_rows,
         "warnings": warnings,
         "plot": None if no_plot else str(plot),
+        "verdict": result.verdict(result.scores[0]),
+        **advice,
     }
 
 
@@ -167,8 +180,49 @@ def _show(result: Evaluation) -> None:
         f"{result.users:,} users, {result.items:,} items. {result.questions:,} rows of {result.users_asked:,} users were "
         f"predicted; {result.new_items:,} have an item that nobody had taken yet."
     )
-    columns = ("recommender", "NDCG@10", "hit rate (HR@10)", "NDCG@10 minus item-kNN's")
-    rows = [(one.name, one.ndcg_at_10.text(), one.hr_at_10.text(), one.ndcg_minus_item_knn.text()) for one in result.scores]
-    rows[-2] = (*rows[-2][:3], "")  # item-kNN itself
-    show(tables.Grid("", columns, rows, right=frozenset(columns[1:]), spare=columns[:1:-1], framed=False))
+    rows = []
+    for score in result.scores:
+        difference = "" if score.name == result.best_baseline else score.ndcg_minus_best_baseline.text()
+        rows.append((score.name, score.ndcg_at_10.text(), score.hr_at_10.text(), difference))
+    columns = ("recommender", "NDCG@10", "hit rate (HR@10)", _MINUS_BASELINE)
+    show(tables.Grid("", columns, rows, right=frozenset(columns[1:]), spare=columns[2:], framed=False))
     say("In brackets: 95 % intervals, from a bootstrap over users.")
+    say(f'"Recently popular" counts the last {result.recent_window:,} interactions, which is the window that suits it best.')
+    say(_sentence(result.verdict(result.scores[0]), f"the {DEFAULT}", result.best_baseline))
+
+
+def _sentence(verdict: str, model: str, baseline: str) -> str:
+    text = _VERDICTS[verdict].format(model=model, baseline=f'"{baseline}"')
+    return text[0].upper() + text[1:]
+
+
+def _advise(trial: Trial, result: Evaluation, compared: dict[str, ModelSettings]) -> dict[str, Any]:
+    """If a baseline is ahead, try other settings and say which to take. Returns the keys `tried` and `advice` of the result."""
+    from sim.workload import advice
+
+    if not advice.is_needed(result):
+        return {"tried": [], "advice": None}
+    say("\nBecause a baseline is ahead, the model is now tried with settings that have helped on other data.")
+    candidates = advice.try_settings(trial, result, compared, step)
+    _show_candidates(candidates)
+    tried = [asdict(candidate) for candidate in candidates]
+    best = advice.best_of(candidates)
+    if best is None:
+        say("None of these settings is clearly better than the default.")
+        return {"tried": tried, "advice": None}
+    settings = advice.to_configure(best)
+    command = runnable(f"`configure {advice.spelled(settings, ' ')}`").strip("`")
+    say(f"With {best.name}, the model is clearly better than by default.")
+    say(_sentence(best.verdict, "this model", result.best_baseline))
+    say("This command gives a cluster these settings. It also switches an older model to the newest, which cannot be undone.")
+    say(f"  {command}")
+    return {"tried": tried, "advice": {"name": best.name, "verdict": best.verdict, "settings": settings, "command": command}}
+
+
+def _show_candidates(candidates: list[Candidate]) -> None:
+    columns = ("settings", "NDCG@10", "NDCG@10 minus default", _MINUS_BASELINE)
+    rows = [
+        (one.name, one.ndcg_at_10.text(), one.ndcg_minus_default.text(), one.ndcg_minus_best_baseline.text())
+        for one in candidates
+    ]
+    show(tables.Grid("", columns, rows, right=frozenset(columns[1:]), spare=(_MINUS_BASELINE, "NDCG@10"), framed=False))

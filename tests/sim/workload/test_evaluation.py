@@ -1,4 +1,4 @@
-"""Tests of the comparison of the model with popularity and item-kNN."""
+"""Tests of the comparison of the model with the baselines."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import math
 import random
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -16,8 +17,8 @@ from node.io.client import SyncClient
 from node.protocol import Consistency
 from sim.local import LocalCluster
 from sim.workload import movielens
-from sim.workload.baselines import LAST, SHRINK, baselines
-from sim.workload.evaluation import ITEM_KNN, POPULARITY, Trial, estimates
+from sim.workload.baselines import LAST, SHRINK, baselines, recently_popular, windows
+from sim.workload.evaluation import ITEM_KNN, POPULARITY, RECENTLY_POPULAR, Estimate, Evaluation, Trial, Verdict, estimates
 from sim.workload.quality import DEPTH, predictable, prequential
 from sim.workload.stream import DataError
 
@@ -55,6 +56,84 @@ def test_the_baselines_follow_their_definitions_also_with_repetitions_and_dislik
     assert list(zip(popular.places, similar.places, strict=True)) == [plainly(rows, at) for at in asked]
     assert len(asked) == 250
     assert min(popular.hr_at_10, similar.hr_at_10) > 0.1
+
+
+def recent_place(rows: list[tuple[int, int, bool]], at: int, window: int) -> int:
+    """The place of the item at a position among the recently popular ones, from the definition."""
+    met: set[tuple[int, int]] = set()
+    counts: Counter[int] = Counter()
+    last_liked = {}
+    for position, (user, item, liked) in enumerate(rows[:at]):
+        if liked and (user, item) not in met:
+            counts[item] += position >= at - window
+            last_liked[item] = position
+        met.add((user, item))
+    user, wanted, _ = rows[at]
+    others = [item for item in last_liked if (user, item) not in met]
+    top = sorted(others, key=lambda item: (counts[item], last_liked[item]), reverse=True)[:DEPTH]
+    return top.index(wanted) if wanted in top else DEPTH
+
+
+# With 12 questions, whole windows pass between two of them. With 12 users, a short window has few items that a user lacks.
+@pytest.mark.parametrize(("questions", "user_count"), [(150, 60), (12, 60), (150, 12)])
+def test_recently_popular_follows_its_definition_also_with_repetitions_and_dislikes(questions: int, user_count: int) -> None:
+    rng = random.Random(3)
+    rows = [(rng.randrange(user_count), at // 30 + int(rng.expovariate(0.1)), rng.random() > 0.15) for at in range(600)]
+    users, items, liked = (np.array(column) for column in zip(*rows, strict=True))
+    asked = predictable(users, items, 10, questions, liked)
+
+    tallies = recently_popular(users, items, liked, asked, lambda share: None)
+
+    assert list(tallies) == [30, 100, 300, 600]
+    for window, tally in tallies.items():
+        assert tally.places == [recent_place(rows, at, window) for at in asked]
+        assert tally.hr_at_10 > 0.1
+
+
+def test_the_windows_end_with_all_interactions() -> None:
+    assert windows(5) == [5]
+    assert windows(3000) == [30, 100, 300, 1000, 3000]
+
+
+@pytest.fixture(scope="module")
+def on_news() -> Evaluation:
+    """The baselines' scores for clicks of 200 users on stories that are each read for about 100 clicks."""
+    rng = random.Random(1)
+    return Trial((rng.randrange(200), at // 20 + rng.randrange(5), 1) for at in range(1000)).compare({})
+
+
+def test_recently_popular_gets_the_window_that_suits_the_data(on_news: Evaluation) -> None:
+    rng = random.Random(1)
+    steady = [(rng.randrange(500), int(rng.expovariate(0.03)), 1) for _ in range(2000)]
+
+    assert on_news.recent_window == 30
+    assert Trial(steady).compare({}).recent_window >= 1000
+
+
+def test_each_score_has_its_difference_from_the_best_baseline(on_news: Evaluation) -> None:
+    best = on_news.scores[-1]
+
+    assert on_news.best_baseline == best.name == RECENTLY_POPULAR
+    assert best.ndcg_minus_best_baseline == Estimate(0, 0, 0)
+    for score in on_news.scores:
+        assert score.ndcg_minus_best_baseline.value == pytest.approx(score.ndcg_at_10.value - best.ndcg_at_10.value)
+
+
+@pytest.mark.parametrize(
+    ("difference", "users", "verdict"),
+    [
+        (Estimate(0.02, 0.01, 0.03), 30, Verdict.MODEL_WINS),
+        (Estimate(-0.02, -0.03, -0.01), 30, Verdict.BASELINE_WINS),
+        (Estimate(0.01, -0.01, 0.03), 30, Verdict.UNDECIDED),
+        (Estimate(-0.01, -0.03, 0.01), 30, Verdict.UNDECIDED),
+        (Estimate(0, 0, 0), 30, Verdict.UNDECIDED),
+        (Estimate(0.02, 0.01, 0.03), 29, Verdict.TOO_FEW_USERS),
+    ],
+)
+def test_the_verdict_follows_the_paired_interval(on_news: Evaluation, difference: Estimate, users: int, verdict: Verdict) -> None:
+    result = replace(on_news, users_asked=users)
+
+    assert result.verdict(replace(result.scores[0], ndcg_minus_best_baseline=difference)) == verdict
 
 
 def test_only_likes_of_a_new_item_by_a_user_who_has_liked_another_are_predicted() -> None:

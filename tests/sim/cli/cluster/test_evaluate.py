@@ -29,14 +29,15 @@ def test_models_are_compared_in_the_order_of_time_and_only_the_plot_is_written(c
     options = ("--user", "who", "--compare", "model=1", "--compare", "factors=4, rate=100", "--json")
     result = json.loads(cli.inside("evaluate", "clicks.csv", *options).stdout)
     scores = {score["name"]: score["ndcg_at_10"] for score in result["scores"]}
-    assert list(scores) == ["default model", "model 1", "factors=4,rate=100", "item-kNN", "popularity"]
+    assert list(scores) == ["default model", "model 1", "factors=4,rate=100", "item-kNN", "popularity", "recently popular"]
     assert (result["interactions"], result["questions"], result["users_asked"]) == (1500, 750, 100)
     assert result["settings"]["factors=4,rate=100"]["factors"] == 4
     assert all(score["low"] < score["value"] < score["high"] for score in scores.values())
     assert scores["default model"]["low"] > scores["popularity"]["high"]
-    assert len({score["value"] for score in scores.values()}) == 5
+    assert len({score["value"] for score in scores.values()}) == 6
     assert sorted(path.name for path in Path().iterdir()) == ["clicks.csv", "evaluation.svg"]
     assert "item-kNN" in Path("evaluation.svg").read_text()
+    assert "recently popular" in Path("evaluation.svg").read_text()
 
 
 def test_model_2_is_evaluated_as_model_2(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
