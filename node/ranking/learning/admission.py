@@ -94,7 +94,7 @@ class Admission:
     def _add_to_learner(self, user_slots: list[int], item_slots: list[int], values: list[int] | None) -> None:
         self._learner.users += user_slots
         self._learner.items += item_slots
-        self._surge.add(item_slots)
+        self._surge.add(user_slots, item_slots)
         if values and min(values) < 0:
             self._fallback.has_dislikes = True
         self._learner.values += values if values is not None else [1] * len(user_slots)
@@ -141,11 +141,11 @@ class Admission:
     def remove_items(self, items: list[Id]) -> None:
         """Remove known items, which must differ."""
         self._fallback.items_are_withdrawn()
-        self._surge.forget(self._rows.remove_items(items).tolist())
+        self._surge.forget_items(self._rows.remove_items(items).tolist())
 
     def remove_users(self, users: list[Id]) -> None:
         """Remove known users, who must differ."""
-        self._rows.remove_users(users)
+        self._surge.forget_users(self._rows.remove_users(users))
 
     def _no_room_for_new(self, users: list[Id], items: list[Id], more: int = 0, together: Sequence[int] = ()) -> bytes | None:
         """Return the result FULL if there is too little room to create these users and items, which must differ, and to store
