@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import islice
 from pathlib import Path
@@ -14,6 +14,7 @@ import msgpack
 
 from node import escape
 from node.admin.interactions.reader import Step, title_of
+from node.admin.model.importing import expires
 from node.admin.progress import Watch
 from node.admin.tables.cells import EXACT_IDS_ADVICE, BadCell, Ids
 from node.admin.tables.readers import Format, open_table
@@ -22,6 +23,7 @@ from node.admin.tables.table_files import CSV, PARQUET
 from node.io.client.feed import Feed
 from node.io.durable_file import is_half_replaced
 from node.ranking.batches import LARGEST_FACTOR
+from node.ranking.commands import MAX_ROWS
 from node.ranking.ids import Id
 
 USERS, ITEMS = "users", "items"
@@ -135,12 +137,12 @@ class FactorFile:
         """How many factors the model must have."""
         return max(self.width, len(self._history))
 
-    async def send(self, feed: Feed, watch: Watch) -> None:
+    async def send(self, feed: Feed, watch: Watch, at_once: int) -> None:
         """Replace the rows in the model. What the file lacks becomes zero, because learned values would not fit the others.
-        Sending again does no harm. Raises what `Feed.set_factors` raises."""
+        Sending again does no harm. `at_once`: from `rows_at_once`. Raises what `Feed.set_factors` raises."""
         self._file.seek(0)
         rows, done = iter(msgpack.Unpacker(self._file)), 0
-        while chunk := list(islice(rows, CHUNK_ROWS)):
+        while chunk := list(islice(rows, at_once)):
             await feed.set_factors("user" if self.table == USERS else "item", {row[0]: row[1] for row in chunk})
             if self.table == ITEMS:
                 await feed.set_factors("history", {row[0]: row[2] or [0] for row in chunk})
@@ -148,6 +150,16 @@ class FactorFile:
                 await feed.set_titles({row[0]: row[4] for row in chunk if row[4]})
             done += len(chunk)
             watch(done, "")
+
+
+def rows_at_once(table: str, stats: Mapping[str, Any]) -> int:
+    """Return how many rows of a table to send together to the model with these statistics."""
+    if not expires(stats):
+        return CHUNK_ROWS
+    # An item is written by up to four commands. If it expired between them, it would come back with random factors. So a chunk
+    # is no larger than one command, and fits well into the fifth of the model that its regulars leave to new ids.
+    room: int = stats["settings"][f"max_{table}"] - (stats["hidden"] if table == ITEMS else 0)
+    return min(max(room // 8, 1), MAX_ROWS)
 
 
 def _without_option(text: str) -> str:

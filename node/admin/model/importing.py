@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgpack
 import trio
@@ -27,6 +27,9 @@ from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
 from node.ranking.ids import Id
+
+if TYPE_CHECKING:
+    from node.ranking.answering.rows import TableRows
 
 WINDOW: Final = 64
 """Maximum number of commands in flight."""
@@ -72,24 +75,61 @@ def source_of_round(source: str, number: int) -> str:
     return source if number == 1 else f"{source}/{number}"
 
 
-async def check_room(client: Client, users: set[Id], items: set[Id]) -> None:
-    """Raise NoRoom if the model would pass a limit with these ids. Raises QueryFailed."""
-    stats = await model_stats(client)
-    for table, ids in (("users", users), ("items", items)):
-        new, limit, first, total = len(ids), stats["settings"][f"max_{table}"], 0, stats[table]
-        # Ids that the model has already need no room.
-        while stats[table] + new > limit and first < total:
-            from node.ranking.answering.rows import decode_rows  # imports numpy, which most imports do not need
+def expires(stats: Mapping[str, Any]) -> bool:
+    """Return whether the model with these statistics makes room for new ids by dropping idle ones."""
+    return bool(stats["settings"].get("expire"))
 
-            query = queries.rows(table, commands.LIVE, first, details=stats["model"] > 1)
-            page = decode_rows((await _query(client, query)).result)
-            new -= len(ids.intersection(page.ids))
-            first, total = page.next or first + len(page.ids), page.total
+
+async def check_room(client: Client, users: set[Id], items: set[Id]) -> list[str]:
+    """Raise NoRoom if the model would pass a limit with these ids. If it makes room by itself, return a warning for each kind of
+    id of which it cannot keep all. Raises QueryFailed."""
+    stats = await model_stats(client)
+    warnings = []
+    for table, ids in (("users", users), ("items", items)):
+        new, limit = len(ids), stats["settings"][f"max_{table}"]
+        if expires(stats):
+            if new > limit:
+                warnings.append(f"the file has {new:,} {table}, and max_{table} is {limit:,}, so some of them will expire")
+            continue
+        if stats[table] + new <= limit:
+            continue
+        # Ids that the model has already need no room.
+        async with contextlib.aclosing(_pages(client, table, stats)) as pages:
+            async for page in pages:
+                new -= len(ids.intersection(page.ids))
+                if stats[table] + new <= limit:
+                    break
         if stats[table] + new > limit:
             raise NoRoom(
                 f"the model has {stats[table]:,} {table}, and the file has {new:,} others; the limit is {limit:,}. "
-                f"Nothing was changed. The setting max_{table} of `ridethrough model configure` raises the limit"
+                f"Nothing was changed. The setting max_{table} of `ridethrough model configure` raises the limit, and "
+                "expire=1 lets idle ids make room"
             )
+    return warnings
+
+
+async def titles_to_set(client: Client, titles: Mapping[Id, str], *, overwrite: bool) -> dict[Id, str]:
+    """Return those of the titles whose items are in the model without a title. `overwrite`: also those whose items have another
+    one. Raises QueryFailed."""
+    found = {}
+    async with contextlib.aclosing(_pages(client, "items", await model_stats(client))) as pages:
+        async for page in pages:
+            for item, present in zip(page.ids, page.titles, strict=True):
+                if titles.get(item, present) != present and (overwrite or not present):
+                    found[item] = titles[item]
+    return found
+
+
+async def _pages(client: Client, table: str, stats: Mapping[str, Any]) -> AsyncGenerator[TableRows]:
+    """Yield all rows of the table `users` or `items`. Raises QueryFailed."""
+    from node.ranking.answering.rows import decode_rows  # imports numpy, which most imports do not need
+
+    first, total = 0, stats[table]
+    while first < total:
+        query = queries.rows(table, commands.LIVE, first, details=stats["model"] > 1)
+        page = decode_rows((await _query(client, query)).result)
+        yield page
+        first, total = page.next or first + len(page.ids), page.total
 
 
 async def _query(client: Client, query: bytes) -> QueryResult:

@@ -24,7 +24,17 @@ from node.admin.interactions.earlier_imports import earlier_readings, plainer_op
 from node.admin.interactions.reader import CHUNK, ReadOptions, Rows, Survey, Watch
 from node.admin.model import requests
 from node.admin.model.import_notes import ImportNote, Notebook, hash_of
-from node.admin.model.importing import Importer, ImportStopped, NoRoom, check_room, model_stats, source_of_round, unlearned
+from node.admin.model.importing import (
+    Importer,
+    ImportStopped,
+    NoRoom,
+    check_room,
+    expires,
+    model_stats,
+    source_of_round,
+    titles_to_set,
+    unlearned,
+)
 from node.admin.tables.parts import Parts
 from node.admin.tables.source import UnreadableTable
 from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, check_formats
@@ -38,7 +48,7 @@ from node.ranking.settings import ModelSettings
 from node.ranking.switching import NEEDS_MODEL_2
 from sim.cli import command_line
 from sim.cli.cluster.options import common, say, wants_json
-from sim.cli.model import floods
+from sim.cli.model import expiry, floods
 from sim.cli.model.reading import given_options, name_of, no_room, read, reading_of, reading_options, rereadable, step
 from sim.local import access
 
@@ -112,7 +122,8 @@ def _for_model(reading: ReadOptions, cluster: Access | None) -> ReadOptions:
         with suppress(ClusterError), trio.move_on_after(3):
             async with requests.connected_to_model(cluster) as client:
                 stats = await model_stats(client)
-                limits = {name: stats["settings"][name] for name in ("max_users", "max_items")}
+                binding = () if expires(stats) else ("max_users", "max_items")
+                limits = {name: stats["settings"][name] for name in binding}
                 return replace(reading, negative=stats["model"] > 1, **limits)
         return None
 
@@ -158,7 +169,7 @@ class _Import:
         usual = ModelSettings()
         for table, count, limit in (("users", len(survey.users), usual.max_users), ("items", len(survey.items), usual.max_items)):
             if count > limit:
-                say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}")
+                say(f"that needs a cluster whose setting max_{table} is above its default of {limit:,}, or one with expire=1")
         return {**facts, "first_rows": first}
 
     async def run(self, cluster: Access, again: bool) -> dict[str, Any]:
@@ -194,7 +205,7 @@ class _Import:
             note = replace(note, source=await _next_round(client, survey, _related(notes, note), stats, again=again))
         importer = Importer(client, note.source)
         if await importer.begin() < survey.rows.count:
-            await check_room(client, survey.users, survey.items)
+            survey.warnings += await check_room(client, survey.users, survey.items)
             if stats["frozen"]:
                 survey.warnings.append("the model is frozen, so it does not learn these rows; --again repeats them afterwards")
         if survey.dislikes and stats["model"] == 1:
@@ -202,13 +213,19 @@ class _Import:
         facts = self._describe(survey, _announce)
         _announce(f"{len(survey.users):,} users, {len(survey.items):,} items")
         _keep_note(notes, note if importer.recorded else replace(note, unlearned=unlearned(stats)), survey)
-        # Titles are set before the first row. Setting them again would bring back items that were deleted since.
-        if survey.titles and before:
-            say("titles are left as they are, because these rows were imported before")
-        elif survey.titles:
-            await importer.set_titles(survey.titles)
-        async with floods.watched(client, survey.warnings):
-            return facts | await _send(importer, survey.rows, began)
+        # A title creates its item. Where ids expire, that item could be dropped, with its title, before its first row arrives.
+        titles_come_last = expires(stats)
+        if survey.titles and not titles_come_last:
+            if before:  # setting them again would bring back items that were deleted since
+                say("titles are left as they are, because these rows were imported before")
+            else:
+                await importer.set_titles(survey.titles)
+        async with floods.watched(client, survey.warnings), expiry.reported(client):
+            facts |= await _send(importer, survey.rows, began)
+            if survey.titles and titles_come_last:
+                # Even a complete import sets missing titles, because it may have been interrupted after its last row.
+                await importer.set_titles(await titles_to_set(client, survey.titles, overwrite=before < survey.rows.count))
+        return facts
 
     def _note(self, survey: Survey, files: dict[str, str]) -> ImportNote:
         return ImportNote(
@@ -316,7 +333,8 @@ class _Import:
         importer = Importer(client, rows.source)
         await importer.begin()
         facts = {"warnings": [_EARLIER], "types": {}, "users": len(users), "items": len(items)}
-        return self._facts(rows) | facts | await _send(importer, rows, began)
+        async with expiry.reported(client):
+            return self._facts(rows) | facts | await _send(importer, rows, began)
 
     def _describe(self, survey: Survey, show: Callable[[str], None]) -> dict[str, Any]:
         for line in survey.describe():

@@ -168,6 +168,7 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
     from node.admin.model import factors
     from node.admin.model.importing import NoRoom, check_room
     from node.admin.tables.source import UnreadableTable
+    from sim.cli.model import expiry
     from sim.cli.model.reading import step
 
     named = {table: path for table, path in ((factors.USERS, users), (factors.ITEMS, items)) if path is not None}
@@ -179,10 +180,12 @@ def load(source: Path | None, users: Path | None, items: Path | None, folder: Pa
 
     async def send(feed: Feed) -> int:
         ids = {file.table: file.ids for file in files}
-        await check_room(feed.client, ids.get(factors.USERS, set()), ids.get(factors.ITEMS, set()))
-        for file in files:
-            with progress.shown(f"loading {file.table}", len(file.ids)) as watch:
-                await file.send(feed, watch)
+        for warning in await check_room(feed.client, ids.get(factors.USERS, set()), ids.get(factors.ITEMS, set())):
+            echo(f"warning: {warning}", err=True)
+        async with expiry.reported(feed.client):
+            for file in files:
+                with progress.shown(f"loading {file.table}", len(file.ids)) as watch:
+                    await file.send(feed, watch, factors.rows_at_once(file.table, stats))
         return feed.written
 
     try:
