@@ -52,6 +52,8 @@ def _from_file(path: Path) -> Stream:
     try:
         with ExitStack() as stack:
             file = InteractionFile(path, ReadOptions(), stack, fallback=_WITHOUT_HEADER)
+            if "time" not in file.places:
+                file.guess_time(is_used=True)
             readers = {role: file.reader(role) for role in _WITHOUT_HEADER if role in file.places}
             top = _best_rating(file)
             if "rating" in readers:

@@ -103,6 +103,21 @@ _NO_IDS: Final = frozenset({
 })  # fmt: skip
 """These describe an item, and are no rivals of its id."""
 _OF_TIMES: Final = re.compile(r".*(time|timestamp|date|edat)")
+_ACTION: Final = (
+    "(click|clk|view|visit|event|action|interaction|order|purchase|transaction|play|watch|listen|read|rate|rating|review)(e?d)?"
+)
+"""Words for what a row records."""
+_OF_ACTION: Final = re.compile(rf"(?!.*\b(first|last))(.* )?{_ACTION}( .*|time.*|date.*|at)?")
+"""Names of times that are about the row. `first_visit_date` may be about its user."""
+_TIME_WORDS: Final = re.compile(
+    r".*(time|timestamp|(?<!candi)date|edat)(m?s|utc)?|(.* )?(time|timestamp|date|datetime|ts|tstamp|dt|epoch)( .*)?|.* (at|on)"
+)
+"""Names that suggest a time, as `_words` writes them."""
+_OTHER_TIME: Final = re.compile(
+    r"dwell|duration|elapsed|spent|total|\b(watch|play|life) ?time|birth|born|\bdob\b|release|publi[sc]|premiere|launch|"
+    r"sign ?up|regist|join|expir|ship|deliver|status|(user|customer|account|item|product|article|video) ?(creat|updat)"
+)
+"""Words for durations, and for days that do not say when a row happened."""
 _CLOCK: Final = re.compile(r"\d\d?:\d\d(:\d\d([.,]\d+)?)?( ?[AaPp][Mm]|Z|[-+]\d\d:?\d\d)?")
 _HOUR: Final = re.compile(r"[01]?\d|2[0-3]")
 _OF_REVIEWS: Final = frozenset({"text", "review", "reviewtext", "reviewbody", "helpfulvote", "verifiedpurchase"})
@@ -130,6 +145,12 @@ Chosen = Mapping[str, str | None]
 def _plain(name: str) -> str:
     """Case, spaces and signs do not matter in a name, nor the type that RecBole appends."""
     return re.sub(r":(token|float)(_seq)?$|[\W_]", "", name.casefold())
+
+
+def _words(name: str) -> str:
+    """Return `click time` for `clickTime`, `Click-Time` and RecBole's `click_time:float`."""
+    spaced = re.sub(r"(?<=[a-z])(?=[A-Z])|[\W_]+", " ", name.removesuffix(":float"))
+    return spaced.casefold().strip()
 
 
 def _names(role: str, earlier: bool = False) -> tuple[str, ...]:
@@ -188,6 +209,22 @@ def rivals(table: Table, role: str, place: int) -> list[int]:
     if role == "time":
         found += [other for other, name in enumerate(table.columns) if _OF_TIMES.fullmatch(_plain(name)) and other not in found]
     return [other for other in found if other != place]
+
+
+def possible_times(table: Table) -> dict[int, bool]:
+    """Return position -> whether the name has a word for what a row records, for the columns whose names suggest a point in time.
+    Only their cells can confirm that."""
+    return {
+        place: _OF_ACTION.fullmatch(words) is not None
+        for place, words in enumerate(map(_words, table.columns))
+        if _TIME_WORDS.fullmatch(words) and not _OTHER_TIME.search(words)
+    }
+
+
+def prefixed_ids(table: Table, role: str) -> list[int]:
+    """Return the positions of columns such as `click_article_id`. Another prefix, such as `next`, may change the meaning."""
+    names = [name for name in NAMES[role] if name.endswith("id") and name not in (*DOUBTFUL, *_NO_IDS)]
+    return matching(table, f"{_ACTION}({'|'.join(names)})")
 
 
 def date_and_clock(table: Table, place: int) -> tuple[int, int] | None:
@@ -253,6 +290,7 @@ def find_columns(table: Table, chosen: Chosen, fallback: Chosen | None = None, e
                 found[role] = places[0]
         if not earlier:
             _find_by_more_names(table, found, chosen)
+            _find_by_prefix(table, found)
     found = {role: place for role, place in found.items() if role not in unused}
     for role in ("user", "item"):
         if role not in found:
@@ -274,6 +312,14 @@ def _find_by_more_names(table: Table, found: dict[str, int], chosen: Chosen) -> 
     if chosen.get("title") is None and found.get("title") in named(table, ("name",)):
         better = [place for place in named(table, _MORE_NAMES["title"]) if place not in found.values()]
         found["title"] = next(iter(better), found["title"])
+
+
+def _find_by_prefix(table: Table, found: dict[str, int]) -> None:
+    """This comes last, so that it changes only how those tables are read that would otherwise be refused."""
+    for role in ("user", "item"):
+        places = [place for place in prefixed_ids(table, role) if place not in found.values()]
+        if len(places) == 1:
+            found.setdefault(role, places[0])
 
 
 def missing(table: Table, role: str) -> UnreadableTable:

@@ -8,7 +8,7 @@ import shlex
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -26,7 +26,7 @@ from node.admin.interactions.time_order import Sorter, Ties, TimedRows, with_shu
 from node.admin.tables.batch import Batch, selected
 from node.admin.tables.cells import BadCell, Ids, Numbers, Times
 from node.admin.tables.column_reader import REMEMBERED_CELLS, REMEMBERED_NAMES, ColumnReader
-from node.admin.tables.dates import ORDERS
+from node.admin.tables.dates import ORDERS, are_recent
 from node.admin.tables.readers import SAMPLE, Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.ranking.commands import MAX_TITLE_BYTES, MAX_VALUE
@@ -190,6 +190,46 @@ class InteractionFile:
         times = Times(where, sample, self.reading.time_format, texts, notes=self.table.notes)
         return lambda cells: times(joined_time(cells))
 
+    def guess_time(self, watch: Watch = lambda share: None, *, is_used: bool) -> None:
+        """Give the role `time` to a column such as `click_timestamp`, if its cells confirm that. `is_used`: the rows will be
+        sorted by it. Then all cells are checked, because a guess must not make a row invalid, and a note tells the outcome."""
+        judge = Judge(self.table, self.places, self.reading.columns, watch, weights={}, trusting=False)
+        try:
+            candidates = judge.possible_times()
+        except UnreadableTable:  # a column of Parquet may have values that Python lacks, which matters only if it is used
+            return
+        if not candidates:
+            return
+        known_notes = len(self.table.notes)
+        is_found = any(self._try_time(parts, watch, all_rows=is_used) for parts in candidates)
+        del self.table.notes[known_notes:]  # they are about all candidates; reading the chosen one brings its own again
+        if not is_used:
+            return
+        if is_found:
+            note = f"the times are taken from {self.column('time')}, which is only a guess; --time confirms or changes that"
+        else:
+            name = self._name(candidates[0][-1])
+            note = f"{name} is not used, because not every row has a clear time in it; {shlex.join(['--time', name])} uses it"
+        self.table.notes.append(note)
+
+    def _try_time(self, parts: tuple[int, ...], watch: Watch, *, all_rows: bool) -> bool:
+        """Give the role `time` to a column, or to a day and a time of day, if the cells are times. Returns whether they are."""
+        self.places["time"] = parts[-1]
+        if len(parts) > 1:
+            self.joined["time"] = parts
+        with suppress(UnreadableTable):
+            read = ColumnReader(self.reader("time"))
+            for batch in islice(self.table.batches([self.places["user"], *parts]), None if all_rows else 1):
+                watch(self.table.share_read)
+                times = read(batch.columns[1] if len(parts) == 1 else list(zip(*batch.columns[1:], strict=True)))
+                if times.refused or times.failure or not are_recent(times.values):
+                    break
+            else:
+                return True
+        del self.places["time"]
+        self.joined.pop("time", None)
+        return False
+
     def rows(self, readers: dict[str, Callable[[Any], Any]], step: Step = unwatched) -> Iterator[Sequence[Any]]:
         """Yield what `readers` (role -> function) make of each row. Rows that they refuse go to `skipped`."""
         for batch in self.batches(readers, step):
@@ -281,6 +321,7 @@ class InteractionFile:
     def notes(self) -> list[str]:
         """Return what was assumed or corrected in the rows that were read."""
         doubtful = columns.named(self.table, columns.DOUBTFUL)
+        doubtful += columns.prefixed_ids(self.table, "user") + columns.prefixed_ids(self.table, "item")
         guesses = [
             f"the {role}s are taken from {self.column(role)}, which is only a guess; --{role} confirms or changes that"
             for role in ("user", "item")
@@ -388,7 +429,7 @@ class Survey:
             "item": True,
             "value": "value" in file.places or wanted.scale != 1 or wanted.least is not None,
             "rating": wanted.min_rating is not None,
-            "time": wanted.columns.get("time") is not None
+            "time": (wanted.columns.get("time") is not None and "time" in file.places)
             or wanted.time_format is not None
             or (wanted.for_prediction and "time" in file.places),
             "title": "title" in file.places,
@@ -430,6 +471,12 @@ class Survey:
         judge.warn_of_nameless_labels()
         judge.warn_of_statuses()
         judge.warn_of_objections()
+        # This comes last, so that a guessed time takes no column from another role, and an import keeps the rows that it had.
+        if "time" not in file.places and wanted.columns.get("time") is None:
+            is_used = wanted.for_prediction or "time" in self.roles
+            file.guess_time(watch, is_used=is_used)
+            if "time" in file.places and wanted.for_prediction and "time" not in self.roles:
+                self.roles.append("time")
         self.warnings += judge.warnings
         self.has_passed_over = judge.has_passed_over
 

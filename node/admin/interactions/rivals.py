@@ -32,6 +32,8 @@ MAX_CODES: Final = 12
 """The same for a column whose name says nothing, or whose values are numbers."""
 FEW_IDS: Final = 5
 """A column with no more different values than this looks like a category."""
+_ROWS_FOR_GUESS: Final = 50_000
+"""So many rows are enough for ids to occur again, and take less than a second to compare."""
 _YEAR_1980_US: Final = 315_532_800_000_000
 
 
@@ -318,6 +320,30 @@ class Judge:
         finest = max(owners[one][0].second.count for one in fitting)
         best = next(one for one in fitting if owners[one][0].second.count >= finest * (1 - NOISE))
         self._places["time"] = best
+
+    def possible_times(self) -> list[tuple[int, ...]]:
+        """Return the columns that may say when a row happened, for a table without a usual name for that. The best comes first. A
+        pair is a day and a time of day."""
+        of_action = columns.possible_times(self._table)
+        samples = self._sample_of(self._free(list(of_action)))
+        fitting = [place for place in samples if of_action[place] or not self._describes_id(place)]
+        # Among equally good names, the finer time is better: `click_timestamp` orders the rows within a `click_date`.
+        fitting.sort(key=lambda place: (not of_action[place], -len(set(samples[place]))))
+        found: list[tuple[int, ...]] = []
+        for place in fitting:
+            pair = columns.date_and_clock(self._table, place)
+            if pair and self._free(pair) == list(pair):
+                found.append(pair)
+            found.append((place,))
+        return found
+
+    def _describes_id(self, place: int) -> bool:
+        """Whether each user or each item always has the same value in a column, such as the day on which it was created."""
+        of_user, of_item = _Pair(), _Pair()
+        for user, item, cell in islice(self._rows([self._places["user"], self._places["item"], place]), _ROWS_FOR_GUESS):
+            of_user.add(user, _text(cell))
+            of_item.add(item, _text(cell))
+        return _is_attribute(of_user) or _is_attribute(of_item)
 
     def find_event(self) -> None:
         """Find the column of event types, by its name or by its words."""

@@ -42,6 +42,11 @@ def all_since_1970_us(numbers: Sequence[int]) -> list[int] | None:
     return None
 
 
+def are_recent(times_us: Sequence[int]) -> bool:
+    """Whether all times are from 1989 to 2099. A duration or a counter that is read as a time lies before that."""
+    return not times_us or (min(times_us) >= _FIRST_S * 1e6 and max(times_us) <= _LAST_S * 1e6)
+
+
 def compact_us(number: float) -> int | None:
     """Return the time of a number such as 20260131, 202601311405 or 20260131140500. None: it is no such number."""
     found = _COMPACT.fullmatch(f"{number:.0f}") if number.is_integer() else None

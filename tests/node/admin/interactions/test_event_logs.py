@@ -199,3 +199,85 @@ def test_rows_are_sorted_by_the_columns_that_say_when_they_happened(read, conten
 def test_the_counts_of_a_type_are_shown_whole(read):
     found, _ = read("user,item,event\n1,a,add_to_cart\n,b,add_to_cart\n2,b,view\n")
     assert "add_to_cart: 1 with weight 1 (and 1 left out because of another column), view: 1" in found.describe()[1]
+
+
+NOW = 1_780_000_000
+
+
+@pytest.mark.parametrize(
+    "name", ["click_timestamp", "Click Timestamp", "viewTime", "seen_at", "visit_date", "timestamp_ms", "action_ts", "LOGTIME"]
+)
+def test_a_column_whose_name_and_cells_suggest_times_is_used_and_called_a_guess(read, name):
+    survey, rows = read(table(f"user,item,{name}", [(1, 2, (NOW + 5) * 1000), (1, 1, NOW * 1000)]), for_prediction=True)
+
+    assert items(rows) == [1, 2]
+    assert any(name in warning and "guess" in warning for warning in survey.warnings)
+
+
+@pytest.mark.parametrize(
+    ("name", "cell"),
+    [
+        ("play_time_ms", lambda row: NOW - row),
+        ("birth_date", lambda row: f"2001-01-{28 - row}"),
+        ("releaseDate", lambda row: f"2001-01-{28 - row}"),
+        ("view_time", lambda row: 100 - row),
+        ("first_visit_date", lambda row: NOW - row % 2),  # one time for each user
+        ("view_time", lambda row: NOW - row if row < 5 else "soon"),
+        ("view_time", lambda row: NOW - row if row < 5 else ""),
+        ("click_date", lambda row: f"0{9 - row}/02/2026"),  # the day or the month may come first
+    ],
+)
+def test_a_column_without_a_clear_time_for_each_row_leaves_the_rows_as_they_are(read, name, cell):
+    survey, rows = read(table(f"user,item,{name}", [(row % 2, row, cell(row)) for row in range(6)]), for_prediction=True)
+
+    assert items(rows) == list(range(6))
+    assert "time" not in survey.roles
+
+
+def test_a_guessed_time_is_checked_up_to_the_last_row(read):
+    rows = [(row % 7, row % 11, NOW - row) for row in range(20_000)] + [(1, 1, "never")]
+
+    survey, _ = read(table("user,item,view_time", rows), for_prediction=True)
+
+    assert survey.rows.count == len(rows)
+
+
+@pytest.mark.parametrize(
+    ("header", "later", "earlier"),
+    [
+        ("session_time,view_time", f"{NOW},{NOW + 9}", f"{NOW + 1},{NOW + 2}"),
+        ("click_date,click_timestamp", f"2026-05-28,{NOW + 9}", f"2026-05-28,{NOW}"),
+        ("purchase_ts,seen_at", f",{NOW + 9}", f"{NOW},{NOW}"),
+        ("visit_date,visit_time", "2026-05-28,10:00", "2026-05-28,09:00"),
+    ],
+)
+def test_of_two_guessed_times_the_one_that_orders_the_rows_is_used(read, header, later, earlier):
+    _, rows = read(f"user,item,{header}\n1,2,{later}\n1,1,{earlier}\n", for_prediction=True)
+
+    assert items(rows) == [1, 2]
+
+
+def test_an_import_keeps_its_source_and_only_advises_to_sort_by_a_guessed_time(read):
+    survey, _ = read(f"user,item,click_timestamp\n1,2,{NOW + 1}\n1,1,{NOW}\n")
+
+    assert survey.rows.source == read("user,item\n1,2\n1,1\n")[0].rows.source
+    assert any("--time click_timestamp" in warning for warning in survey.warnings)
+
+
+def test_time_none_turns_the_guess_off(read):
+    _, rows = read(f"user,item,click_timestamp\n1,2,{NOW + 1}\n1,1,{NOW}\n", for_prediction=True, time="none")
+
+    assert items(rows) == [2, 1]
+
+
+def test_the_only_id_that_is_named_after_an_action_is_used_and_called_a_guess(read):
+    survey, rows = read("user_id,session_id,click_article_id\n1,2,3\n")
+
+    assert rows == [(1, 3, 1)]
+    assert any("click_article_id" in warning and "guess" in warning for warning in survey.warnings)
+
+
+@pytest.mark.parametrize("header", ["user_id,x,next_item_id", "user_id,viewed_item_id,purchased_item_id"])
+def test_an_id_with_another_prefix_or_with_a_rival_is_not_guessed(read, header):
+    with pytest.raises(UnreadableTable, match="--item"):
+        read(f"{header}\n1,2,3\n")
