@@ -17,6 +17,7 @@ from node.machine import LOCAL_ERRORS, QueryError, Usage, apply_each
 from node.ranking import costs, switching
 from node.ranking.answering import ranker
 from node.ranking.answering.fallback import Fallback
+from node.ranking.answering.newcomers import Newcomers
 from node.ranking.answering.rows import encode_rows
 from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import LEARNED, LIMIT, ONE, RECORDED
@@ -130,6 +131,7 @@ class RankingMachine:
         """None before the rules 3."""
         self._learner = Learner(state, self._vote_count, self._turnover)
         self._ranker = ranker.Ranker(state, self.settings.static)
+        self._newcomers = Newcomers(state, self._turnover, self._ranker)
         self.fallback = Fallback(state, self._popular)
         self._admission = Admission(state, self._turnover, self._learner, self.fallback, self._surge)
 
@@ -455,6 +457,8 @@ class RankingMachine:
         for slot in changing:
             state.touch(ITEMS, slot)
             state.hidden[slot] = wanted
+        if not wanted:
+            self._newcomers.index.enter(changing)
         if self._turnover:
             idleness, rows = self._turnover.idleness[ITEMS], np.array(changing, np.int64)
             idleness.note_uses(rows, interactions=False)  # or an item that was hidden for long would expire at once
@@ -541,7 +545,8 @@ class RankingMachine:
         """Yield the answer to a decoded query for each of `users`, who count instead of its own user. Their ids must have the
         stored form (`node.ranking.ids`). Nothing may be applied meanwhile. Several users may be taken before the first
         is answered. Raises QueryError."""
-        return self._ranker.rank(wanted, users, *self._version(wanted.version))
+        answering = self._newcomers if wanted.new_items else self._ranker
+        return answering.rank(wanted, users, *self._version(wanted.version))
 
     def cheaper(self, query: bytes) -> bytes | None:
         """Return a query for popular items, which an overloaded node may answer instead, because it costs less. Returns None if

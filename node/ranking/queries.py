@@ -3,6 +3,7 @@
 RANK   [1, user | nil, k, candidates | nil, exclude seen, version, strict] -> [source, version, items, scores]
        With an optional eighth field `false`, an overloaded node must not answer with popular items instead.
        With ten fields, the last two are `exclude | nil` and `session | nil`.
+       With twelve, `new items` and `newest` follow. An answer with items in reserved places lists them in a fifth field.
 STATS  [2]                                                                 -> a map of counts
 IMPORTED  [3, source]                                                      -> how many rows of an import are recorded
 ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.answering.rows`)
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final
 
@@ -33,6 +34,9 @@ SPARE_ITEMS: Final = 100
 MAX_CANDIDATES: Final = 10_000
 MAX_EXCLUDED: Final = 10_000
 MAX_SESSION: Final = 1000
+DEFAULT_NEWEST: Final = 40
+MAX_NEWEST: Final = 1000
+"""The items for reserved places are drawn from at most so many of the newest items."""
 LATER_RULES_KEY: Final = "later_rules"
 """The answer to STATS has rules above 2 under this key, and 2 under `rules`. With a higher number there, the clients of release
 0.5.0 would refuse to change any setting."""
@@ -72,6 +76,8 @@ class Rank:
     session: list[Id] | None = None
     similar_to: Id | None = None
     """The item of a SIMILAR query, which is decoded as a RANK query without a user."""
+    new_items: int = 0
+    newest: int = DEFAULT_NEWEST
 
 
 @dataclass(slots=True)
@@ -105,6 +111,8 @@ class Ranking:
     version: str
     items: list[Id]
     scores: list[int]
+    new: list[Id] = field(default_factory=list)
+    """The items that hold reserved places. They are the last ones of `items`, and have the score -2**62 with every source."""
 
 
 def rank(
@@ -118,6 +126,8 @@ def rank(
     fallback: bool = True,
     exclude: Sequence[Id] | None = None,
     session: Sequence[Id] | None = None,
+    new_items: int = 0,
+    newest: int = DEFAULT_NEWEST,
 ) -> bytes:
     """Return a RANK query: which `k` items (1 .. 1000) fit a user best? `candidates`: the items to choose from; None: all items.
     If `user` is None, the answer contains the most popular items. Raises QueryError if a number is too low to be encoded.
@@ -128,9 +138,15 @@ def rank(
 
     `exclude`: up to 10,000 items that must not be returned. `session`: up to 1,000 items that the visitor has just taken, the
     latest last. They count as the end of the user's history, or as the whole history if `user` is None or unknown, also for
-    `exclude_seen`. Nothing is recorded. Unknown items in a session do not change any score."""
+    `exclude_seen`. Nothing is recorded. Unknown items in a session do not change any score.
+
+    `new_items`: reserve the last so many of the `k` places for items that are drawn from the `newest` (`new_items` .. 1000) most
+    recently created ones that are not hidden. Excluded items, those of the session and those that the user has seen are never
+    drawn. If too few are left, ordinary items fill the places. An overloaded node's popular items have no reserved places."""
     fields = (int(QueryKind.RANK), large_as_text(user), k, _listed(candidates), exclude_seen, version, strict)
     more = _listed(exclude) or None, _listed(session) or None
+    if new_items:
+        return _pack((*fields, fallback, *more, new_items, newest))
     if any(more):
         return _pack((*fields, fallback, *more))
     return _pack(fields if fallback else (*fields, False))
@@ -187,7 +203,8 @@ def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = 
 
 def encode_ranking(ranking: Ranking) -> bytes:
     """Return the answer to RANK."""
-    answer: bytes = msgpack.packb((ranking.source, ranking.version, ranking.items, ranking.scores))
+    fields = ranking.source, ranking.version, ranking.items, ranking.scores
+    answer: bytes = msgpack.packb((*fields, ranking.new) if ranking.new else fields)  # older clients expect four fields
     return answer
 
 
@@ -230,7 +247,7 @@ def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
         if similar_to is None:
             raise QueryError(f"item must be {EXPECTED}, not {show(item)}")
         fields = [QueryKind.RANK, None, k, candidates, False, version, False, False, exclude, None]
-    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10):
+    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10, 12):
         raise QueryError(
             "a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2],"
             " [3, source], [4, table, version, first row] or [5, item, k, candidates, exclude, version]"
@@ -252,10 +269,24 @@ def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
     if type(exclude_seen) is not bool or type(strict) is not bool or type(fallback) is not bool:
         raise QueryError("exclude seen, strict and the eighth field must be true or false")
     wanted = Rank(user, k, candidates, exclude_seen, version, strict, fallback, has_texts, similar_to=similar_to)
-    if len(fields) == 10:
+    if len(fields) >= 10:
         wanted.exclude = _optional_ids(fields[8], "exclude", MAX_EXCLUDED)
         wanted.session = _optional_ids(fields[9], "session", MAX_SESSION)
+    if len(fields) == 12:
+        wanted.new_items, wanted.newest = fields[10:]
+        check_reserved_places(k, wanted.new_items, wanted.newest)
     return wanted
+
+
+def check_reserved_places(k: int, new_items: Any, newest: Any) -> None:
+    """Raises QueryError if the arguments `new_items` and `newest` of `rank` do not fit each other, or `k`."""
+    if type(new_items) is not int or not 0 <= new_items <= k:
+        raise QueryError(f"new_items must be an integer from 0 to k = {k}, not {show(new_items)}")
+    least = max(new_items, 1)
+    if type(newest) is not int or not least <= newest <= MAX_NEWEST:
+        raise QueryError(
+            f"with new_items = {new_items}, newest must be an integer from {least} to {MAX_NEWEST}, not {show(newest)}"
+        )
 
 
 def _optional_ids(items: Any, name: str, most: int) -> list[Id] | None:

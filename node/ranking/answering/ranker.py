@@ -139,6 +139,17 @@ class Ranker:
         fitting = PRODUCTS_TOGETHER // (items * max(self._blend.factors, 16))
         return min(max(fitting, 1), MOST_TOGETHER) if self._sketch_has_served and not wanted.session else 1
 
+    def unseen(self, identity: Id | None, slots: Int64s) -> Int64s:
+        """Return those of `slots` whose items a user has neither taken nor disliked. Call this after `rank`, which makes the
+        buffers large enough."""
+        user = None if identity is None else self._state.user_slots.get(identity)
+        if user is None or not len(slots):  # an empty array would mean all items
+            return slots
+        scores = np.zeros(len(slots), np.int64)
+        self._apply_history(user, exclude_seen=True, slots=slots, scores=scores)
+        unseen: Int64s = slots[scores != SKIP]
+        return unseen
+
     def _with_bounds(
         self, users: Iterable[Id | None], wanted: Rank, session: list[int], version: Version
     ) -> Iterator[tuple[Id | None, Int64s | None]]:

@@ -8,6 +8,7 @@ serial number, its *birth*, and each version knows the latest birth that it has.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -32,6 +33,8 @@ _MOST_DROPPED: Final = 1024
 _BIRTHS_IN_CODES: Final = 1 << 35
 """The code of an item with a text id contains its birth modulo this (`node.ranking.ids`). That keeps all such codes below
 `state.FIRST_UNKNOWN`."""
+_LATEST_ITEMS: Final = 4096
+"""The length of `Turnover.latest_items`, which is no part of the state."""
 
 
 def begin(state: State) -> None:
@@ -68,6 +71,9 @@ class Turnover:
         self.expires = expires
         self.free = {kind: FreeRows(self._births(kind)) for kind in TABLES_OF}
         self.idleness = {kind: Idleness(state, kind, indexed=expires) for kind in TABLES_OF}
+        self.latest_items: deque[int] = deque(maxlen=_LATEST_ITEMS)
+        """The slots that the latest items were given, in the order of their births. With these, a query finds new items without
+        reading all rows."""
 
     def _births(self, kind: str) -> Int64s:
         return self.state.births(kind)[: self.state.tables[kind].rows]
@@ -86,6 +92,7 @@ class Turnover:
         slots = state.add_items(items, self._take_free(ITEMS, len(items)))
         rows = np.array(slots, np.int64)
         self._give_births(ITEMS, rows)
+        self.latest_items.extend(slots)
         if state.item_texts:
             # Of two items with equal scores, the one with the lower code comes first. That must be the older one, whichever row
             # it has. So the birth goes into the bits above the slot.
