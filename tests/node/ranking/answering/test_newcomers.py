@@ -7,12 +7,12 @@ from collections import Counter
 
 import msgpack
 import pytest
+from ranking_calls import do, listing, model, observe, ranking, restored
 
 from node.machine import QueryError
 from node.ranking import ModelSettings, RankingMachine, commands, queries
 from node.ranking.answering import newcomers, ranker
 from node.ranking.arithmetic.layout import UNKNOWN_SCORE
-from tests.support.ranking_calls import do, listing, model, observe, ranking, restored
 
 OLD = list(range(30))
 NEW = [f"new {number}" for number in range(10)]
@@ -147,7 +147,8 @@ def test_draws_are_the_same_in_every_process_and_after_a_restore() -> None:
 
     pages = [ranking(replica, "Anna", new_items=3, newest=10).new for replica in (machine, restored(machine))]
 
-    assert pages == [] * 2
+    # These values are fixed, because replicas of different releases must draw alike.
+    assert pages == [["new 0", "new 5", "new 3"]] * 2
 
 
 def test_users_who_share_a_sketch_get_their_own_draws(monkeypatch: pytest.MonkeyPatch) -> None:
