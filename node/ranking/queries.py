@@ -40,6 +40,7 @@ MAX_NEWEST: Final = 1000
 LATER_RULES_KEY: Final = "later_rules"
 """The answer to STATS has rules above 2 under this key, and 2 under `rules`. With a higher number there, the clients of release
 0.5.0 would refuse to change any setting."""
+NO_RESERVED_PLACES: Final = "the node runs an older release, which cannot reserve places for new items; upgrade all nodes"
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -158,6 +159,11 @@ def similar(
     """Return a SIMILAR query: which `k` other items are most like `item`, judged by who takes them? An unknown item is an error.
     The other arguments and the answer are as for `rank`."""
     return _pack((int(QueryKind.SIMILAR), large_as_text(item), k, _listed(candidates), _listed(exclude) or None, version))
+
+
+def is_from_older_node(reason: str) -> bool:
+    """Return whether a node has refused a query of `rank` because its release does not know so many fields."""
+    return "a ranking query is [1, user," in reason
 
 
 def _listed(ids: Sequence[Id] | None) -> Any:

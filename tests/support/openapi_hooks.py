@@ -7,6 +7,7 @@ from typing import Any
 import schemathesis
 from schemathesis import Case, GenerationMode, HookContext
 
+from node.io.http.parameters import SCHEMAS
 from node.io.http.routes import test_model
 from node.io.http.routes.ranking import MAX_CELLS
 from node.io.http.tensors import INTEGERS
@@ -14,7 +15,8 @@ from node.io.http.tensors import INTEGERS
 
 @schemathesis.hook
 def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> None:
-    """Let each tensor have rows of equal length and the shape of its data. Limit the number of items for all users together."""
+    """Let each tensor have rows of equal length and the shape of its data. Limit the number of items for all users together,
+    and that of reserved places."""
     if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or type(case.body) is not dict:
         return
     if case.path.endswith("/configure"):  # settings depend on each other, and low limits would refuse the other requests
@@ -36,3 +38,6 @@ def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> Non
         parameters.pop("strict", None)  # refuses unknown users
         if tensor["name"] == "user" and parameters.get("k"):
             parameters["k"] = min(parameters["k"], MAX_CELLS // size)
+        if parameters.get("new_items"):
+            most = min(parameters.get("k") or SCHEMAS["k"]["default"], parameters.get("newest") or SCHEMAS["newest"]["default"])
+            parameters["new_items"] = min(parameters["new_items"], most)

@@ -82,24 +82,40 @@ async def _has_model(client: Client) -> bool:
 def rank(
     where: Access, user: Id | None, k: int = 10, consistency: str = "any", patience_ms: int = 2000, *, session: Sequence[Id] = (),
     exclude: Sequence[Id] = (), exclude_seen: bool = False, similar_to: Id | None = None, version: str = commands.SERVING,
+    new_items: int = 0, newest: int = queries.DEFAULT_NEWEST,
 ) -> dict[str, Any]:  # fmt: skip
     """Ask the model for the best `k` items for a user. `consistency`: see `parse_consistency`. `patience_ms`: how long to wait
     for an answer. `similar_to`: ask for the items that are most like this one instead. For the others, see `Feed.rank`."""
     wanted, max_age = parse_consistency(consistency)
     connecting = connected_to_model(require_model(where))
     if similar_to is None:
-        query = queries.rank(user, k, session=session, exclude=exclude, exclude_seen=exclude_seen, version=version)
+        query = queries.rank(
+            user,
+            k,
+            session=session,
+            exclude=exclude,
+            exclude_seen=exclude_seen,
+            version=version,
+            new_items=new_items,
+            newest=newest,
+        )
     else:
         query = queries.similar(similar_to, k, exclude=exclude, version=version)
 
     async def ask() -> dict[str, Any]:
         async with connecting as client:
-            answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
+            try:
+                answer = await client.query(query, wanted, max_age_ms=max_age, patience_ms=patience_ms)
+            except BadQuery as error:
+                if new_items and queries.is_from_older_node(str(error)):
+                    raise BadQuery(queries.NO_RESERVED_PLACES, {}) from None
+                raise
         found = queries.decode_ranking(answer.result)
         return {
             "user": user,
             "items": found.items,
             "scores": found.scores,
+            "new": found.new,
             "source": found.source,
             "version": found.version,
             "node": answer.node,

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
@@ -30,12 +30,13 @@ from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
 from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.sync import SyncClient
-from node.io.client.types import BadCommand, ClientError
+from node.io.client.types import BadCommand, BadQuery, ClientError
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
 from node.ranking.commands import SERVING, Status
 from node.ranking.ids import Id
+from node.ranking.queries import DEFAULT_NEWEST
 
 T = TypeVar("T")
 
@@ -76,6 +77,8 @@ class Ranking:
     """The ranking includes all writes up to this log entry."""
     node: str
     """The node that answered."""
+    new: list[Id] = field(default_factory=list)
+    """The items that hold the places reserved with `new_items`. They are the last ones of `items`, and have the score -2**62."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +206,8 @@ class Feed:
         session: Ids | None = None,
         exclude: Ids | None = None,
         exclude_seen: bool = False,
+        new_items: int = 0,
+        newest: int = DEFAULT_NEWEST,
         version: str = SERVING,
         consistency: Consistency = Consistency.ANY,
         min_index: int = 0,
@@ -217,16 +222,26 @@ class Feed:
         `exclude_seen`: leave out the items of the session and of the user's last interactions: 64 in model 1, and as many as
         the setting `max_seen` says in model 2. `version` of the model: the one that serves (`SERVING`), the one that learns
         (`live`), or a published one.
+        `new_items`: reserve the last so many places for items that are drawn from the `newest` most recently created ones, and
+        that the user has not seen. `Ranking.new` lists them. See docs/how-to/serve-a-feed.md.
         `min_index`: the ranking must include this log entry, for example a write of another client. `prefer`: the node or power
         domain to ask first. `consistency`: see docs/how-to/use-the-client.md. Raises QueryFailed if no node answers within
         `patience_ms`."""
         feed_arguments.check_ranking(user, k, "user", "rank(user, k=10, candidates=[item, ...])")
         exclude_seen = feed_arguments.flag(exclude_seen, "exclude_seen", WrongQueryArgument)
+        new_items, newest = feed_arguments.count(new_items, "new_items"), feed_arguments.count(newest, "newest")
         query = _encoded(
-            lambda lists: queries.rank(user, k, exclude_seen=exclude_seen, version=version, **lists),
+            lambda lists: queries.rank(
+                user, k, exclude_seen=exclude_seen, version=version, new_items=new_items, newest=newest, **lists
+            ),
             version, candidates=candidates, exclude=exclude, session=session,
         )  # fmt: skip
-        return await self._ranking(query, consistency, min_index, prefer, patience_ms)
+        try:
+            return await self._ranking(query, consistency, min_index, prefer, patience_ms)
+        except BadQuery as error:
+            if new_items and queries.is_from_older_node(str(error)):
+                raise BadQuery(queries.NO_RESERVED_PLACES, {}) from None
+            raise
 
     async def similar(
         self, item: Id, k: int = 10, candidates: Sequence[Id] | None = None, *, exclude: Ids | None = None,
@@ -250,7 +265,7 @@ class Feed:
         found = queries.decode_ranking(answer.result)
         age = None if answer.age_us is None else answer.age_us / 1000
         return Ranking(
-            found.items, found.scores, found.source, found.version, answer.tier, age, answer.index, answer.node,
+            found.items, found.scores, found.source, found.version, answer.tier, age, answer.index, answer.node, found.new,
         )  # fmt: skip
 
     async def _factor_count(self, table: str) -> int:
@@ -424,6 +439,8 @@ class SyncFeed:
         session: Ids | None = None,
         exclude: Ids | None = None,
         exclude_seen: bool = False,
+        new_items: int = 0,
+        newest: int = DEFAULT_NEWEST,
         version: str = SERVING,
         consistency: Consistency = Consistency.ANY,
         min_index: int = 0,
@@ -435,7 +452,7 @@ class SyncFeed:
         return self._run(
             lambda feed: feed.rank(
                 user, k, candidates, exclude_seen=exclude_seen, version=version, consistency=consistency, min_index=min_index,
-                prefer=prefer, patience_ms=patience_ms, exclude=exclude, session=session,
+                prefer=prefer, patience_ms=patience_ms, exclude=exclude, session=session, new_items=new_items, newest=newest,
             )
         )  # fmt: skip
 

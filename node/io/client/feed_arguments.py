@@ -293,6 +293,14 @@ def check_ranking(subject: Any, k: Any, name: str, call: str) -> None:
         check_ids([subject], name, WrongQueryArgument)
 
 
+def count(value: Any, name: str) -> int:
+    """Return an argument of a query as an integer. The node checks its range."""
+    number = _plain(value)
+    if type(number) is not int:
+        raise WrongQueryArgument(f"{name} is a number of items, and must be an integer, not {shown(value)}")
+    return number
+
+
 def settings(changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings with integers of numpy as those of Python. `ModelSettings` checks them."""
     return {name: int(value) if _are_integers({type(value)}) else value for name, value in changes.items()}

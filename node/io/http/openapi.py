@@ -133,7 +133,7 @@ INFERENCE_REQUEST: Final = table(
     {
         "id": IDENTITY,
         "parameters": _optional(SCHEMAS),
-        "outputs": _outputs(ranking.OUTPUTS),
+        "outputs": _outputs(ranking.ALL_OUTPUTS),
         **dict.fromkeys(SCHEMAS, False),
     },
     others=True,

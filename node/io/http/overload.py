@@ -7,7 +7,7 @@ Refused clients retry, at this node or at another, so refusals would make the ov
 items. It fetches their list from its replica once a second. Sending it takes as little time as refusing the request.
 
 Items that were hidden or deleted since then are left out, and so are those that the user dislikes
-(`node.ranking.answering.fallback`).
+(`node.ranking.answering.fallback`). No places are reserved for new items, because each user would need a draw of their own.
 
 The HTTP server also follows these rules:
 

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from node.io.http.wire import bad_request
 from node.protocol import Consistency
 from node.ranking.ids import EXPECTED, LARGEST_ID, Id, stored
-from node.ranking.queries import MAX_K
+from node.ranking.queries import DEFAULT_NEWEST, MAX_K, MAX_NEWEST
 
 MAX_TIMEOUT_MS: Final = 10_000
 TEXT_IDS: Final = "text"
@@ -210,6 +210,8 @@ class RankParameters:
     patience_ms: int = _integer(500, 1, MAX_TIMEOUT_MS, "how long the request may wait before the node refuses it")
     timeout: int = _integer(0, 0, _UINT64, "like `patience_ms`, but in microseconds; the shorter time counts; 0: not given")
     exclude_seen: bool = _boolean(False, "leave out what the user has taken, as far back as the setting `max_seen`")
+    new_items: int = _integer(0, 0, MAX_K, "how many of the last places to reserve for new items; at most `k` and `newest`")
+    newest: int = _integer(DEFAULT_NEWEST, 1, MAX_NEWEST, "from how many of the newest items these are drawn")
     strict: bool = _boolean(False, "refuse the request if a user is unknown, instead of ranking popular items")
     fallback: bool = _boolean(True, "accept popular items when the node has no time to rank")
     ids: str = _parameter(

@@ -12,6 +12,7 @@ from node.admin.errors import ClusterError
 from node.admin.model import requests
 from node.ranking.commands import MAX_VALUE, SERVING
 from node.ranking.ids import EXPECTED, Id, stored
+from node.ranking.queries import DEFAULT_NEWEST, MAX_K, MAX_NEWEST
 from node.wording import counted
 from sim.cli.cluster.options import common, say
 from sim.local import access
@@ -54,6 +55,20 @@ ID: Final = IdType()
 )
 @click.option("--k", type=click.IntRange(1, 1000), default=10, show_default=True, help="How many items to return.")
 @click.option(
+    "--new-items",
+    type=click.IntRange(0, MAX_K),
+    default=0,
+    show_default=True,
+    help="How many of the last places to reserve for new items, which are drawn at random.",
+)
+@click.option(
+    "--newest",
+    type=click.IntRange(1, MAX_NEWEST),
+    default=DEFAULT_NEWEST,
+    show_default=True,
+    help="From how many of the newest items these are drawn. Choose about as many as you add in a day.",
+)
+@click.option(
     "--consistency",
     default="any",
     show_default=True,
@@ -68,15 +83,23 @@ def rank(user: Id | None, k: int, consistency: str, folder: Path, **options: Any
         raise ClusterError("give --user, --session or --similar-to")
     if similar_to is not None and (user is not None or options["session"] or options["exclude_seen"]):
         raise ClusterError("similar items depend on no user; leave out --user, --session and --exclude-seen")
+    new_items = options["new_items"]
+    if new_items and similar_to is not None:
+        raise ClusterError("similar items have no reserved places; leave out --new-items")
+    if new_items > min(k, options["newest"]):
+        raise ClusterError(f"--new-items {new_items} needs --k and --newest of at least {new_items}")
     result = requests.rank(access.load(folder), user, k, consistency, **options)
     who = f"like item {similar_to}" if similar_to is not None else "session" if user is None else f"user {user}"
     age = "age unknown" if result["age_us"] is None else f"age {result['age_us'] / 1000:.1f} ms"
     sources = {"model": "ranked by the model", "popularity": "popular items instead of a personal ranking,"}
+    if similar_to is not None:
+        sources["popularity"] = "popular items, because the model has not learned about this one,"
     source = sources.get(result["source"], "a fixed list")
     state = f"{result['tier']}, {age}, log index {result['index']}"
     say(f"{escape.one_line(who)}: {source} on node {result['node']}, whose state is {state}")
     for place, (item, score) in enumerate(zip(result["items"], result["scores"], strict=True), 1):
-        say(f"{place:4}. item {escape.one_line(str(item)):<10} score {score}")
+        reason = "new item, in a reserved place" if item in result["new"] else f"score {score}"
+        say(f"{place:4}. item {escape.one_line(str(item)):<10} {reason}")
     return result
 
 

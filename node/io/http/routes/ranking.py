@@ -37,6 +37,7 @@ from node.io.http.tensors import (
     split_body,
 )
 from node.io.http.wire import HttpError, Response, bad_request, json_response
+from node.machine import QueryError
 from node.protocol import Answer, Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.commands import MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, Status
@@ -75,7 +76,8 @@ INPUTS: Final = {
 MAY_BE_EMPTY: Final = ("exclude", "session")
 OUTPUTS: Final = {"items": "INT64", "scores": "INT64", "count": "INT64", "source": "BYTES", "applied_index": "INT64"}
 """Output tensor -> its datatype. `items` is BYTES if it has text ids."""
-_OUTPUT_NAMES: Final = tuple(OUTPUTS)
+ALL_OUTPUTS: Final = OUTPUTS | {"new": "INT64"}
+"""`new` marks the items in reserved places. It is sent only if a request reserves places, or names it."""
 
 _HTTP_STATUS: Final = {
     Status.MALFORMED: 400,
@@ -130,12 +132,26 @@ def read_inference(table: dict[str, Any], binary: BinaryData | None = None, *, q
     if parameters.k * len(users) > MAX_CELLS:
         text = f"{len(users)} users times k = {parameters.k} is more than {MAX_CELLS}; split it into several requests"
         raise bad_request(text)
-    outputs = read_outputs(table.get("outputs"), _OUTPUT_NAMES, parameters.binary_data_output)
+    if parameters.new_items:
+        _check_reserved_places(parameters, inputs)
+    named = table.get("outputs")
+    offered = ALL_OUTPUTS if named or parameters.new_items else OUTPUTS
+    outputs = read_outputs(named, tuple(offered), parameters.binary_data_output)
     if query_string:
         unknown = unused_parameters(query_string) + unknown
     ignored = tuple(islice(chain(unknown, ignored_keys(table, NAME)), MAX_IGNORED))
     exclude, session = inputs.get("exclude"), inputs.get("session")
     return Inference(identity, users, candidates, parameters, ignored, outputs, exclude, session, "item" in inputs)
+
+
+def _check_reserved_places(parameters: RankParameters, inputs: dict[str, list[Id]]) -> None:
+    """Raises HttpError 400 if the parameter `new_items` does not fit the rest of a request."""
+    if "item" in inputs:
+        raise bad_request("input item asks for similar items, which have no reserved places; send it without new_items")
+    try:
+        queries.check_reserved_places(parameters.k, parameters.new_items, parameters.newest)
+    except QueryError as error:
+        raise bad_request(str(error)) from None
 
 
 def _subjects(inputs: dict[str, list[Id]]) -> Sequence[Id | None]:
@@ -274,6 +290,8 @@ def query_for(wanted: Inference, user: Id | None, version: str) -> bytes:
         fallback=parameters.fallback,
         exclude=wanted.exclude,
         session=wanted.session,
+        new_items=parameters.new_items,
+        newest=parameters.newest,
     )
 
 
@@ -293,6 +311,9 @@ def response_to(wanted: Inference, rows: list[tuple[Answer, Ranking]], backend: 
         "source": {"shape": [users], "datatype": "BYTES", "data": [row.source for row in rankings]},
         "applied_index": {"shape": [users], "datatype": "INT64", "data": [answer.index for answer, _ in rows]},
     }
+    if "new" in wanted.outputs[0]:
+        marks = [[0] * (len(row.items) - len(row.new)) + [1] * len(row.new) for row in rankings]
+        tensors["new"] = {"shape": [users, k], "datatype": "INT64", "data": _cells(marks, k, 0)}
     body: dict[str, Any] = {"model_name": NAME, "model_version": rankings[0].version}
     if wanted.identity is not None:
         body["id"] = wanted.identity

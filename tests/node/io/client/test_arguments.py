@@ -101,6 +101,9 @@ WRONG: list[tuple[Callable[[Any], Any], str]] = [
     (lambda feed: feed.rank("Anna", exclude=[1, object()]), r"exclude\[1\]"),
     (lambda feed: feed.rank("Anna", exclude_seen=["Alien"]), "True or False"),
     (lambda feed: feed.rank("Anna", min_index=None), "min_index"),
+    (lambda feed: feed.rank("Anna", new_items=["Alien"]), "new_items is a number"),
+    (lambda feed: feed.rank("Anna", new_items=True), "new_items is a number"),
+    (lambda feed: feed.rank("Anna", new_items=1, newest=None), "newest is a number"),
     (lambda feed: feed.similar(None), "item must be"),
 ]
 
@@ -132,6 +135,16 @@ async def test_unusual_ids_and_values_are_recorded(feed: Any) -> None:
     await feed.observe_many(rows)
     assert feed.client.sent == [commands.observe(rows)]
     assert await feed.observe_many([]) == 0
+
+
+async def test_a_feed_says_that_an_older_node_cannot_reserve_places(feed: Any) -> None:
+    async def refuse(*_: Any, **__: Any) -> None:
+        raise BadQuery("a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2], ...", {})
+
+    feed.client.query = refuse
+
+    with pytest.raises(BadQuery, match="older release"):
+        await feed.rank("Anna", new_items=1)
 
 
 async def test_a_text_is_one_candidate(feed: Any) -> None:

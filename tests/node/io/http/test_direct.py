@@ -84,7 +84,7 @@ async def test_both_ways_give_the_same_bytes(changes: dict[str, Any]) -> None:
             ask_for(user, k=2), ask_for(user, k=3), ask_for(user, k=400), ask_for(user, k=2, ids="text"),
             ask_for(user, k=2, binary_data_output=True), ask_for(user, k=2, colour=1), ask_for(user, k=2, candidates=[10, 20]),
             {**ask_for(user, k=2), "id": 'ä"\n'}, {**ask_for(user, k=2), "id": ""},
-            {**ask_for(user, k=2), "outputs": [{"name": "scores"}]},
+            {**ask_for(user, k=2), "outputs": [{"name": "scores"}]}, ask_for(user, k=2, new_items=1),
         ):  # fmt: skip
             for head, data in (posted(body), posted(body, **{"accept-encoding": "gzip"})):
                 expected = await app.answer(Request(head, data, "", 0.0, lambda: False))

@@ -88,6 +88,17 @@ async def test_a_request_that_excludes_items_gets_no_fallback() -> None:
     assert node.model.cheaper(queries.rank(7, 3, exclude_seen=True)) is None
 
 
+async def test_a_request_that_reserves_places_gets_popular_items_of_which_none_is_marked() -> None:
+    node = OverloadedNode()
+    await node.fetch()
+    await node.from_list(7)  # this response is cached, and lacks the output `new`
+
+    reply = await request(node.app, "POST", INFER, ask_for(7, k=3, new_items=1))
+
+    outputs = {output["name"]: output["data"] for output in reply.json["outputs"]}
+    assert (outputs["items"], outputs["new"]) == ([1, 2, 3], [0, 0, 0])
+
+
 async def test_an_id_that_was_hidden_before_its_first_use_stays_out_of_the_fallback() -> None:
     node = OverloadedNode()
     node.do(commands.hide([999]))

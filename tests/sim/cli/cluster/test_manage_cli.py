@@ -21,6 +21,7 @@ from sim.local import LocalCluster
 pytestmark = pytest.mark.process
 
 PAGE = Path(__file__).parents[4] / "docs/how-to/manage-the-model.md"
+FEED_PAGE = PAGE.with_name("serve-a-feed.md")
 
 
 @pytest.fixture
@@ -67,6 +68,34 @@ def test_the_commands_of_the_page_do_what_it_says(cluster):
     items = parquet.read_table("after/items.parquet").to_pydict()
     assert (items["id"], items["hidden"]) == (["10", "11", "13"], [False] * 3)
     assert items["recent_popularity"][0] > 0
+
+
+def test_python_http_and_the_command_line_reserve_the_same_places(cluster):
+    with cluster.feed() as feed:
+        feed.observe_many([(user, item) for user in range(3) for item in range(5)])
+        feed.set_titles(dict.fromkeys(range(100, 120), "New"))
+        page = feed.rank(1, k=4, new_items=2, newest=20)
+    words = ["rank", "--user", "1", "--k", "4", "--new-items", "2", "--newest", "20"]
+    user = {"name": "user", "shape": [1], "datatype": "INT64", "data": [1]}
+
+    answer = http(cluster, "infer", {"inputs": [user], "parameters": {"k": 4, "new_items": 2, "newest": 20}})
+    result, table = run(cluster, *words), Cli(cluster.folder).inside(*words).stdout
+
+    outputs = {output["name"]: output["data"] for output in answer["outputs"]}
+    assert page.new == page.items[2:] == result["new"]
+    assert page.items == outputs["items"] == result["items"]
+    assert outputs["new"] == [0, 0, 1, 1]
+    assert table.count("new item") == 2
+    assert ranked(cluster, {"new_items": 201}, user=[1]) == ranked(cluster, {"new_items": 1}, item=[1]) == 400
+    assert "--newest" in run(cluster, "rank", "--user", "1", "--new-items", "3", "--newest", "2", code=2)["error"]
+
+
+def test_the_loop_of_the_guide_to_feeds_shows_new_items(cluster, capsys):
+    (program,) = re.findall(r"^```python\n(.*?)^```$", FEED_PAGE.read_text(encoding="utf-8"), re.M | re.S)
+
+    exec(program.replace("clusters/default", str(cluster.folder)), {})
+
+    assert capsys.readouterr().out.splitlines()[-1] in FEED_PAGE.read_text(encoding="utf-8")
 
 
 def test_an_import_warns_if_the_rule_against_floods_takes_many_of_its_votes(cluster):
