@@ -46,7 +46,8 @@ MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
 POPULARITY: Final = "popularity"
 """The answer contains the most popular items, because the user is unknown (or none was given), this version of the model has
-learned nothing and DELTA commands have trained nothing for this user, or the node is overloaded."""
+learned nothing and DELTA commands have trained nothing for this user, the item of SIMILAR is untrained, or the node is
+overloaded."""
 STATIC: Final = "static"
 """No interaction has been recorded yet. So the items are in the order of the setting `static` or, if that is empty, in the order
 of their creation."""
@@ -157,7 +158,8 @@ def similar(
     item: Id, k: int = 10, candidates: Sequence[Id] | None = None, *, exclude: Sequence[Id] | None = None, version: str = SERVING
 ) -> bytes:
     """Return a SIMILAR query: which `k` other items are most like `item`, judged by who takes them? An unknown item is an error.
-    The other arguments and the answer are as for `rank`."""
+    For an item that the version has not learned about, the answer has popular items, and says so in its source. The other
+    arguments and the answer are as for `rank`."""
     return _pack((int(QueryKind.SIMILAR), large_as_text(item), k, _listed(candidates), _listed(exclude) or None, version))
 
 

@@ -249,7 +249,8 @@ class Feed:
         patience_ms: int = 2000,
     ) -> Ranking:  # fmt: skip
         """Return the `k` other items that are most like `item`, judged by who takes them. The arguments are those of `rank`.
-        Raises BadQuery if the item is unknown."""
+        For an item that nobody has taken yet, the answer has popular items, and the source `popularity`. Raises BadQuery if the
+        item is unknown."""
         feed_arguments.check_ranking(item, k, "item", "similar(item, k=10, candidates=[item, ...])")
         query = _encoded(
             lambda lists: queries.similar(item, k, version=version, **lists), version, candidates=candidates, exclude=exclude

@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 import numpy as np
 
 from node.machine import QueryError
+from node.ranking.answering import random_factors
 from node.ranking.answering.sketch import Sketch
 from node.ranking.arithmetic.layout import (
     BLOCK,
@@ -247,7 +248,9 @@ class Ranker:
     ) -> tuple[str, Int64s]:
         """Return the best source that there is for this user, and its scores."""
         if wanted.similar_to is not None:
-            return MODEL, self._similarities(wanted.similar_to, slots, name, version)
+            slot = self._slot_in(version, name, wanted.similar_to)
+            if not random_factors.is_untrained(self._state, version, slot):
+                return MODEL, self._similarities(slot, slots, version)
         history = self._history(user, session)
         if history is not None and self._knows(version, user, history):
             return MODEL, self._model_scores(user, history, slots, version)
@@ -348,15 +351,21 @@ class Ranker:
         elif exclude_seen:
             _leave_out(state.ring[user, : min(int(state.total[user]), state.settings.history)], slots, scores)
 
-    def _similarities(self, item: Id, slots: Int64s, name: str, version: Version) -> Int64s:
-        """Return how much each item is like `item`: by the angle between their factors, and from model 2 on as neighbours."""
+    def _slot_in(self, version: Version, name: str, item: Id) -> int:
+        """Return the slot of an item. Raises QueryError if the version with this name does not have it."""
         slot = self._state.item_slots.get(item)
         if slot is None or slot >= version.item_count or not self._state.belong_to(version, ITEMS, slot, slot + 1)[0]:
             raise QueryError(f"item {show(item)} is unknown" + ("" if slot is None else f" to version {name!r}, which is older"))
+        return slot
+
+    def _similarities(self, slot: int, slots: Int64s, version: Version) -> Int64s:
+        """Return how much each item is like that in `slot`: by the angle between their factors, and from model 2 on as
+        neighbours."""
         factors = version.items[slot].tolist()
         length = isqrt(sum(factor * factor for factor in factors)) + 1
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
         compiled.cosines(np.array([(factor << 12) // length for factor in factors], np.int64), version.items, slots, scores)
+        random_factors.put_last(self._state, version, slot, slots, scores)
         if self._blend:
             others, strengths = (version.some(column, [slot])[slot].tolist() for column in ("neighbours", "strengths"))
             sums = version.some("strength_sums", [slot, *others])

@@ -75,7 +75,7 @@ _RANKED_WHOLE: Final = ("recent", "untrained", "strength_epochs", "biases", "ite
 """The columns of which a ranking may read all rows. A new version copies them first."""
 _COPY_COST: Final = 4
 """Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
-_ITEM_STREAM: Final = 1
+ITEM_STREAM: Final = 1
 """Added to the seed for the initial values of items, so that they use other random numbers than the negative samples."""
 
 
@@ -416,7 +416,7 @@ class State:
 
     def initialise(self, slots: Int64s) -> None:
         """Give items their first factors. Their rows must be new, or copied and touched."""
-        compiled.initialise(self._values("items").raw, slots, self.settings.spread, self.settings.seed + _ITEM_STREAM)
+        compiled.initialise(self._values("items").raw, slots, self.settings.spread, self.settings.seed + ITEM_STREAM)
         if self.model > 2:
             self._values("untrained").raw[slots] = 1
 
