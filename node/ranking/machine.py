@@ -131,7 +131,7 @@ class RankingMachine:
         """None before the rules 3."""
         self._learner = Learner(state, self._vote_count, self._turnover)
         self._ranker = ranker.Ranker(state, self.settings.static)
-        self._newcomers = Newcomers(state, self._turnover, self._ranker)
+        self._newcomers = Newcomers(state, self._turnover.latest_items if self._turnover else (), self._ranker)
         self.fallback = Fallback(state, self._popular)
         self._admission = Admission(state, self._turnover, self._learner, self.fallback, self._surge)
 

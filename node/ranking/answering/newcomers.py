@@ -23,19 +23,18 @@ from node.ranking.model.columns import ITEMS
 from node.ranking.model.state import NEWEST, State
 from node.ranking.model.versions import Version
 from node.ranking.queries import MAX_NEWEST, Rank, Ranking
-from node.ranking.removal.turnover import Turnover
 
 INDEXED_ITEMS: Final = 2 * MAX_NEWEST
 """The index has more items than any pool, so that many of them can be hidden or deleted before it must be filled again."""
 
 
 class Newcomers:
-    """Ranks with reserved places. It must be replaced together with its `Ranker`. `turnover`: None before the rules 3."""
+    """Ranks with reserved places. It must be replaced together with its `Ranker`. `latest_items`: see `NewestItems`."""
 
-    def __init__(self, state: State, turnover: Turnover | None, ranker: Ranker) -> None:
+    def __init__(self, state: State, latest_items: Sequence[int], ranker: Ranker) -> None:
         self._state = state
         self._ranker = ranker
-        self.index = NewestItems(state, turnover)
+        self.index = NewestItems(state, latest_items)
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Like `Ranker.rank`, with new items in the last `wanted.new_items` places."""
@@ -65,12 +64,14 @@ class Newcomers:
 class NewestItems:
     """An index of the newest visible items, which catches up with the state when it is asked.
 
-    It reads all rows only when it is first asked, after more items were created than `Turnover.latest_items` holds, and when it
-    has lost too many items to fill a pool. Before the rules 3, an item's birth is taken to be its slot + 1."""
+    It reads all rows only when it is first asked, after more items were created than `latest_items` holds, and when it
+    has lost too many items to fill a pool. Before the rules 3, an item's birth is taken to be its slot + 1.
 
-    def __init__(self, state: State, turnover: Turnover | None) -> None:
+    `latest_items`: `Turnover.latest_items`, which changes with the state. It is empty before the rules 3."""
+
+    def __init__(self, state: State, latest_items: Sequence[int]) -> None:
         self._state = state
-        self._turnover = turnover
+        self._latest_items = latest_items
         self._slots: Int64s = np.zeros(0, np.int64)
         """Those of all visible items with the births from `_first_birth` to `_last_birth`, oldest first. Some may have been
         hidden or deleted since they were entered."""
@@ -100,15 +101,15 @@ class NewestItems:
 
     def _catch_up(self) -> None:
         """Enter the items that were created since the last call."""
-        state, turnover = self._state, self._turnover
-        last_birth = state.item_count if turnover is None else state.extra[NEWEST[ITEMS]]
+        state = self._state
+        last_birth = state.item_count if state.rules < 3 else state.extra[NEWEST[ITEMS]]
         created = last_birth - self._last_birth
         if not created:
             return
-        if turnover is None and created <= INDEXED_ITEMS:
+        if state.rules < 3 and created <= INDEXED_ITEMS:
             self.enter(range(self._last_birth, last_birth))
-        elif turnover is not None and created <= len(turnover.latest_items):
-            self.enter(list(islice(reversed(turnover.latest_items), created)))
+        elif created <= len(self._latest_items):
+            self.enter(list(islice(reversed(self._latest_items), created)))
         else:
             self._read_all_rows()
         self._last_birth = last_birth
@@ -131,7 +132,7 @@ class NewestItems:
         return visible
 
     def _births(self, slots: Int64s) -> Int64s:
-        return slots + 1 if self._turnover is None else self._state.births(ITEMS)[slots]
+        return slots + 1 if self._state.rules < 3 else self._state.births(ITEMS)[slots]
 
 
 def _draw(slots: list[int], count: int, seed: bytes) -> list[int]:
