@@ -11,7 +11,6 @@ from weakref import WeakKeyDictionary
 import numpy as np
 
 from node.machine import QueryError
-from node.ranking.answering import random_factors
 from node.ranking.answering.sketch import Sketch
 from node.ranking.arithmetic.layout import (
     BLOCK,
@@ -249,7 +248,7 @@ class Ranker:
         """Return the best source that there is for this user, and its scores."""
         if wanted.similar_to is not None:
             slot = self._slot_in(version, name, wanted.similar_to)
-            if not random_factors.is_untrained(self._state, version, slot):
+            if self._can_compare(version, slot):
                 return MODEL, self._similarities(slot, slots, version)
         history = self._history(user, session)
         if history is not None and self._knows(version, user, history):
@@ -358,6 +357,15 @@ class Ranker:
             raise QueryError(f"item {show(item)} is unknown" + ("" if slot is None else f" to version {name!r}, which is older"))
         return slot
 
+    def _can_compare(self, version: Version, slot: int) -> bool:
+        """Return whether a version knows more of an item than random factors."""
+        if self._untrained(version)[slot : slot + 1].any():
+            return False
+        # Models 1 and 2 lack that mark, and a bias is enough to clear it. So the item's rows are looked at, too. This misses an
+        # item that was drawn as a negative sample, because nothing tells its factors from those that a command has given.
+        has_neighbours = self._blend is not None and version.some("strength_sums", [slot])[slot] > 0
+        return has_neighbours or not self._state.has_first_factors(version, slot)
+
     def _similarities(self, slot: int, slots: Int64s, version: Version) -> Int64s:
         """Return how much each item is like that in `slot`: by the angle between their factors, and from model 2 on as
         neighbours."""
@@ -365,7 +373,6 @@ class Ranker:
         length = isqrt(sum(factor * factor for factor in factors)) + 1
         scores: Int64s = np.empty(len(slots) or self._state.item_count, np.int64)
         compiled.cosines(np.array([(factor << 12) // length for factor in factors], np.int64), version.items, slots, scores)
-        random_factors.put_last(self._state, version, slot, slots, scores)
         if self._blend:
             others, strengths = (version.some(column, [slot])[slot].tolist() for column in ("neighbours", "strengths"))
             sums = version.some("strength_sums", [slot, *others])

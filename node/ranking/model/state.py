@@ -75,7 +75,7 @@ _RANKED_WHOLE: Final = ("recent", "untrained", "strength_epochs", "biases", "ite
 """The columns of which a ranking may read all rows. A new version copies them first."""
 _COPY_COST: Final = 4
 """Copying takes up to this many times as long as hashing, because the kernel has to provide each page."""
-ITEM_STREAM: Final = 1
+_ITEM_STREAM: Final = 1
 """Added to the seed for the initial values of items, so that they use other random numbers than the negative samples."""
 
 
@@ -416,9 +416,15 @@ class State:
 
     def initialise(self, slots: Int64s) -> None:
         """Give items their first factors. Their rows must be new, or copied and touched."""
-        compiled.initialise(self._values("items").raw, slots, self.settings.spread, self.settings.seed + ITEM_STREAM)
+        compiled.initialise(self._values("items").raw, slots, self.settings.spread, self.settings.seed + _ITEM_STREAM)
         if self.model > 2:
             self._values("untrained").raw[slots] = 1
+
+    def has_first_factors(self, version: Version, slot: int) -> bool:
+        """Return whether an item's factors in a version are those that `initialise` gives it."""
+        first = zeros((slot + 1, self.settings.factors), np.int32)  # it takes memory only for the row that is written
+        compiled.initialise(first, np.array([slot], np.int64), self.settings.spread, self.settings.seed + _ITEM_STREAM)
+        return np.array_equal(version.some("items", [slot])[slot], first[slot])
 
     def mark_trained(self, slots: Sequence[int]) -> None:
         """Note that these items were given factors or a bias. Their rows must have been touched."""

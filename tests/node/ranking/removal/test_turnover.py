@@ -56,7 +56,7 @@ def test_a_new_item_is_nobodys_neighbour(heir, reset):
 
     similar = queries.decode_ranking(heir.query(queries.similar("kept", 1, ["new"])))
 
-    assert similar.scores[0] <= 1 << 32  # only a neighbour has more than a cosine
+    assert abs(similar.scores[0]) <= 1 << 32  # a cosine alone
 
 
 @pytest.mark.parametrize("user", ["bob", None])

@@ -38,8 +38,9 @@ def test_an_item_without_a_click_gets_the_other_popular_items(site: RankingMachi
 
 
 @pytest.mark.parametrize("candidates", [None, [*range(120, 0, -1)]])
-def test_items_without_a_click_come_last_in_the_order_of_their_ids(site: RankingMachine, candidates) -> None:
-    do(site, *listing(range(100, 110)), commands.upsert_items([(item, ONE, None) for item in range(110, 120)]))
+def test_untrained_items_come_last_in_the_order_of_their_ids(candidates) -> None:
+    site = do(model(), *listing(range(100, 120)))
+    observe(site, CLICKS)
 
     answer = similar(site, 0, 39, candidates)
 
