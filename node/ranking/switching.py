@@ -89,11 +89,13 @@ def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int
 
 
 def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules, and
-    `forgetting=1`, unless `table` says otherwise. Raises ValueError if the model or the rules do not exist."""
+    """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules unless
+    `table` names others. Unless it names the rules, the default of `forgetting` is 1. Raises ValueError if the model or the rules
+    do not exist."""
     model, settings = split_model(table, MODEL)
     rules, settings = split_rules(settings, model, RULES)
-    if rules >= 3:
+    # A table that names the rules may be meant for the nodes of an earlier release, or be that of an existing cluster.
+    if rules == RULES and RULES_KEY not in table:
         settings.setdefault(FORGETTING_KEY, 1)
     if _is_zero(settings.get(FORGETTING_KEY)):
         del settings[FORGETTING_KEY]  # it means the same, and release 0.6.0 refuses a file that has this key

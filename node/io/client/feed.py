@@ -164,9 +164,9 @@ class Feed:
         return await self._write(feed_arguments.factor_commands(table, rows))
 
     async def configure(self, **changes: int) -> int:
-        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3` switches a cluster of an
-        earlier release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is wrong, or
-        unless all members are upgraded and running."""
+        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3, forgetting=1` switches a
+        cluster of an earlier release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
+        wrong, or unless all members are upgraded and running."""
         try:
             command = switching.change_command(await self.stats(), feed_arguments.settings(changes))
         except ValueError as error:

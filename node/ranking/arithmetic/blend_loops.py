@@ -81,12 +81,11 @@ traffic. With the rules 2, loads fall faster than that where many users are busy
 LEAST_TRAFFIC: Final = ONE // 8
 """A faded interaction still lowers the loads of others like this part of one. Otherwise a site with very few users, which looks
 like a flood, would stop learning altogether."""
-DRIFT_SPEED: Final = 16
+DRIFT_SPEED: Final = 32
 """The drift can run this many times as fast as the clock of recent popularity."""
-HOT_VOTES: Final = 100
-"""The votes of an item with this many recent ones move the drift half as much as those of a much more popular item."""
-PRIOR_VOTES: Final = 32
-"""Added to an item's votes of all time, so that its first few do not look like a trend."""
+HOT_VOTES: Final = 64
+"""The votes of an item with this many recent ones move the drift half as much as those of a much more popular item. With fewer,
+their effect falls with the square. This and DRIFT_SPEED were chosen on the sites of the benchmarks."""
 ALL_RECENT: Final = 1_549_082_005
 """What the recent popularity of all items adds up to in the long run: 1 / ln(2) half-lives, in Q30."""
 MAX_AGE: Final = 40
@@ -225,14 +224,15 @@ def _count_vote(item: Any, step: Any, amount: Any, half_life: Any, moves_drift: 
     recent = (amount << 16) // (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))
     all_recent = min(rule[CLOCK], ALL_RECENT)
     # If the counting has begun late, the model looks like one whose votes are all recent. So the switch itself is no trend.
-    lifetime, all_lifetime = max(lifetime_votes[item], recent), max(rule[ALL_LIFETIME_VOTES], all_recent, 1)
+    lifetime = max(lifetime_votes[item], recent, 1)
+    all_lifetime = max(rule[ALL_LIFETIME_VOTES], all_recent, 1)
     lifetime_votes[item] = min(max(lifetime + step, 0), _MAX_CLOCK)
     rule[ALL_LIFETIME_VOTES] = min(all_lifetime + max(step, 0), _MAX_CLOCK)
     if not moves_drift or step <= 0:
         return
-    one_vote = (1 << EPOCH_SHIFT) // half_life
-    excess = (recent << 24) // (lifetime + PRIOR_VOTES * one_vote) - (all_recent << 24) // all_lifetime
-    heat = (recent << 16) // (recent + HOT_VOTES * one_vote)
+    excess = (recent << 24) // lifetime - (all_recent << 24) // all_lifetime  # in Q24
+    votes = min((recent * half_life) >> (EPOCH_SHIFT - 4), 1 << 20)  # in Q4; the limit keeps its square from overflowing
+    heat = (votes * votes << 16) // (votes * votes + (HOT_VOTES * HOT_VOTES << 8))  # in Q16
     advance = (DRIFT_SPEED * step * ((excess * heat) >> 16)) >> 24
     epoch_began = rule[DRIFT] >> EPOCH_SHIFT << EPOCH_SHIFT  # what was halved cannot be doubled again
     rule[DRIFT] = min(max(rule[DRIFT] + advance, epoch_began), _MAX_CLOCK)

@@ -145,8 +145,8 @@ def test_the_first_command_does_not_switch_a_cluster_that_has_data():
 
 
 def test_an_entry_of_a_later_format_stops_the_node():
-    with pytest.raises(ApplyFailed, match="format version 7; this program reads up to version 6"):
-        Leader({}).apply(encode_block([blocks.needs_group(7)]))
+    with pytest.raises(ApplyFailed, match="format version 8; this program reads up to version 7"):
+        Leader({}).apply(encode_block([blocks.needs_group(8)]))
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_an_entry_of_a_later_format_stops_the_node():
     [
         (NEEDS, True),
         ([blocks.FIRST, FIRST], True),
-        ([blocks.LIMITS, "format", 7], False),
+        ([blocks.LIMITS, "format", 8], False),
         ([blocks.LIMITS, "format", "3"], False),
         ([blocks.LIMITS, 2, 1, 1, 1], False),
         ([blocks.FIRST, b"\x00"], False),
