@@ -36,6 +36,7 @@ CONTENTS: Final = "contents"
 SNAPSHOTS: Final = "snapshots"
 INHERITANCE: Final = "new ids"
 EXPIRY: Final = "expiry"
+RESERVED: Final = "reserved places"
 """The promises, by the names under which they are counted and reported."""
 
 
@@ -60,6 +61,8 @@ class RankQuery:
     similar_to: Id | None = None
     exclude_seen: bool = False
     strict: bool = False
+    new_items: int = 0
+    newest: int = 0
 
 
 def _rank_query(fields: list[Any]) -> RankQuery:
@@ -67,10 +70,11 @@ def _rank_query(fields: list[Any]) -> RankQuery:
         _, item, k, candidates, exclude, version = fields
         return RankQuery(k=k, candidates=candidates, version=version, exclude=exclude or [], session=[], similar_to=item)
     _, user, k, candidates, exclude_seen, version, strict = fields[:7]
-    exclude, session = fields[8:] or (None, None)
+    exclude, session = fields[8:10] or (None, None)
+    new_items, newest = fields[10:] or (0, 0)
     return RankQuery(
         k=k, candidates=candidates, version=version, exclude=exclude or [], session=session or [], user=user,
-        exclude_seen=exclude_seen, strict=strict,
+        exclude_seen=exclude_seen, strict=strict, new_items=new_items, newest=newest,
     )  # fmt: skip
 
 
@@ -104,6 +108,8 @@ class Reference:
         self.max_versions = 4
         self.expires = False
         """A run with this setting must begin with the rules 3, with limits below 16. Interactions then make room singly."""
+        self.forgetting: int | None = None
+        """The setting of that name, or None if it has never been 1."""
         self.limits = {"users": 0, "items": 0}
         self.orders = {"users": ExpiryOrder(), "items": ExpiryOrder()}
         self.expired = {"users": 0, "items": 0}
@@ -112,7 +118,7 @@ class Reference:
         self.users: dict[Id, list[Id | None]] = {}
         """User -> the items of all interactions, the latest last. None stands for a deleted item."""
         self.titles: dict[Id, str] = {}
-        """Item -> its title, for every item that exists."""
+        """Item -> its title, for every item that exists, in the order of their creation."""
         self.hidden: set[Id] = set()
         self.deleted: set[Id] = set()
         """The ids that model 3 has deleted. Some may be items again. No run deletes more than the machine remembers."""
@@ -191,6 +197,9 @@ class Reference:
             self.model = 3
         if before < 3 <= self.model:
             self.rules = settings.get("first_rules", 1)
+            self.forgetting = settings.get("first_forgetting")
+        if self.forgetting is not None or settings.get("forgetting"):
+            self.forgetting = settings.get("forgetting", self.forgetting)
         self.rules = max(self.rules, settings.get("rules", 1))
         self.max_versions = settings["max_versions"]
         self.expires = bool(settings.get("expire"))
@@ -326,6 +335,7 @@ class Reference:
         self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
         self.expect(IMPORTS, "number of learned interactions", stats["learned"], self.learned)
         self.expect(CONTENTS, "rules", stats.get("later_rules", stats.get("rules", 1)), self.rules)
+        self.expect(CONTENTS, "the setting forgetting", stats.get("forgetting"), self.forgetting)
         if self.expires:
             self.expect(EXPIRY, "expired ids", {table: stats[f"expired_{table}"] for table in self.expired}, self.expired)
         self.expect(VERSIONS, "versions", (stats["serving"], stats["versions"]), (self.serving, list(self.versions)))
@@ -357,7 +367,7 @@ class Reference:
             self.expect(IMPORTS, f"interactions of the users {ids}", counts, [len(self.users[user]) for user in ids])
 
     def _judge_ranking(self, query: RankQuery, answer: list[Any]) -> None:
-        source, version, items, scores = answer
+        source, version, items, scores = answer[:4]
         self.expect(VERSIONS, "the version that answers", version, self._resolved(query.version))
         self.expect(CONTENTS, "scores, best first", scores, sorted(scores, reverse=True))
         if query.user is not None and query.user not in self.users:
@@ -372,8 +382,23 @@ class Reference:
         may_lack_dislikes = source != "model" and query.user in self.dislikes
         if not (query.exclude_seen or may_lack_dislikes):  # these may leave out more than the reference knows
             self.expect(CONTENTS, "number of different items in a ranking", len(set(items)), min(query.k, len(allowed)))
+        if query.new_items and source == "model":  # an overloaded node reserves no places
+            self._judge_reserved_places(query, items, answer[4] if len(answer) > 4 else [])
         if source == "model" and self.rules >= 3:
             self._judge_inheritance(query, version, dict(zip(items, scores, strict=True)), allowed)
+
+    def _judge_reserved_places(self, query: RankQuery, items: list[Id], new: list[Id]) -> None:
+        """Judge the items `new`, which the answer marks as drawn for the reserved places."""
+        offered = [item for item in self.titles if query.candidates is None or item in query.candidates]
+        pool = [item for item in offered if item not in self.hidden][-query.newest :]
+        history = [] if query.user is None else self.users.get(query.user, [])
+        ordinary = items[: len(items) - len(new)]
+        self.expect(RESERVED, "the items in the last places", items[len(ordinary) :], new)
+        eligible = set(pool).difference(query.exclude, query.session, history[-SEEN:])
+        self.expect(RESERVED, "drawn items that are old, seen or excluded", [item for item in new if item not in eligible], [])
+        if len(new) != query.new_items:
+            left = sorted(eligible.difference(history, items), key=repr)
+            self.expect(RESERVED, f"new items that were left out, although {len(new)} were drawn", left, [])
 
     def _judge_inheritance(self, query: RankQuery, version: str, scores: dict[Id, int], allowed: set[Id]) -> None:
         """Judge whether an item has something of its row's former owner."""

@@ -30,6 +30,7 @@ REGULARS: Final = "regulars"
 TURNOVER: Final = "rows that are used again"
 BURST: Final = "a burst of visitors"
 HIDDEN_STAYS: Final = "hidden items in a full model"
+FORGETTING: Final = "neighbours that fade"
 MANY_IMPORTS: Final = "many imports"
 MANY_RESETS: Final = "many resets"
 """The promises, by the names under which they are counted and reported."""
@@ -44,6 +45,10 @@ IMPORTS: Final = 1100
 """More files than models 1 and 2 can count."""
 GENERATIONS: Final = 12
 """So many times, new items replace the last ones."""
+FANS: Final = 40
+"""So many users make one item a strong neighbour of another."""
+STORIES: Final = 8
+"""So many items, of which each is a hit for a short time, leave almost nothing of earlier neighbours."""
 FRAMES: Final = 40
 """The resets get only so much of Python's stack, about twice what they need."""
 RESETS: Final = FRAMES + 1
@@ -108,6 +113,8 @@ class Trials:
         if self._rng.random() < LONG_SHARE:
             trials[BURST] = self._survive_visitors
             trials[HIDDEN_STAYS] = self._keep_hidden
+        if self._rng.random() < LONG_SHARE:
+            trials[FORGETTING] = self._forget_neighbours
         for self._promise, trial in trials.items():
             try:
                 self._apply(commands.configure(self._settings, model=3), commands.unfreeze())
@@ -336,3 +343,47 @@ class Trials:
         self._expect(
             "the title of a hidden item after a full model has replaced its items", self._machine.title(hidden), "Seasonal"
         )
+
+    def _forget_neighbours(self) -> None:
+        first, follower, later_follower, version = self._new(4)
+        # Popularity is to move quickly, and to count for nothing in a score.
+        settings = replace(self._settings, half_life=100, recent_weight=0)
+        self._apply(commands.configure(replace(settings, forgetting=1), rules=3))
+        self._link(first, follower)
+        self._apply(commands.publish(version))
+        learned = self._closeness(first, follower)
+        self._apply(commands.configure(replace(settings, forgetting=0)))
+        self._pass_stories(self._new(2))
+        self._apply(commands.configure(replace(settings, forgetting=1)), commands.freeze())
+        self._pass_stories(self._new(2))
+        self._expect_closeness("after stories with forgetting=0, and while frozen", first, follower, learned, (0.9, 1.1))
+
+        self._apply(commands.unfreeze(), commands.configure(settings))  # this command does not name the setting
+        self._pass_stories(self._new(STORIES))
+        self._expect_closeness("after many stories", first, follower, learned, (-0.2, 0.2))
+        self._expect("a published version forgets", self._closeness(first, follower, version), learned)
+        self._link(first, later_follower)
+        self._expect_closeness("if it was learned after the stories", first, later_follower, learned, (0.5, 2))
+        self._expect_closeness("after the item has got another one", first, follower, learned, (-0.2, 0.2))
+
+        self._apply(commands.rollback(version, reset=True))
+        self._expect("the closeness of a neighbour after a reset", self._closeness(first, follower), learned)
+
+    def _link(self, first: Id, follower: Id) -> None:
+        self._apply(commands.observe([(fan, item) for fan in self._new(FANS) for item in (first, follower)]))
+
+    def _pass_stories(self, stories: Sequence[Id]) -> None:
+        for story in stories:
+            self._apply(commands.observe([(reader, story) for reader in self._new(commands.MAX_ROWS // 2)]))
+
+    def _closeness(self, first: Id, follower: Id, version: str = commands.LIVE) -> list[int]:
+        """Returns the score of `follower` as an item that is similar to `first`, and for a visitor who has taken `first`."""
+        asked = [
+            queries.similar(first, 1, [follower], version=version),
+            queries.rank(None, 1, [follower], session=[first], version=version),
+        ]
+        return [queries.decode_ranking(self._machine.query(query)).scores[0] for query in asked]
+
+    def _expect_closeness(self, when: str, first: Id, follower: Id, learned: list[int], bounds: tuple[float, float]) -> None:
+        for now, before in zip(self._closeness(first, follower), learned, strict=True):
+            self._expect_between(f"the share that is left of a neighbour's score {when}", now / before, *bounds)

@@ -149,6 +149,7 @@ class ShopWorkload:
             max_seen=pick(rng, (8, 100)),
             half_life=pick(rng, (100, 1000)),
             allowance=pick(rng, (2, 256)),
+            forgetting=pick(rng, (None, None, None, None, 0, 1)),
         )
         model, rules = pick(rng, _SWITCHES)
         return commands.configure(settings, pick(rng, (None, None, None, 1)), model=model, rules=rules)
@@ -212,6 +213,8 @@ class ShopWorkload:
             fallback=rng.random() < 0.8,
             exclude=exclude,
             session=self._items(3) if rng.random() < 0.3 else None,
+            new_items=pick(rng, (0, 0, 1, 3)),
+            newest=pick(rng, (3, 10)),
         )
 
 

@@ -46,6 +46,12 @@ ORACLES = {
     "hidden-item-expires": "ranking: hidden items in a full model",
     "use-does-not-renew": "ranking: expiry",
     "visitors-push-out-regulars": "ranking: a burst of visitors",
+    "ranking-does-not-forget": "ranking: neighbours that fade",
+    "forgotten-neighbours-return": "ranking: neighbours that fade",
+    "frozen-model-forgets": "ranking: neighbours that fade",
+    "reset-keeps-the-drift": "ranking: neighbours that fade",
+    "older-client-ends-forgetting": "ranking: contents",
+    "seen-item-is-drawn": "ranking: reserved places",
 }
 
 

@@ -12,7 +12,7 @@ from node.ranking import RankingMachine
 from node.ranking.answering import ranker
 from node.ranking.answering.fallback import Fallback
 from node.ranking.commands import Kind, decode_result
-from node.ranking.model import regulars
+from node.ranking.model import forgetting, regulars
 from node.ranking.model.state import State
 from node.ranking.queries import QueryKind
 from node.ranking.tables import store
@@ -90,7 +90,7 @@ def test_the_workload_succeeds_with_every_kind_of_command_and_sends_every_kind_o
 @pytest.mark.parametrize("variant", RANKING_WEIGHTS)
 def test_the_machine_keeps_every_promise(monkeypatch: pytest.MonkeyPatch, variant: str) -> None:
     monkeypatch.setattr(trials, "LONG_SHARE", float(variant == "ranking/narrow"))
-    assert len(+judged(variant)) == {"ranking/narrow": 22, "ranking/churn": 17}.get(variant, 16)
+    assert len(+judged(variant)) == {"ranking/narrow": 24, "ranking/churn": 18}.get(variant, 17)
 
 
 def _nothing(*arguments: Any) -> None:
@@ -116,6 +116,8 @@ _TAKE = FrozenColumn.take
         (State, "remove_users", _nothing, {promises.USERS, promises.VERSIONS}),
         (State, "reset", _nothing, {trials.RELEARNING}),
         (State, "keep_settings", _nothing, {trials.KEPT_SETTINGS}),
+        (forgetting, "reset", _nothing, {trials.FORGETTING}),
+        (ranker.Ranker, "unseen", lambda *arguments: arguments[-1], {promises.RESERVED}),
         (regulars, "note", _nothing, {trials.REGULARS}),
         (Fallback, "disliked", lambda *arguments: set(), {promises.LEFT_OUT}),
         (store, "MAX_DEPTH", 1 << 20, {trials.MANY_RESETS}),
