@@ -13,12 +13,12 @@ from sim.workload.evaluation import Estimate, Evaluation, Trial, Verdict
 from sim.workload.quality import model
 
 KNOWN_TO_HELP: Final[tuple[dict[str, int], ...]] = (
-    # For news and other short-lived items, where the neighbours of an item are stories that nobody reads any more.
+    # For items that are out of date before they have had enough interactions to get good neighbours.
     {"neighbour_weight": 0},
-    # For items that are in demand for only a few hundred interactions.
-    {"half_life": 300, "neighbour_weight": 0},
-    # For a mix of short-lived and lasting items: trends count for more, but the neighbours stay.
-    {"half_life": 300, "recent_weight": 1024},
+    # For a mix of short-lived and lasting items: popularity is more recent, and the neighbours count for less.
+    {"half_life": 300, "neighbour_weight": 150},
+    # For a shop in which an occasional hit makes the model forget what it knows of lasting products.
+    {"forgetting": 0},
 )
 """Changes to the default settings. Each takes as long to try as the default model, so the table must stay short."""
 
@@ -88,5 +88,5 @@ def best_of(candidates: list[Candidate]) -> Candidate | None:
 def to_configure(candidate: Candidate) -> dict[str, int]:
     """Return the arguments of `model configure` that give a cluster the candidate's model."""
     # The cluster may have an older model, or have followed earlier advice, which this one must undo.
-    defaults = {name: getattr(ModelSettings(), name) for changes in KNOWN_TO_HELP for name in changes}
+    defaults = {name: getattr(ModelSettings(forgetting=1), name) for changes in KNOWN_TO_HELP for name in changes}
     return {"model": MODEL, "rules": RULES, **defaults, **candidate.changes}

@@ -16,7 +16,7 @@ from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.terminal import echo
 from node.ranking import ModelSettings
-from node.ranking.settings import MODEL, RULES
+from node.ranking.settings import FORGETTING_KEY, MODEL, RULES
 from node.ranking.switching import split_model, split_rules
 from sim.cli import tables
 from sim.cli.cluster import model_settings
@@ -49,7 +49,7 @@ class _Model(NamedTuple):
 
 
 def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, _Model]:
-    models = {DEFAULT: _Model(MODEL, RULES, ModelSettings())}
+    models = {DEFAULT: _Model(MODEL, RULES, ModelSettings(forgetting=1))}
     for text in texts:
         try:
             changes = model_settings.parse([part.strip() for part in text.split(",")])
@@ -58,7 +58,8 @@ def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) 
         try:
             number, others = split_model(changes, MODEL)
             rules, values = split_rules(others, number, RULES)
-            settings = ModelSettings().changed(values)
+            as_in_new_cluster = {FORGETTING_KEY: 1} if rules == RULES else {}
+            settings = ModelSettings().changed(as_in_new_cluster | values)
         except ValueError as error:
             raise click.BadParameter(str(error)) from None
         if number == 1 and values:
@@ -157,7 +158,9 @@ def _with_room(settings: ModelSettings, survey: Survey) -> ModelSettings:
     for name, count in (("max_users", len(survey.users)), ("max_items", len(survey.items))):
         if getattr(settings, name) == getattr(ModelSettings(), name) < count:
             settings = settings.changed({name: count})
-            if (warning := f"a cluster needs the setting {name}={count} or more for this file") not in survey.warnings:
+            if (
+                warning := f"a cluster needs the setting {name}={count} or more for this file, or expire=1"
+            ) not in survey.warnings:
                 survey.warnings.append(warning)
     return settings
 
