@@ -1,9 +1,11 @@
-"""The rule against floods must not cost quality on sites of any shape. With `-s`, pytest prints the figures of the benchmarks."""
+"""The rule against floods and forgetting must not cost quality on sites of any shape. With `-s`, pytest prints the figures of
+the benchmarks."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import accumulate
 from random import Random
 
 import pytest
@@ -67,10 +69,45 @@ SITES = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SITES)
-def test_the_default_model_is_about_as_good_as_the_better_of_its_predecessors(name: str) -> None:
+def test_the_default_model_is_about_as_good_as_the_best_of_its_predecessors(name: str) -> None:
     trial = Trial(SITES[name].rows(), 2000)
-    machines = [model(ModelSettings()), model(ModelSettings(), 2), model(ModelSettings(), 3, rules=1)]
+    machines = [
+        model(ModelSettings()),
+        model(ModelSettings(), 2),
+        model(ModelSettings(), 3, rules=1),
+        model(ModelSettings(forgetting=0)),
+    ]
     new, *earlier = (prequential(machine, trial.lessons(), trial.exam())[0].ndcg_at_10 for machine in machines)
     faded, votes = machines[0].faded_votes()
-    print(f"\n| {name} | {new:.3f} | {earlier[0]:.3f} | {earlier[1]:.3f} | {faded / votes:.0%} |")
+    print(f"\n| {name} | {new:.3f} | {earlier[0]:.3f} | {earlier[1]:.3f} | {earlier[2]:.3f} | {faded / votes:.0%} |")
     assert new >= 0.95 * max(earlier)
+
+
+def shop_with_hits(rows_between_hits: int, half_life: int, first_share: float) -> list[Interaction]:
+    """Each product has three usual successors for good. A new hit takes `first_share` of the rows, and less and less later."""
+    rng, products = Random(1), range(3000)
+    chances = list(accumulate(1 / (product + 5) for product in products))
+    successors = [rng.choices(products, k=3) for _ in products]
+    rows: list[Interaction] = []
+    while len(rows) < 150_000:
+        user, (product,) = rng.randrange(20_000), rng.choices(products, cum_weights=chances)
+        for _ in range(rng.randint(1, 6)):
+            hit, age = divmod(len(rows), rows_between_hits)
+            if rng.random() < first_share * 0.5 ** (age / half_life):
+                rows.append((user, f"hit {hit}", 1))
+                continue
+            rows.append((user, product, 1))
+            product = rng.choice(successors[product]) if rng.random() < 0.6 else rng.choices(products, cum_weights=chances)[0]
+    return rows
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hits", [(15_000, 2000, 0.6), (1000, 1000, 0.4)], ids=["rare", "frequent"])
+def test_forgetting_costs_a_shop_with_viral_items_at_most_a_quarter(hits: tuple[int, int, float]) -> None:
+    trial = Trial(shop_with_hits(*hits), 6000)
+    machines = [model(ModelSettings(forgetting=value)) for value in (1, 0)]
+
+    forgetting, keeping = (prequential(machine, trial.lessons(), trial.exam())[0].ndcg_at_10 for machine in machines)
+
+    print(f"\n{hits}: {forgetting:.3f} with forgetting, and {keeping:.3f} without")
+    assert forgetting >= 0.75 * keeping

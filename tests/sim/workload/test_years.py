@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from statistics import median
 
 import numpy as np
@@ -165,3 +165,16 @@ def test_a_feed_is_as_good_and_as_small_after_three_years(name: str) -> None:
         assert after[source] > 0.9 * before[source]
     for size in ("bytes", "snapshot"):
         assert after[size] < 1.5 * before[size]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", SITES)
+def test_forgetting_costs_a_feed_little(name: str) -> None:
+    site, hit_rates = SITES[name], []
+
+    for forgetting in (1, 0):
+        _, last = live(replace(site, settings=replace(site.settings, forgetting=forgetting)), 36)
+        hit_rates.append(last.figures()["model"])
+
+    print(f"\n{name}: {hit_rates[0]:.3f} with forgetting, and {hit_rates[1]:.3f} without")
+    assert hit_rates[0] >= 0.95 * hit_rates[1]
