@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from node.ranking import RankingMachine
-from node.ranking.answering import ranker
+from node.ranking.answering import newcomers, ranker
 from node.ranking.answering.fallback import Fallback
 from node.ranking.commands import Kind, decode_result
 from node.ranking.model import forgetting, regulars
@@ -117,7 +117,7 @@ _TAKE = FrozenColumn.take
         (State, "reset", _nothing, {trials.RELEARNING}),
         (State, "keep_settings", _nothing, {trials.KEPT_SETTINGS}),
         (forgetting, "reset", _nothing, {trials.FORGETTING}),
-        (ranker.Ranker, "unseen", lambda *arguments: arguments[-1], {promises.RESERVED}),
+        (newcomers.NewestItems, "enter", _nothing, {promises.RESERVED}),
         (regulars, "note", _nothing, {trials.REGULARS}),
         (Fallback, "disliked", lambda *arguments: set(), {promises.LEFT_OUT}),
         (store, "MAX_DEPTH", 1 << 20, {trials.MANY_RESETS}),
