@@ -20,8 +20,9 @@ Ordering rules. Comments, tests and documents refer to them by number.
      acknowledges nothing; and `TimeoutNow`, `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
    - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`.
    - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
-     `Consent`, which is signed, but states only the sender's configuration; `ReadRequest` and `ReadReply`; and `BatchRequest`,
-     `BlockRequest`, `Probe` and `ProbeReply`, which only ask or measure.
+     `Handover`, which is a certificate, too; `Consent`, `ChangeConsent` and `Presence`, which are signed, but promise nothing
+     about the disk; `ReadRequest` and `ReadReply`; and `BatchRequest`, `BlockRequest`, `NewsRequest`, `RollCall`, `Probe` and
+     `ProbeReply`, which only ask or measure.
 
    It is easy to overlook that a candidate's vote request must wait. Suppose that it did not, and the candidate lost power just
    after sending it. The new term and the last log entry would be lost, because they were not synced yet. After the restart, the
@@ -234,6 +235,8 @@ class CoreView:
     """How long the disks of the quickest quorum take for a write at present, in microseconds. 0 if that is not known."""
     narrow_links: bool = False
     """On a Raft follower: its leader's links are full, and its own would be too if it led."""
+    epoch: int = 0
+    """With BFT: the number of the committee. Rounds begin at 1 again in each epoch."""
 
 
 class Out:
@@ -390,6 +393,26 @@ class ChangesMembers(Protocol):
         begun. Raises ValueError if it is not possible."""
 
 
+class ChangesCommittee(Protocol):
+    """With this, the operators of a quorum can replace a BFT committee (`consensus.bft.lineage`). Such a core also implements
+    `KnowsPastMembers` and `TakesAttendance`."""
+
+    lineage: Any
+    """A `consensus.bft.lineage.Lineage`: the committees so far."""
+
+    @property
+    def final_index(self) -> int:
+        """The checkpoint that ends the epoch, once it is committed; else 0. The cluster waits until a quorum has signed it. So a
+        replica never skips this snapshot, and if it starts from it, it calls `Core.applied` and `Core.snapshot_taken` again."""
+
+    def change_committee(self, wanted: Any, until: int, now: int, out: Out, /) -> None:
+        """Consent to `wanted`, a `consensus.bft.roster.Roster`, as soon as its members are ready, but not after the time `until`.
+        None withdraws the request. Raises ValueError if this roster cannot be the next one."""
+
+    def set_backlog(self, entries: int, /) -> None:
+        """Called after entries were applied. `entries`: how many of those that the core has handed out are still waiting."""
+
+
 class KnowsPastMembers(Protocol):
     """With this, a snapshot names the members at its entry. Otherwise it names those with which the node has started. A core
     that implements `ChangesMembers` needs it."""
@@ -497,6 +520,9 @@ class CoreAbilities:
         self.promises: RecordsPromises | None = offering(core, "promise")
         self.healing: RecoversFromDamage | None = offering(core, "recover_damaged")
         self.member_changes: ChangesMembers | None = offering(core, "change_members")
+        self.committee_changes: ChangesCommittee | None = None
+        if offering(core, "change_committee") is not None:
+            self.committee_changes = offering(core, "lineage")
         self.past_members: KnowsPastMembers | None = offering(core, "members_at")
         self.priority: HasPriority | None = offering(core, "set_priority")
         self.leadership: MovesLeadership | None = offering(core, "move_leadership")

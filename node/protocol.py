@@ -298,6 +298,33 @@ class MoveLeadership:
     successor: str
 
 
+COMMITTEES_SINCE: Final = 9
+"""The version of the wire format that added changes of a BFT committee."""
+
+
+@register(96, since=COMMITTEES_SINCE)
+@dataclass(slots=True)
+class ChangeCommittee:
+    """Ask a member of a BFT cluster to consent to the next committee, as soon as that is ready (`consensus.bft.change`).
+    `roster`: its encoded `consensus.bft.roster.Roster`, or nothing to withdraw the request. The request holds for `seconds`, or
+    until the node restarts. Only the member's operator may send this."""
+
+    request: int
+    roster: bytes
+    seconds: int
+
+
+@register(95, since=COMMITTEES_SINCE)
+@dataclass(slots=True)
+class CommitteeRequest:
+    """Ask a node of a BFT cluster which committees have followed that of `epoch`. A client that knows no roster yet sends epoch
+    0, and the names of the `members` in its configuration. The node answers with `Committees`, and again after each change."""
+
+    request: int
+    epoch: int
+    members: list[str]
+
+
 @register(69)
 @dataclass(slots=True)
 class HistoryRequest:
@@ -399,13 +426,29 @@ class Status:
 @register(77)
 @dataclass(slots=True)
 class MembersAnswer:
-    """Answer to `ChangeMembers` and `MoveLeadership`. `code` is 0 if the change has begun, and otherwise a `Code`. `Status` shows
-    how far it is."""
+    """Answer to `ChangeMembers`, `ChangeCommittee` and `MoveLeadership`. `code` is 0 if the change has begun, and otherwise a
+    `Code`. `Status` shows how far it is."""
 
     request: int
     code: int
     reason: str
     leader: str | None
+
+
+@register(79, since=COMMITTEES_SINCE)
+@dataclass(slots=True)
+class Committees:
+    """Answer to `CommitteeRequest`. `request` is 0 if the node sends it unasked, because it has entered another epoch.
+
+    `epoch`: the newest one that the node knows. `handovers`: the first few of those that lead there from `first_epoch`
+    (`consensus.bft.lineage`). `roster`: only for a client that knows none, the newest roster that has all the members which the
+    client has named. It is that of `first_epoch`. Nothing proves it, so enough nodes must send the same."""
+
+    request: int
+    epoch: int
+    first_epoch: int
+    roster: bytes
+    handovers: list[bytes]
 
 
 @register(78)

@@ -19,7 +19,8 @@ from hashlib import sha256
 from typing import Any, Final
 
 from consensus.bft.certificates import CertificateError, QuorumCertificate, decode_qc
-from consensus.bft.committee import MAX_MEMBERS, Committee
+from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
+from consensus.bft.roster import Roster, decode_roster
 from consensus.bft.signing import DOMAIN
 from consensus.core import NodeId
 from consensus.hashing import hash_of
@@ -30,10 +31,12 @@ ROTATION_VERSION: Final = 2
 """Version of a block that has a `Rotation`. All other blocks keep the bytes of version 1."""
 PROBATION_VERSION: Final = 3
 """Version of a block with `Rotation.probation`. Its fields are those of version 2."""
+ENDING_VERSION: Final = 4
+"""Version of a block with an `Ending`. Its roster and its consents come first, and then a whole block of an earlier version."""
 MAX_BATCHES: Final = 256
 """Maximum number of batches in a block."""
 _MAX_ARRAYS: Final = 512
-"""Maximum number of MessagePack arrays in an encoded block. A block has one for each member, and a few more."""
+"""Maximum number of MessagePack arrays in an encoded block. A block has up to two for each member, and a few more."""
 _DIGEST: Final = 32
 _MAX_INT: Final = (1 << 63) - 1
 
@@ -57,6 +60,28 @@ class Rotation:
     """Only in a block that switches a running cluster: each member's signature of what it switches to (`switch`)."""
     probation: bool = False
     """Whether the chain has switched to the rules under which one good block does not clear a member's record."""
+
+
+@dataclass(slots=True, frozen=True)
+class SignedConsent:
+    """A member's consent to the next committee (`signing.change_statement`)."""
+
+    member: NodeId
+    last_index: int
+    last_height: int
+    signature: bytes
+
+    def covers(self, index: int, height: int) -> bool:
+        """Whether it has not expired for a block with this log index and this height."""
+        return index <= self.last_index and height <= self.last_height
+
+
+@dataclass(slots=True, frozen=True)
+class Ending:
+    """What the block carries that ends an epoch (`lineage`). Its descendants have an `Ending` without roster and consents."""
+
+    successor: Roster | None = None
+    consents: tuple[SignedConsent, ...] = ()
 
 
 @dataclass(slots=True, frozen=True)
@@ -95,6 +120,13 @@ class Block:
     digest: bytes = field(compare=False)
     rotation: Rotation | None = None
     """None until the chain has switched to the schedule that follows the power domains."""
+    ending: Ending | None = None
+    """None until a block has ended the epoch."""
+
+    @property
+    def successor(self) -> Roster | None:
+        """The roster of the next committee, if this is the block that ends the epoch."""
+        return None if self.ending is None else self.ending.successor
 
     @property
     def parent(self) -> QuorumCertificate:
@@ -116,17 +148,23 @@ def make_block(
     standing: tuple[tuple[int, int], ...],
     schedule: tuple[int, ...],
     rotation: Rotation | None = None,
+    ending: Ending | None = None,
 ) -> Block:
     """Return a block with its encoding and its digest, which covers every field."""
     fields = [epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule]
     if rotation is None:
-        encoded = pack([VERSION, *fields])
+        values = [VERSION, *fields]
     else:
         version = PROBATION_VERSION if rotation.probation else ROTATION_VERSION
-        encoded = pack([version, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)])
+        values = [version, *fields, (rotation.domains, rotation.exile, rotation.failures, rotation.consents)]
+    if ending is not None:
+        roster = b"" if ending.successor is None else ending.successor.encode()
+        consents = [(one.member, one.last_index, one.last_height, one.signature) for one in ending.consents]
+        values = [ENDING_VERSION, roster, consents, *values]
+    encoded = pack(values)
     return Block(
         epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule,
-        encoded, block_digest(encoded), rotation,
+        encoded, block_digest(encoded), rotation, ending,
     )  # fmt: skip
 
 
@@ -142,7 +180,7 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
 
 MAX_ENCODED_BYTES: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
-members a block has at most about 19 KiB."""
+members a block has at most about 19 KiB, besides the roster of the next committee."""
 
 
 def decode_block(data: bytes) -> Block:
@@ -151,11 +189,14 @@ def decode_block(data: bytes) -> Block:
         raise BlockError(f"a block of {len(data)} bytes; at most {MAX_ENCODED_BYTES} are allowed")
     try:
         value = unpack_arrays(data, _MAX_ARRAYS)
+        ending = None
+        if value[0] == ENDING_VERSION:
+            ending, value = _decode_ending(value[1], value[2]), value[3:]
         (version, epoch, round, height, author, justify, payload, index, weight, mark, marked, standing, schedule) = value[:13]
         numbers = [epoch, round, height, index, weight, mark, *marked, *schedule]
         numbers += [number for row in standing for number in row]
         if version not in (VERSION, ROTATION_VERSION, PROBATION_VERSION):
-            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} to {PROBATION_VERSION}")
+            raise BlockError(f"a block of version {version}; this program reads versions {VERSION} to {ENDING_VERSION}")
         rotation = None if version == VERSION else _decode_rotation(value[13], len(standing), version == PROBATION_VERSION)
         if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in numbers):
             raise BlockError("a number has the wrong type or is out of range")
@@ -165,16 +206,20 @@ def decode_block(data: bytes) -> Block:
             raise BlockError("a field has the wrong type or length")
         if type(justify) is not bytes:
             raise BlockError("its certificate is not of type bytes")
+        if ending is not None and ending.successor is not None and ending.successor.epoch != epoch + 1:
+            raise BlockError("its roster is not that of the next epoch")
         decode_qc(justify)
     except BlockError:
         raise
+    except CommitteeError as invalid:
+        raise BlockError(str(invalid)) from None
     except CertificateError as flaw:  # mypyc needs a different name for each type of exception
         raise BlockError(str(flaw)) from None
     except Exception as error:
         raise BlockError(f"malformed block: {type(error).__name__}") from None
     made = make_block(
         epoch, round, height, author, justify, tuple(payload), index, weight, mark, (marked[0], marked[1]),
-        tuple((row[0], row[1]) for row in standing), tuple(schedule), rotation,
+        tuple((row[0], row[1]) for row in standing), tuple(schedule), rotation, ending,
     )  # fmt: skip
     if made.encoded != data:
         # A block must have exactly one encoding, or it would have several digests.
@@ -195,10 +240,23 @@ def _decode_rotation(value: Any, members: int, probation: bool) -> Rotation:
     return Rotation(tuple(domains), exile, tuple(failures), tuple(consents), probation)
 
 
+def _decode_ending(roster: Any, rows: Any) -> Ending:
+    consents = []
+    for member, last_index, last_height, signature in rows:
+        if any(type(number) is not int or not 0 <= number <= _MAX_INT for number in (last_index, last_height)):
+            raise BlockError("a number has the wrong type or is out of range")
+        if type(member) is not str or type(signature) is not bytes:
+            raise BlockError("a field of a consent has the wrong type")
+        consents.append(SignedConsent(member, last_index, last_height, signature))
+    if type(roster) is not bytes:
+        raise BlockError("its roster is not of type bytes")
+    return Ending(decode_roster(roster) if roster else None, tuple(consents))
+
+
 def genesis(committee: Committee) -> Block:
-    """Return the block of height 0, which counts as certified without votes. Its digest covers cluster, epoch and
-    committee, but not the power domains: they come with a later block (`switch`)."""
-    identity = pack([committee.cluster, list(committee.members), committee.stop, committee.lie])
+    """Return the block of height 0, which counts as certified without votes. Its digest covers cluster, epoch, committee and
+    the state at which the epoch begins, but not the power domains: they come with a later block (`switch`)."""
+    identity = pack([committee.cluster, list(committee.members), committee.stop, committee.lie]) + committee.origin
     justify = QuorumCertificate(0, sha256(DOMAIN + b"/genesis" + identity).digest(), ()).encode()
     standing = tuple((0, 0) for _ in committee.members)
     schedule = tuple(range(len(committee.members)))
@@ -209,10 +267,10 @@ def genesis(committee: Committee) -> Block:
         author="",
         justify=justify,
         payload=(),
-        index=0,
+        index=committee.start_index,
         weight=0,
         mark=0,
-        marked=(0, 0),
+        marked=(0, committee.start_index),
         standing=standing,
         schedule=schedule,
     )

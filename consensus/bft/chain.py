@@ -21,9 +21,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from consensus.bft import rotation as rotating
-from consensus.bft.block import MAX_BATCHES, Block, Rotation, make_block
+from consensus.bft.block import MAX_BATCHES, Block, Ending, Rotation, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
+from consensus.bft.signing import Keyring, change_statement
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId
 from consensus.marks import sometimes
@@ -34,7 +35,7 @@ _DIGEST: Final = int(EntryKind.DIGEST)
 _CHECKPOINT: Final = int(EntryKind.CHECKPOINT)
 _FIELDS: Final = (
     "epoch", "round", "height", "author", "justify", "payload", "index", "weight", "mark", "marked", "standing", "rotation",
-    "schedule",
+    "schedule", "ending",
 )  # fmt: skip
 
 Leader = Callable[[Block, int], NodeId]
@@ -80,13 +81,15 @@ def extend(
     committee: Committee,
     timing: Timing,
     consents: tuple[bytes, ...] = (),
+    ending: Ending | None = None,
 ) -> Block:
     """Return the block that `author` proposes in `round` as a child of `parent`. `justify` is the encoded certificate of
     `parent`; `batches` are (digest, payload size in bytes) in order. With the `consents` of all members, the block switches to
-    the schedule that follows the committee's power domains, or to probation if the chain has that schedule already.
+    the schedule that follows the committee's power domains, or to probation if the chain has that schedule already. With
+    `ending`, it ends the epoch.
 
-    Raises ValueError if the round is not above the parent's, the author is not a member, or there are more than
-    MAX_BATCHES batches. Raises CertificateError, a subclass, if `justify` is malformed.
+    Raises ValueError if the round is not above the parent's, the author is not a member, or there are more batches than the
+    block may have. Raises CertificateError, a subclass, if `justify` is malformed.
     """
     domains: tuple[int, ...] = ()
     if parent.height == 0:
@@ -94,7 +97,7 @@ def extend(
     elif consents:
         domains = committee.domain_numbers()
     inherited = _inherited_rotation(parent, domains, consents, bool(timing.probation_from_start), timing)
-    return _child(parent, justify, round, author, batches, committee, timing, inherited)
+    return _child(parent, justify, round, author, batches, committee, timing, inherited, ending)
 
 
 def _inherited_rotation(
@@ -134,6 +137,7 @@ def _child(
     committee: Committee,
     timing: Timing,
     inherited: Rotation | None,
+    ending: Ending | None,
 ) -> Block:
     """See `extend`. `inherited`: see `_inherited_rotation`."""
     if round <= parent.round:
@@ -142,13 +146,21 @@ def _child(
         raise ValueError(f"its author {author!r} is not a member")
     if len(batches) > MAX_BATCHES:
         raise ValueError(f"{len(batches)} batches; a block has at most {MAX_BATCHES}")
+    if parent.ending is not None:
+        ending = Ending()
+    elif ending is not None and ending.successor is None:
+        raise ValueError("it ends the epoch, but names no next committee")
+    if ending is not None and batches:
+        raise ValueError("it has batches, although the epoch ends")
     height = parent.height + 1
     index = parent.index + len(batches)
     weight = parent.weight + sum(size for _, size in batches)
     marked = parent.marked
     mark = 0
     since = height - marked[0]
-    if weight >= timing.snapshot_bytes or since >= timing.idle_heights:
+    if ending is not None:
+        mark = _CHECKPOINT if parent.ending is None else 0
+    elif weight >= timing.snapshot_bytes or since >= timing.idle_heights:
         mark = _CHECKPOINT
     elif index > marked[1] and since >= timing.mark_heights:
         # The blocks themselves use journal space, too. Their size is added only here, when a mark is due anyway. If it were added
@@ -178,7 +190,7 @@ def _child(
         schedule = parent.schedule
     return make_block(
         committee.epoch, round, height, author, justify, tuple(digest for digest, _ in batches),
-        index, weight, mark, marked, standing, schedule, rotation,
+        index, weight, mark, marked, standing, schedule, rotation, ending,
     )  # fmt: skip
 
 
@@ -202,13 +214,30 @@ def why_invalid(block: Block, parent: Block, sizes: Sequence[int], committee: Co
         # The block says what it switches to, not this node's settings: every member must accept a certified chain.
         claimed = block.rotation or Rotation((), 0, ())
         inherited = _inherited_rotation(parent, claimed.domains, claimed.consents, claimed.probation, timing)
-        expected = _child(parent, block.justify, block.round, block.author, batches, committee, timing, inherited)
+        expected = _child(parent, block.justify, block.round, block.author, batches, committee, timing, inherited, block.ending)
     except ValueError as error:
         return str(error)
     if expected.encoded == block.encoded:
         return ""
     name = next((name for name in _FIELDS if getattr(block, name) != getattr(expected, name)), "encoded")
     return f"its {name} is {getattr(block, name)!r:.200}, not {getattr(expected, name)!r:.200}"
+
+
+def may_end_epoch(block: Block, committee: Committee, keyring: Keyring) -> bool:
+    """Whether a block names the next committee, and has valid, unexpired consents of a quorum for it."""
+    ending = block.ending
+    if ending is None or ending.successor is None:
+        return False
+    signers = [consent.member for consent in ending.consents]
+    # Count first, so that a block cannot cost more verifications than there are members.
+    if committee.count(signers) != len(signers) or not committee.is_quorum(signers):
+        return False
+    roster = ending.successor.digest()
+    for consent in ending.consents:
+        statement = change_statement(committee, roster, consent.last_index, consent.last_height)
+        if not consent.covers(block.index, block.height) or not keyring.verify(consent.member, statement, consent.signature):
+            return False
+    return True
 
 
 def _standing(

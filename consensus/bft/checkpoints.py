@@ -58,6 +58,16 @@ class _Vote:
     verified: bool = False
 
 
+@dataclass(slots=True, frozen=True)
+class _Target:
+    """A state to fetch, and the block from which to continue then. `certificate` is empty for the state with which the epoch
+    began, because the journal has its certificate as a handover."""
+
+    meta: SnapshotMeta
+    block: Block
+    certificate: bytes
+
+
 class Checkpoints:
     """The votes for checkpoints that one node knows, and the newest certificate. Any method that adds a vote, a state or a
     certificate may replace the newest certificate."""
@@ -68,9 +78,11 @@ class Checkpoints:
         self._node = node
         self._newest: CheckpointCertificate | None = None
         self._newest_encoded = b""
+        self.is_final = False
+        """Whether the newest certificate is the handover that ends the epoch (`lineage`)."""
         self._applied: dict[int, tuple[bytes, Block]] = {}
         """Index -> (state digest, block) of the checkpoints that this node has applied."""
-        self._votes: dict[NodeId, dict[int, _Vote]] = {member: {} for member in committee.members}
+        self._votes: dict[NodeId, dict[int, _Vote]] = {member: {} for member in (*committee.members, node)}
         self.conflicts: list[CheckpointConflict] = []
         """Proofs that a member has signed two states for one index: the first such pair of each member, with both signatures
         verified."""
@@ -173,7 +185,8 @@ class Checkpoints:
     def verify(self, certificate: CheckpointCertificate) -> None:
         """Raise CertificateError unless a quorum of this committee has signed the certificate and its header is the block of the
         checkpoint."""
-        read_header(certificate)
+        if read_header(certificate).epoch != self._committee.epoch:
+            raise CertificateError("the header of a checkpoint is a block of another epoch")
         certificate.verify(self._committee, self._keyring)
 
     def resume(self, vote: CheckpointVote, block: Block) -> None:
@@ -238,6 +251,7 @@ class Checkpoints:
             self.differs = (read_checkpoint(own.body), checkpoint)
         self._newest = certificate
         self._newest_encoded = certificate.encode()
+        self.is_final = read_header(certificate).successor is not None
         for votes in self._votes.values():
             for index in [index for index in votes if index <= checkpoint.index]:
                 del votes[index]
@@ -281,8 +295,8 @@ class StateTransfer:
         """Index -> digest of the block, for the marks that were applied after the entry at `snapshot_index`."""
         self._snapshot_block = b""
         """Digest of the block at this node's newest snapshot. Empty if there is none since the start."""
-        self._targets: dict[int, tuple[CheckpointCertificate, Block]] = {}
-        """Index -> (certificate, block) of the targets."""
+        self._targets: dict[int, _Target] = {}
+        """The targets, by their log indexes."""
         self._sources: list[NodeId] = []
         """The peers from which the newest target's state is requested in turn."""
         self._source: NodeId = ""
@@ -301,7 +315,7 @@ class StateTransfer:
 
     def open_certificates(self) -> list[bytes]:
         """Return the encoded certificates of all targets, the newest last."""
-        return [self._targets[index][0].encode() for index in sorted(self._targets)]
+        return [target.certificate for _, target in sorted(self._targets.items()) if target.certificate]
 
     # ------------------------------------------------------------------------------------------- own checkpoints
 
@@ -399,8 +413,18 @@ class StateTransfer:
         if not self._targets:
             self._source = sender if sender in self._sources else self._sources[0]
             self._turn_ends = NEVER
-        self._targets[certificate.checkpoint.index] = (certificate, read_header(certificate))
+        meta = certificate.checkpoint.meta(self._members)
+        self._targets[meta.index] = _Target(meta, read_header(certificate), self.checkpoints.encoded())
         return self.checkpoints.encoded()
+
+    def add_first_target(self, meta: SnapshotMeta, genesis: Block, signers: Sequence[NodeId]) -> None:
+        """Make the state with which the epoch began a target. Its `signers` have it, and soon the members will, too. The caller
+        then calls `recorded`."""
+        sometimes("a node enters an epoch without the state at which it begins")
+        self._sources = [peer for peer in dict.fromkeys((*signers, *self._members)) if peer != self._node]
+        if self._sources:
+            self._source = self._sources[0]
+            self._targets[meta.index] = _Target(meta, genesis, b"")
 
     def recorded(self, ticket: int) -> None:
         """Note the ticket (number) of the journal record that contains the newest target's certificate."""
@@ -418,14 +442,14 @@ class StateTransfer:
         if not self._targets:
             self._fetch_at = NEVER
             return
-        certificate, _ = self._targets[self.target]
         if now >= self._turn_ends:
             sometimes("a state is requested again, from another peer")
-            later = self._members[self._members.index(self._source) + 1 :]
+            turns = list(dict.fromkeys((*self._members, *self._sources, self._source)))  # a source may have left the committee
+            later = turns[turns.index(self._source) + 1 :]
             self._source = next((peer for peer in later if peer in self._sources), self._sources[0])
             self._turn_ends = NEVER
         self._turn_ends = min(self._turn_ends, now + self._resend)
-        out.install = (self._source, certificate.checkpoint.meta(self._members))
+        out.install = (self._source, self._targets[self.target].meta)
         self._fetch_at = self._turn_ends
 
     def reached(self, index: int, now: int) -> None:
@@ -444,7 +468,7 @@ class StateTransfer:
         self.snapshot_index = max(self.snapshot_index, meta.index)
         if meta.index not in self._targets:
             return None
-        block = self._targets[meta.index][1]
+        block = self._targets[meta.index].block
         self._snapshot_block = block.digest
         return block
 

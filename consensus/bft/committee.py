@@ -41,6 +41,10 @@ class Committee:
     lie: int
     domains: tuple[str, ...] = ()
     """The power domain of each member, in the order of `members`. Empty: this member does not ask for the new schedule."""
+    start_index: int = 0
+    """The last log entry of the earlier committees (`lineage`)."""
+    origin: bytes = b""
+    """Hash of the checkpoint at that entry. Empty for the first committee."""
     quorum: int = field(init=False)
     """Size of a quorum (q): the smallest for which any two quorums share more members than may be Byzantine, 2q - n > r."""
     honest: int = field(init=False)

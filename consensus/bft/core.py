@@ -27,6 +27,10 @@ attendance finds the members that take no part, for alarms
 health     compares the members' response times, so that a slow one can give up its turns
 slowness   finds the members whose turns cost much time, for alarms
 switch     brings the schedule of leaders that follows the power domains (`rotation`) into the chain
+change     gives and collects the consents to the next committee
+news       keeps followers up to date, and nodes that are in an earlier epoch
+
+All parts belong to one committee. When it hands over to the next one (`lineage`), the core makes them anew.
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
@@ -36,15 +40,18 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
-from consensus.bft import chain, rules
+from consensus.bft import chain, records, rules
 from consensus.bft.attendance import Attendance
-from consensus.bft.block import MAX_BATCHES, Block, BlockError, decode_block
+from consensus.bft.block import MAX_BATCHES, Block, BlockError, Ending, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
+from consensus.bft.change import Change
 from consensus.bft.committee import Committee
 from consensus.bft.health import Health
 from consensus.bft.ledger import Ledger
+from consensus.bft.lineage import Lineage
 from consensus.bft.mempool import Check, Mempool, accept_all
 from consensus.bft.messages import (
     Batch,
@@ -52,21 +59,28 @@ from consensus.bft.messages import (
     BlockRequest,
     Blocks,
     Certificates,
+    ChangeConsent,
     CheckpointVote,
     Consent,
+    Handover,
+    NewsRequest,
+    Presence,
     Probe,
     ProbeReply,
     Proposal,
     ReadReply,
     ReadRequest,
     Rejected,
+    RollCall,
     Timeout,
     Vote,
 )
+from consensus.bft.news import News
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.pacing import Pacing
 from consensus.bft.reads import Reads
 from consensus.bft.rejoining import Nonces, Rejoining
+from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
 from consensus.bft.slowness import Slowness
 from consensus.bft.switch import Switch
@@ -77,7 +91,7 @@ from consensus.bft.trials import Trials
 from consensus.bft.voter import Voter
 from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
 from consensus.bft.withheld import Withheld
-from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, SnapshotMeta, Token
+from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, SnapshotMeta, Token
 from consensus.marks import sometimes
 
 INVALID_EVERY_US: Final = 20_000
@@ -87,6 +101,12 @@ INVALID_AT_ONCE: Final = 16
 """Number of invalid messages that a member may send in quick succession before it is ignored."""
 _SIGNATURE: Final = 64
 _DIGEST: Final = 32
+_NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest))
+"""The messages by which a node notices that their sender is in another epoch."""
+_FROM_ANY_NODE: Final = frozenset((BatchRequest, BlockRequest, ReadRequest, NewsRequest, Presence, Handover))
+"""The messages that are accepted from nodes outside the committee."""
+_FOR_FOLLOWERS: Final = _FROM_ANY_NODE | {Batch, Blocks, Certificates, ReadReply, RollCall}
+"""The messages that a follower accepts. None of them makes it sign for the log."""
 
 Handler = Callable[[NodeId, Any, int, Out], None]
 """Handles a message: sender, message, time, output."""
@@ -96,7 +116,10 @@ class BftCore:
     """A member of `committee`. The methods are documented in `consensus.core.Core`.
 
     `check` validates the payload of a batch. All members must get the same result, because votes depend on it. So the result must
-    depend only on the arguments of `check`. `nonces` is needed only to rejoin after `forget`. Invariants:
+    depend only on the arguments of `check`. `nonces` is needed only to rejoin after `forget`.
+
+    With a `lineage`, the committee can change. `committee` and `keyring` are then those of its first epoch, the core begins in
+    its newest one, and `node` may be a follower. The core extends the lineage. Invariants:
 
     C1  This node's proposals, votes, timeouts and checkpoint votes are recorded first and go to `Out.wait`, the messages that
         are sent when the records are durable. Its votes and timeouts are counted here only when they are durable.
@@ -110,13 +133,16 @@ class BftCore:
 
     def __init__(
         self, node: NodeId, committee: Committee, keyring: Keyring, rng: random.Random, timing: Timing | None = None,
-        check: Check = accept_all, nonces: Nonces | None = None,
+        check: Check = accept_all, nonces: Nonces | None = None, lineage: Lineage | None = None,
     ) -> None:  # fmt: skip
-        if node not in committee.members:
+        if node not in committee.members and lineage is None:
             raise ValueError(f"node {node!r} is not among the members {list(committee.members)!r}")
         self.node = node
-        self.committee = committee
-        self.timing = timing = timing or Timing()
+        self.lineage = lineage
+        self._own_keyring = keyring
+        self._rng = rng
+        self._check = check
+        self._nonces = nonces
         self.deadline = NEVER
         self.rejected: Counter[str] = Counter()
         """Number of messages and blocks that were not used, by reason."""
@@ -129,14 +155,31 @@ class BftCore:
         """While this is true, this node proposes nothing."""
         self._propose_at = NEVER
         """When to propose, if this node leads the round and waits."""
+        self._backlog = 0
+        """How many delivered entries are not applied yet."""
+        self.evidence = Evidence()
+        self._make_parts(committee, keyring, timing or Timing())
+        self._make_parts_of_newest_epoch()
 
+    def _make_parts_of_newest_epoch(self) -> None:
+        lineage = self.lineage
+        if lineage is None or lineage.epoch == self.committee.epoch:
+            return
+        # The members' settings say how the first chain begins. All later ones begin as that of a new cluster does.
+        timing = replace(self.timing, switch_height=1, probation_from_start=1)
+        keyring = RosterKeyring(lineage.newest, lineage.verify, self._own_keyring)
+        self._make_parts(lineage.committee(lineage.epoch), keyring, timing)
+
+    def _make_parts(self, committee: Committee, keyring: Keyring, timing: Timing) -> None:
+        node, rng, check, nonces = self.node, self._rng, self._check, self._nonces
+        self.committee = committee
+        self.timing = timing
         self._keyring = keys = CachingKeyring(keyring, node)
         self.ledger = ledger = Ledger(node, committee, keys, timing)
         self.state = ledger.state
         self.tree = ledger.tree
         self._verifier = CertificateVerifier(committee, keys, ledger.tree.root.block.digest)
         self.pacemaker = Pacemaker(ledger.waits)
-        self.evidence = Evidence()
         self.proposals = Proposals(self.evidence)
         self.votes = Votes(committee, keys, self.evidence)
         self.timeouts = Timeouts(committee, self.evidence)
@@ -169,6 +212,14 @@ class BftCore:
             Probe: self._health.on_probe,
             ProbeReply: self._health.on_reply,
         }
+        self._change = Change(ledger, keys, self.lineage)
+        self._news = News(ledger, self.lineage)
+        if self.lineage is not None:
+            self._handlers[RollCall] = self._on_roll_call
+            self._handlers[Presence] = self._change.on_presence
+            self._handlers[ChangeConsent] = self._change.on_consent
+            self._handlers[NewsRequest] = self._news.on_request
+            self._handlers[Handover] = self._on_handover
 
     @property
     def round(self) -> int:
@@ -193,7 +244,11 @@ class BftCore:
 
     def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
         """Rebuild the core from the journal and the newest snapshot. Raises ValueError if they do not fit together."""
-        self._missing_records = self.ledger.recover(journal, snapshot)
+        unrecorded: list[Record] = []
+        if self.lineage is not None:
+            journal, unrecorded = self.lineage.replay(list(journal))
+            self._make_parts_of_newest_epoch()
+        self._missing_records = unrecorded + self.ledger.recover(journal, snapshot)
 
     def forget(self) -> None:
         """Declare that the journal may lack messages that this member has signed: its disk was lost, damaged or restored. Call
@@ -206,6 +261,8 @@ class BftCore:
         if self._missing_records:
             self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
+        if self.lineage is not None and self.ledger.lacks_state:
+            self.ledger.fetch_first_state(self.lineage, now, out)
         self.ledger.deliver(now, out)
         self._enter(self.state.certified_round + 1, now)
         self.sync.request_highest(now)
@@ -213,7 +270,9 @@ class BftCore:
         self._voter.resend(out)
         self._count_own(now, out)
         self._mempool.set_deadline(now)
-        self._health.start(now)
+        if self.ledger.is_member:
+            self._health.start(now)
+        self._news.ask(now, out)
         self.ledger.transfer.update_deadline(now)
         self._after(now, out)
 
@@ -230,8 +289,16 @@ class BftCore:
     # ----------------------------------------------------------------------------------------------- inputs
 
     def receive(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
-        handler = self._handlers.get(type(message))
-        if handler is None or sender not in self.ledger.peers:
+        kind = type(message)
+        handler = self._handlers.get(kind)
+        if handler is None:
+            return
+        if self.lineage is not None and kind in _NAME_THEIR_EPOCH and message.epoch != self.committee.epoch:
+            self._news.on_other_epoch(sender, message.epoch, now, out)
+            return
+        if sender not in self.ledger.peers and (self.lineage is None or kind not in _FROM_ANY_NODE):
+            return
+        if not self.ledger.is_member and kind not in _FOR_FOLLOWERS:
             return
         if self._ignored and now < self._ignored.get(sender, 0):
             self.rejected["the sender has sent too many invalid messages"] += 1
@@ -279,6 +346,10 @@ class BftCore:
             self.ledger.transfer.timeout(now, self.ledger.peers, out)
         if now >= self._health.deadline:
             self._probe(now, out)
+        if now >= self._news.deadline:
+            self._news.ask(now, out)
+        if now >= self._change.deadline:
+            self._change.call_roll(self._applied_if_working(), now, out)
         self._reads.timeout(now, out)
         self._after(now, out)
 
@@ -294,6 +365,10 @@ class BftCore:
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now
+        if not self.ledger.is_member:
+            return Refusal(RefusalCode.NO_QUORUM, f"{self.node} is not in the committee of epoch {self.committee.epoch}")
+        if self.ledger.has_ended:
+            return Refusal(RefusalCode.BUSY, f"the committee of epoch {self.committee.epoch} is handing over to the next one")
         self._pacing.saw_own_writes()
         refusal = self._mempool.propose(payloads, now, out)
         if refusal is None:
@@ -323,6 +398,10 @@ class BftCore:
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         if meta.index <= self.ledger.delivered_index:
             return
+        if meta.index < self.committee.start_index:
+            sometimes("a state that was requested in an earlier epoch is installed")
+            self.ledger.delivered_index = self.ledger.transfer.snapshot_index = meta.index
+            return
         block = self.ledger.install(meta, now, out)
         self._committed(now)
         for digest in self.sync.children(block):
@@ -344,7 +423,10 @@ class BftCore:
     def _after(self, now: int, out: Out) -> None:
         """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
         self._now = now
-        if self.state.forgot:
+        if self.ledger.transfer.checkpoints.is_final and self.lineage is not None:
+            self._enter_next_epoch(self.lineage, now, out)
+            return
+        if self.state.forgot and self.ledger.is_member:
             self._try_to_rejoin(now, out)
         self._lead(now, out)
         reads, sync, pacemaker = self._reads, self.sync, self.pacemaker
@@ -378,6 +460,12 @@ class BftCore:
         other = self._health.deadline
         if other < due:
             due = other
+        other = self._news.deadline
+        if other < due:
+            due = other
+        other = self._change.deadline
+        if other < due:
+            due = other
         other = reads.deadline
         self.deadline = other if other < due else due
 
@@ -392,8 +480,64 @@ class BftCore:
 
     def _try_to_rejoin(self, now: int, out: Out) -> None:
         if self._rejoining.advance(now, out):
+            self.ledger.rejoined(now, out)
             # The round's timer may have run out while this node was silent. The others may need its timeout to end the round.
             self.pacemaker.enter(self.pacemaker.round, self._busy(), now)
+
+    # ----------------------------------------------------------------------------- changes of the committee
+
+    def change_committee(self, wanted: Roster | None, until: int, now: int, out: Out) -> None:
+        if self.lineage is None:
+            raise ValueError("this core was made without a lineage, so its committee cannot change")
+        if wanted is not None:
+            self.lineage.check_successor(wanted)
+            if not self.ledger.is_member:
+                raise ValueError(f"{self.node} is not in the committee of epoch {self.committee.epoch}, so it has no say")
+        self._change.want(wanted, until, now)
+        self._after(now, out)
+
+    @property
+    def wanted_roster(self) -> Roster | None:
+        """The next committee that this member's operator has asked for, or None."""
+        return self._change.wanted
+
+    @property
+    def final_index(self) -> int:
+        return self.tree.committed.block.index if self.ledger.has_ended else 0
+
+    def set_backlog(self, entries: int) -> None:
+        self._backlog = entries
+
+    def members_at(self, index: int) -> Sequence[str]:
+        return self.committee.members if self.lineage is None else self.lineage.roster_at(index).names
+
+    def _applied_if_working(self) -> int | None:
+        """Return the last entry that this node has applied, or None if it could not work as a member now."""
+        ledger = self.ledger
+        if self.state.forgot or self._resigned or ledger.lacks_state or ledger.journal.full:
+            return None
+        return max(0, ledger.delivered_index - self._backlog)
+
+    def _on_roll_call(self, sender: NodeId, message: RollCall, now: int, out: Out) -> None:
+        self._change.answer(sender, message, self._applied_if_working(), out)
+
+    def _on_handover(self, sender: NodeId, message: Handover, now: int, out: Out) -> None:
+        if message.epoch == self.committee.epoch:
+            self.ledger.transfer.checkpoints.offer(message.certificate)
+
+    def _enter_next_epoch(self, lineage: Lineage, now: int, out: Out) -> None:
+        """Leave this epoch, whose handover is the newest checkpoint certificate (E4 in `lineage`)."""
+        sometimes("a node enters the next epoch")
+        ended = self.ledger
+        handover = ended.transfer.checkpoints.encoded()
+        lineage.extend(handover)
+        self._reads.refuse_all(out)
+        self._make_parts_of_newest_epoch()
+        self.ledger.take_over(ended)
+        self._missing_records = [(records.HANDOVER, handover)]
+        out.certified = self.committee.start_index
+        self._news.announce(out)
+        self.start(now, out)
 
     # --------------------------------------------------------------------------------------------- messages
 
@@ -620,7 +764,7 @@ class BftCore:
 
     def _busy(self) -> bool:
         """Whether there are batches to propose, or certified entries to commit."""
-        if self.ledger.payloads.waiting:
+        if self.ledger.payloads.waiting and not self.ledger.has_ended:
             return True
         tip = self.tree.get(self.state.high_qc.block)
         return tip is not None and tip.block.index > self.tree.committed.block.index
@@ -696,15 +840,18 @@ class BftCore:
             if tc is None or tc.round + 1 != round:
                 return
         # With a full disk, the block will be empty. Without a pause, empty blocks would soon use up the space reserved for votes.
-        nothing_to_propose = self.ledger.journal.full or not self.ledger.payloads.waiting
-        if nothing_to_propose and parent.block.index <= tree.committed.block.index:
+        nothing_to_propose = self.ledger.journal.full or not self.ledger.payloads.waiting or parent.block.ending is not None
+        ending = self._change.ending(parent.block)
+        if ending is not None:
+            due = now
+        elif nothing_to_propose and parent.block.index <= tree.committed.block.index:
             due = self.pacemaker.entered + self.timing.idle
         else:
             due = self._pacing.propose_at(parent.block, now)
         if now < due:
             self._propose_at = due
             return
-        self._make_proposal(parent, tc, now, out)
+        self._make_proposal(parent, tc, ending, now, out)
 
     def _gives_up_turn(self, parent: Block) -> bool:
         """Whether this node, which leads the round, lets it time out because it is slow."""
@@ -714,18 +861,18 @@ class BftCore:
             return False  # exiles do not grow in the schedule by names, so the time-outs could cost more than they save
         return self._health.stands_aside
 
-    def _make_proposal(self, parent: TreeBlock, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
+    def _make_proposal(self, parent: TreeBlock, tc: TimeoutCertificate | None, ending: Ending | None, now: int, out: Out) -> None:
         used = {batch for placed in self.tree.uncommitted(parent) for batch in placed.block.payload}
         # If this node's disk is full, the disks of others may be full, too. An empty block keeps the chain going.
         batches = []
-        if not self.ledger.journal.full:
+        if not self.ledger.journal.full and ending is None and parent.block.ending is None:
             batches = self._pacing.choose(parent.block, self.ledger.payloads.pick(self.timing.block_bytes, MAX_BATCHES, used))
         state, round = self.state, self.pacemaker.round
         qc = self.votes.with_late_votes(state.high_qc)
         justify = state.last_signed.high_qc if qc is state.high_qc else qc.encode()
         self._verifier.cache_qc(justify, qc)
         consents = self._switch.consents(parent.block)
-        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents)
+        block = chain.extend(parent.block, justify, round, self.node, batches, self.committee, self.timing, consents, ending)
         self.ledger.add(block, parent, now, out)
         self._pacing.saw_block(block, parent.block, now)
         self._slowness.saw_block(block, parent.block, self.tree.committed.block, now)
@@ -734,7 +881,8 @@ class BftCore:
     # ------------------------------------------------------------------------------------- state and status
 
     def state_records(self) -> list[Record]:
-        return self.ledger.all_records()
+        handovers = [] if self.lineage is None else self.lineage.handovers
+        return [(records.HANDOVER, handover) for handover in handovers] + self.ledger.all_records()
 
     @property
     def quorum_size(self) -> int:
@@ -753,6 +901,8 @@ class BftCore:
         return [member for member in slow if absent is not None and member not in absent]
 
     def _absent(self, now: int) -> list[NodeId] | None:
+        if not self.ledger.is_member:
+            return None  # a follower gets no votes
         absent = self.attendance.absent(now)
         if absent and self.node in self._health.slow:
             return [member for member in absent if member == self.node]  # the others' votes may just be late here
@@ -767,7 +917,7 @@ class BftCore:
     def observe(self) -> CoreView:
         tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full
         committed, tip = tree.committed.block, tree.get(high.block)
-        checkpoint_index = self.ledger.transfer.checkpoints.index
+        checkpoint_index = max(self.ledger.transfer.checkpoints.index, self.committee.start_index)
         return CoreView(
             node=self.node,
             role="replica",
@@ -788,7 +938,12 @@ class BftCore:
             stands_aside=self._health.stands_aside,
             timeout=self.ledger.waits.round,
             sync_time=self._health.sync_time,
+            epoch=self.committee.epoch,
+            members_settled=not (self.ledger.has_ended or self.ledger.lacks_state),
             facts={
+                "epoch": self.committee.epoch,
+                "epoch_start_index": self.committee.start_index,
+                "change": self._change.progress(self._now),
                 "round": self.round,
                 "leader": self.leader(tip.block, self.round) if tip is not None else None,
                 "high_qc_round": high.round,

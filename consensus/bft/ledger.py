@@ -23,6 +23,7 @@ from consensus.bft.certificates import (
 )
 from consensus.bft.checkpoints import StateTransfer, read_header
 from consensus.bft.committee import Committee
+from consensus.bft.lineage import Lineage
 from consensus.bft.payload import Payloads
 from consensus.bft.records import JournalContents, JournalWriter, PersistentState
 from consensus.bft.signing import Keyring
@@ -39,6 +40,9 @@ class Ledger:
     def __init__(self, node: NodeId, committee: Committee, keyring: Keyring, timing: Timing) -> None:
         self.node = node
         self.committee = committee
+        self.keyring = keyring
+        self.is_member = node in committee.members
+        """False on a follower (`news`)."""
         self.peers = tuple(member for member in committee.members if member != node)
         self.timing = timing
         self.waits = Waits(timing)
@@ -53,6 +57,25 @@ class Ledger:
         """The committed blocks whose entries are not delivered yet, oldest first."""
         self._anchor_index = 0
         self._anchor_digest = b""
+        self._unsigned_end: SnapshotMeta | None = None
+        """The snapshot at the end of the epoch, if this member has taken it while it had to be silent."""
+
+    @property
+    def lacks_state(self) -> bool:
+        """Whether this node has yet to fetch the state with which the epoch began, or a later one."""
+        return self.delivered_index < self.committee.start_index
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the block that ends the epoch is committed."""
+        return self.tree.committed.block.ending is not None
+
+    def take_over(self, earlier: Ledger) -> None:
+        """Begin where the ledger of the previous epoch has stopped."""
+        self.journal.take_over(earlier.journal)
+        self.state.forgot = earlier.state.forgot
+        self.delivered_index = earlier.delivered_index
+        self.transfer.snapshot_index = earlier.transfer.snapshot_index
 
     # --------------------------------------------------------------------------------- add, commit, deliver
 
@@ -104,6 +127,8 @@ class Ledger:
 
     def deliver(self, now: int, out: Out) -> None:
         """Hand out the entries that are committed *and* durable on this node, to be applied."""
+        if self.lacks_state:
+            return
         queue, durable = self._to_deliver, self.journal.durable
         while queue and queue[0].ticket <= durable:
             placed = queue.popleft()
@@ -133,11 +158,32 @@ class Ledger:
         checkpoint. The vote is sent even if it completes the certificate here, because the others need it for theirs."""
         # Snapshots lag behind the log. So a node that has rejoined may still reach a checkpoint that it signed before it forgot.
         may_sign = not self.state.forgot and meta.term > self.state.rejoined_round
-        vote = self.transfer.taken(meta, now, may_sign)
+        if self.has_ended and meta.index == self.tree.committed.block.index:
+            # No later checkpoint will come. A member cannot have signed this one before it forgot, because it follows the nonce.
+            may_sign = not self.state.forgot
+            self._unsigned_end = None if may_sign else meta
+        vote = self.transfer.taken(meta, now, may_sign and self.is_member)
         if vote is not None:
             self.journal.record(out, now, records.own_checkpoint(vote))
             out.wait += [(peer, vote) for peer in self.peers]
         self.prune(now, out)
+
+    def fetch_first_state(self, lineage: Lineage, now: int, out: Out) -> None:
+        """Begin to fetch the state with which the epoch began."""
+        epoch = self.committee.epoch
+        handover = lineage.beginning(epoch)
+        assert handover is not None
+        meta = handover.checkpoint.meta(lineage.roster(epoch - 1).names)
+        self.transfer.add_first_target(meta, self.tree.root.block, [signer for signer, _ in handover.signatures])
+        # Fetching begins when this record is durable, and with it the handover. Otherwise a power cut could leave a snapshot
+        # that does not fit the journal.
+        self.journal.record(out, now, (records.BASE, self.tree.root.block.encoded))
+        self.transfer.recorded(self.journal.ticket)
+
+    def rejoined(self, now: int, out: Out) -> None:
+        """Called when this member may sign again."""
+        if self._unsigned_end is not None:
+            self.snapshot_taken(self._unsigned_end, now, out)
 
     def install(self, meta: SnapshotMeta, now: int, out: Out) -> bytes:
         """Continue from a snapshot that was fetched and restored. Return the digest of the last block that it covers. The caller
@@ -296,6 +342,11 @@ class Ledger:
         together."""
         tree = self.tree
         root = tree.root.block
+        snapshot_index = 0 if snapshot is None else snapshot.index
+        if root.height == 0 and snapshot_index <= root.index:
+            # The chain begins with the epoch. If the snapshot is older than that, the state is fetched.
+            self.delivered_index = self.transfer.snapshot_index = snapshot_index
+            return []
         if snapshot is None:
             if root.index:
                 raise ValueError(f"the journal starts after entry {root.index}, and no snapshot covers the entries before")
@@ -311,6 +362,8 @@ class Ledger:
             block = placed.block
             if block.digest in certified and (block.index, block.round) == (snapshot.index, snapshot.term):
                 self._mark_ordered(tree.commit(placed))
+                if block.successor is not None:
+                    self.transfer.delivered(block)  # this node may have yet to vote for it (`ChangesCommittee.final_index`)
                 return []
         certificate = self._certificate_at(replayed, snapshot.index)
         if certificate is None:

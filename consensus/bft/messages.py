@@ -174,3 +174,57 @@ class ProbeReply:
     sent_at: int
     write_time: int
     padding: bytes = b""
+
+
+# ------------------------------------------------------------------------------------- changes of the committee
+
+
+@register(31, since=9)
+@dataclass(slots=True)
+class RollCall:
+    """Asks a member of the next committee for its `Presence` (`change`). `roster`: the digest of that committee's roster."""
+
+    epoch: int
+    roster: bytes
+
+
+@register(32, since=9)
+@dataclass(slots=True)
+class Presence:
+    """The sender could work as a member, and has applied the log up to index `applied`. The signature proves its key."""
+
+    roster: bytes
+    applied: int
+    signature: bytes
+
+
+@register(33, since=9)
+@dataclass(slots=True)
+class ChangeConsent:
+    """The sender agrees that the roster with this digest follows the committee of `epoch`, if a block ends the epoch at
+    `last_index` and `last_height` at the latest."""
+
+    epoch: int
+    roster: bytes
+    last_index: int
+    last_height: int
+    signature: bytes
+
+
+@register(34, since=9)
+@dataclass(slots=True)
+class NewsRequest:
+    """The sender is in `epoch`, and has committed the log up to `committed_index`. It asks for `Certificates`, or for the
+    `Handover` if that epoch has ended (`news`)."""
+
+    epoch: int
+    committed_index: int
+
+
+@register(38, since=9)
+@dataclass(slots=True)
+class Handover:
+    """The encoded checkpoint certificate that ends `epoch`, and names the next committee (`lineage`)."""
+
+    epoch: int
+    certificate: bytes

@@ -63,12 +63,13 @@ class Payloads:
     def __init__(self, committee: Committee, node: NodeId, author_bytes: int) -> None:
         self._node = node
         self._bound = author_bytes
-        self._numbers = {member: number for number, member in enumerate(committee.members)}
+        authors = dict.fromkeys((*committee.members, node))  # this node may be a follower, whose queue stays empty
+        self._numbers = {member: number for number, member in enumerate(authors)}
         self._stored: dict[bytes, _StoredBatch] = {}
-        self._queues: dict[NodeId, dict[bytes, None]] = {member: {} for member in committee.members}
-        self._charged: dict[NodeId, int] = dict.fromkeys(committee.members, 0)
+        self._queues: dict[NodeId, dict[bytes, None]] = {member: {} for member in authors}
+        self._charged: dict[NodeId, int] = dict.fromkeys(authors, 0)
         """Member -> bytes in its queue, including OVERHEAD_BYTES."""
-        self._last_ordered: dict[NodeId, int] = dict.fromkeys(committee.members, 0)
+        self._last_ordered: dict[NodeId, int] = dict.fromkeys(authors, 0)
         """Member -> `_StoredBatch.index` of the latest batch from its queue that was ordered; 0 if none was."""
         self._fetched: dict[bytes, None] = {}
         """Digests of the fetched batches. (This and the next two dicts are used as sets that keep the order of insertion.)"""

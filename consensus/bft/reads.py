@@ -10,7 +10,8 @@ child B1. The quorum that voted for B1 and the quorum that answers share an hone
 before that member voted for B1, so it answers with a certificate of round k or higher. Every certified block of such a round is
 B0 or extends it (see `rules`). So a node that has committed the log up to that block has the entry.
 
-A member that has forgotten its certificates (`rejoining`) does not answer, and does not count itself.
+A member that has forgotten its certificates (`rejoining`) does not answer, and does not count itself. `lineage` extends the
+proof to changes of the committee.
 """
 
 from __future__ import annotations
@@ -110,8 +111,8 @@ class Reads:
         """Answer the barriers that the committed log has reached."""
         while self._settle(now):
             self._ask(out)
-        if not self._targets:
-            return
+        if not self._targets or self._tree.committed.block.ending is not None:
+            return  # after the end of the epoch, the next committee may have acknowledged later writes
         done: list[Token] = []
         left = []
         for target in self._targets:
@@ -170,9 +171,18 @@ class Reads:
             self._ask(out)
         self._update_deadline()
 
+    def refuse_all(self, out: Out) -> None:
+        """Refuse every open barrier, because the epoch has ended. The caller does not use this object again."""
+        refusal = Refusal(RefusalCode.NO_QUORUM, f"the committee has changed, and {self._node} must ask the new one")
+        out.refused_reads += [(token, refusal) for barriers in self._open_barriers() for token in barriers.tokens]
+
+    def _open_barriers(self) -> list[_Barriers]:
+        running = [] if self._running is None else [self._running]
+        return [*running, *self._waiting, *[target.barriers for target in self._targets]]
+
     def _update_deadline(self) -> None:
         due = self._resend_at
-        for barriers in (self._running, *self._waiting, *(target.barriers for target in self._targets)):
-            if barriers is not None and barriers.until < due:
+        for barriers in self._open_barriers():
+            if barriers.until < due:
                 due = barriers.until
         self.deadline = due

@@ -4,7 +4,7 @@ read."""
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
@@ -42,6 +42,8 @@ FORGOT: Final = 8
 REJOINED: Final = 9
 """A round (u64, big-endian). This node signs again, but only in later rounds. The SAFETY record before it has a certificate of
 that round or a higher one."""
+HANDOVER: Final = 10
+"""The encoded checkpoint certificate that ends an epoch (`lineage`). The records after it belong to the next epoch."""
 
 T = TypeVar("T")
 
@@ -187,6 +189,13 @@ class JournalWriter:
         self._deferred_bytes = deferred_bytes
         self._room = UNLIMITED_SPACE
         """Bytes of batches that the disk has space for. Blocks, votes and timeouts have reserved space of their own."""
+
+    def take_over(self, earlier: JournalWriter) -> None:
+        """Continue the journal of the previous epoch, whose last writes may be unfinished."""
+        self.ticket, self.durable = earlier.ticket, earlier.durable
+        self._pending = earlier._pending
+        self._write_began, self._write_ended = earlier._write_began, earlier._write_ended
+        self._room = earlier._room
 
     def record(self, out: Out, now: int, *new: Record) -> None:
         """Write records. If a block was committed since the last call, add a COMMIT record. That record then needs no disk write
@@ -373,6 +382,12 @@ def _last_signed(data: bytes) -> LastSigned:
         high_qc=high_qc,
         high_tc=high_tc,
     )
+
+
+def after_handover(earlier: Sequence[Record]) -> list[Record]:
+    """Return what is left of the records of earlier epochs: only that this node has forgotten what it signed, if it has."""
+    last = [kind for kind, _ in earlier if kind in (FORGOT, REJOINED)][-1:]
+    return [forgotten()] if last == [FORGOT] else []
 
 
 def replay(records: Iterable[Record], genesis: Block) -> JournalContents:

@@ -78,6 +78,8 @@ class Statement(IntEnum):
     TIMEOUT = 3
     CHECKPOINT = 4
     CONSENT = 8
+    CHANGE = 9
+    PRESENCE = 10
 
 
 def _statement(committee: Committee, what: Statement, body: bytes) -> bytes:
@@ -113,3 +115,14 @@ def consent_statement(committee: Committee, domains: tuple[int, ...]) -> bytes:
     """Return what a member signs to agree that leaders follow these power domains (`Committee.domain_numbers`), or
     with `switch.TO_PROBATION` in their place, to agree to probation."""
     return _statement(committee, Statement.CONSENT, bytes(domains))
+
+
+def change_statement(committee: Committee, roster: bytes, last_index: int, last_height: int) -> bytes:
+    """Return what a member signs to agree that the roster with digest `roster` follows this committee (`lineage`). The consent
+    counts only in a block with at most this log index and this height."""
+    return _statement(committee, Statement.CHANGE, _U64.pack(last_index) + _U64.pack(last_height) + roster)
+
+
+def presence_statement(committee: Committee, roster: bytes) -> bytes:
+    """Return what a member of the roster with digest `roster` signs to prove its key (`change`). It promises nothing."""
+    return _statement(committee, Statement.PRESENCE, roster)

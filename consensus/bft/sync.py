@@ -98,6 +98,7 @@ class Synchronizer:
         self._payloads = ledger.payloads
         self._transfer = ledger.transfer
         self._journal = ledger.journal
+        self._ledger = ledger
         self._verifier = verifier
         self._leader = leader
         self._rejected = rejected
@@ -185,6 +186,9 @@ class Synchronizer:
         self.drop(digest)
         if chain.why_invalid(block, parent.block, sizes, self._committee, self._timing):
             self._rejected["a block with a field that does not follow from its parent"] += 1
+            return None
+        if block.successor is not None and not chain.may_end_epoch(block, self._committee, self._ledger.keyring):
+            self._rejected["a block that ends the epoch without the consent of a quorum"] += 1
             return None
         return parent
 
@@ -403,14 +407,15 @@ class Synchronizer:
         return not self._journal.full and self._tree.get(self._state.high_qc.block) is None
 
     def fetch_state(self, sender: NodeId, now: int, out: Out) -> None:
-        """If this node lacks blocks, fetch the state at the newest certified checkpoint. `sender` has shown a checkpoint
-        certificate, so it may have deleted them."""
+        """If this node lacks blocks, or the state with which the epoch began, fetch the state at the newest certified checkpoint.
+        `sender` has shown a checkpoint certificate, so it may have deleted them."""
         # A Byzantine peer may keep the batches that all correct ones have deleted, and send each of them at the last moment.
         has_deleted = sender in self._doubted and bool(self._batches)
         self._doubted.discard(sender)
-        if self.behind or has_deleted:
+        lacks_state = self._ledger.lacks_state
+        if self.behind or has_deleted or lacks_state:
             before = self._transfer.target
-            target = self._transfer.add_target(sender, self._tree.committed.block.index)
+            target = self._transfer.add_target(sender, 0 if lacks_state else self._tree.committed.block.index)
             if target:
                 self._journal.record(out, now, (records.CHECKPOINT, target))
                 self._transfer.recorded(self._journal.ticket)

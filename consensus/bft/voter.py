@@ -28,6 +28,7 @@ class Voter:
     def __init__(self, ledger: Ledger, keyring: Keyring, pacemaker: Pacemaker, leader: Leader) -> None:
         self._committee = ledger.committee
         self._peers = ledger.peers
+        self._is_member = ledger.is_member
         self._linger = ledger.timing.linger
         self._state = ledger.state
         self._tree = ledger.tree
@@ -101,12 +102,12 @@ class Voter:
         return vote
 
     def give_up(self, now: int, out: Out) -> None:
-        """Give up the current round: sign and send a timeout. Signs nothing if this node has already given up the round, or
-        has forgotten what it signed."""
+        """Give up the current round: sign and send a timeout. Signs nothing if this node has already given up the round, has
+        forgotten what it signed, or is a follower."""
         round, state = self._pacemaker.round, self._state
         high, signed = state.high_qc, state.last_signed
         self._pacemaker.gave_up()
-        if state.forgot:
+        if state.forgot or not self._is_member:
             return
         self.spread(out)  # with this vote, the others may still certify the block
         if round <= state.safety.timeout_round:

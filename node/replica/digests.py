@@ -190,6 +190,10 @@ class ByzantineDigestWatch(DigestWatch):
         # member -> index -> (digest, chain value)
         self._reports: dict[NodeId, dict[int, tuple[bytes, bytes]]] = {member: {} for member in members}
 
+    def set_members(self, members: Sequence[NodeId], quorums: Sequence[Group]) -> None:
+        super().set_members(members, quorums)
+        self._reports = {member: self._reports.get(member, {}) for member in (*members, self.node)}
+
     def knows(self, index: int) -> bool:
         return any(index in reports for reports in self._reports.values())
 
@@ -211,6 +215,8 @@ class ByzantineDigestWatch(DigestWatch):
             self.own = report
         elif index not in self._reports[self.node]:
             return []
+        if self.node not in self.members:
+            return []  # nobody reports to a follower
         self._by_index = {
             index: {member: self._reports[member][index] for member in self.members if index in self._reports[member]}
         }

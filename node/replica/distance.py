@@ -82,7 +82,7 @@ class DistanceWatch:
         self._timeout_key = "round_ms" if quorum_size else "election_ms"
         self._configured_us = settings.round if quorum_size else settings.election
         self._fresh_us = settings.fresh
-        self._quorum_size = quorum_size
+        self.quorum_size = quorum_size
         self._round_trips: list[int] = []
         self._syncs: list[int] = []
         self._narrow_looks = 0  # how many in a row have found the links full
@@ -111,7 +111,7 @@ class DistanceWatch:
         # With Raft, only the leader's links queue, so a follower's round trip to a quorum does not show that links are narrow.
         is_narrow = view.narrow_links and view.round_trips.get(view.leader or "", 0) > NEAR_US
         self._narrow_looks = self._narrow_looks + 1 if is_narrow else 0
-        self._round_trips.append(NEVER if is_slow else round_trip_to_quorum(view, self._quorum_size))
+        self._round_trips.append(NEVER if is_slow else round_trip_to_quorum(view, self.quorum_size))
         del self._round_trips[:-LOOKS]
         shortest = min(self._round_trips)
         self.round_trip_us = None if shortest == NEVER else shortest

@@ -17,6 +17,7 @@ node.storage.space             a full disk
 backlog                        committed entries that are not applied yet
 backups                        snapshots for the operator
 clients                        requests and replies
+committees                     requests about the committee of a BFT cluster
 tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
@@ -38,10 +39,12 @@ from node.effects import Connection, Effects
 from node.methods.machine import attribute_digests
 from node.protocol import (
     Answer,
+    ChangeCommittee,
     ChangeMembers,
     Chunk,
     ChunkRequest,
     Code,
+    CommitteeRequest,
     DigestReport,
     FromClient,
     HistoryRequest,
@@ -58,6 +61,7 @@ from node.replica import tolerance
 from node.replica.backlog import Backlog
 from node.replica.backups import Backups
 from node.replica.clients import Clients
+from node.replica.committees import NOT_THE_OPERATOR, CommitteeDesk
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestSchedule, DigestWatch
 from node.replica.distance import DistanceWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
@@ -203,6 +207,7 @@ class Replica:
         self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed, core=core)
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
+        self._committees = CommitteeDesk(abilities.committee_changes, settings.operator)
         self.forwarder = Forwarder(first)
         self.tunnel_ends = TunnelEnds(clients)
         self._digest_schedule = DigestSchedule(settings.digest)
@@ -236,6 +241,20 @@ class Replica:
             self.writes.propose_first_command()  # every member may propose
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
+        self._report_final_snapshot(now)
+
+    def _report_final_snapshot(self, now: int) -> None:
+        """If this node starts from the snapshot that ends an epoch, its vote for it may have been lost with the power."""
+        newest = self._compaction.newest
+        if newest is not None and self._is_final(newest.index) and not self.quarantined:
+            sometimes("a node starts from the snapshot that ends its epoch")
+            self.core.applied(newest.index, self.state.digest(), now, self._out)
+            self.core.snapshot_taken(newest, now, self._out)
+            self._carry_out(now)
+
+    def _is_final(self, index: int) -> bool:
+        changes = self.abilities.committee_changes
+        return changes is not None and changes.final_index == index
 
     def receive_peer(self, sender: NodeId, message: Any, now: int) -> None:
         """Handle a message from another member. Raises SnapshotError for a piece of a snapshot that does not match the announced
@@ -305,6 +324,7 @@ class Replica:
         """Forget a client's connection. Its queries are dropped. Its commands are still carried out, but not answered."""
         self._clients.gone(connection, self._effects)
         self.forwarder.forget(connection)
+        self._committees.forget(connection)
 
     def receive_client(self, connection: Connection, message: Any, now: int, owner: str = "") -> None:
         """Handle a request from a client. `owner`: the client's `role/name` from its certificate. Session ownership and the
@@ -315,6 +335,11 @@ class Replica:
         elif kind is ToLeader:
             if message.leader == self._clients.other_leader and self.shares_tunnels_with(message.leader):
                 self.forwarder.to_leader(connection, message, owner, self._effects)
+        elif kind is CommitteeRequest:
+            self._committees.answer(connection, message, self._effects)
+        elif kind is ChangeCommittee:
+            self._effects.clients.append((connection, self._committees.change(message, owner, now, self._out)))
+            self._carry_out(now)
         elif kind is not StatusRequest and kind is not ChangeMembers and kind is not MoveLeadership:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
@@ -338,11 +363,10 @@ class Replica:
         """Ask the core to change the members, and return the answer for the client `owner`."""
         number = message.request
         if owner != self.settings.operator:
-            reason = "only the operator may change the members; `operator` in the node's configuration names the certificate"
-            return MembersAnswer(number, Code.BAD_COMMAND, reason, None)
+            return MembersAnswer(number, Code.BAD_COMMAND, NOT_THE_OPERATOR, None)
         changes = self.abilities.member_changes
         if changes is None:
-            return MembersAnswer(number, Code.BAD_COMMAND, "only the members of a Raft cluster can change", None)
+            return MembersAnswer(number, Code.BAD_COMMAND, "only the members of a Raft cluster can change in this way", None)
         view = self.core.observe()
         if view.role == "leader" and sorted(view.membership) != sorted(message.seen):
             reason = f"the cluster has other members than you have seen: {', '.join(view.membership)}"
@@ -643,7 +667,8 @@ class Replica:
         slow = self._slow_members(now)
         if attendance is None:
             return tolerance.with_leader(view, now, slow, self.settings.election)
-        return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, self._domains, slow)
+        domains = self._committees.domains(self._domains)
+        return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, domains, slow)
 
     @property
     def missed(self) -> dict[NodeId, int]:
@@ -736,12 +761,22 @@ class Replica:
         if old.membership != new.membership:
             self.digests.set_members(new.members, new.quorums)
             self._effects.events.append(("members", {"members": list(new.membership)}))
+        if old.epoch != new.epoch:
+            self._epoch_changed()
         if old.rolled_back_from != new.rolled_back_from:
             self._effects.events.append(("rolled_back", {"index": new.rolled_back_from, "reason": ROLLED_BACK}))
         if old.conflict_index != new.conflict_index:
             self._keep_evidence()
         if (old.role, old.term, old.leader) != (new.role, new.term, new.leader):
             self._effects.events.append(("role", {"role": new.role, "term": new.term, "leader": new.leader}))
+
+    def _epoch_changed(self) -> None:
+        view, attendance = self.view, self.abilities.attendance
+        self.digests.set_members(view.members, view.quorums)
+        if attendance is not None:
+            self._distance.quorum_size = attendance.quorum_size
+        self._committees.announce(self._effects)
+        self._effects.events.append(("committee", {"epoch": view.epoch, "members": list(view.members)}))
 
     def _keep_evidence(self) -> None:
         """Stop all work that replaces the log or the state, because this disk may have the only copy of acknowledged writes."""
@@ -777,6 +812,8 @@ class Replica:
             budget -= len(entry) + state.extra_bytes_applied - extra_before
         if budget <= 0 and queue:
             sometimes("more is committed than one turn applies")
+        if self.abilities.committee_changes is not None:
+            self.abilities.committee_changes.set_backlog(len(queue))
 
     def _handle(self, applied: list[Applied], now: int) -> None:
         """Tell the clients, the other members and the log what has resulted from entries."""
@@ -796,7 +833,7 @@ class Replica:
         if self.view.conflict_index:
             return  # nobody else has this history
         if item.snapshot is not None and not self._repair.reason:
-            self._snapshots.take_at_checkpoint(item.snapshot, self._effects)
+            self._snapshots.take_at_checkpoint(item.snapshot, self._effects, final=self._is_final(item.index))
         self._digest_schedule.compared_index = item.index
         self._digest_schedule.postpone(now, item.parts, self._snapshots.is_loading())
         report = DigestReport(item.index, item.digest, item.chain)

@@ -252,10 +252,11 @@ class SnapshotSchedule:
         early = self._gate.journal_bytes < self._space.snapshot_at
         self._compaction.take(self._backlog.state, self._members(), effects, early=early)
 
-    def take_at_checkpoint(self, state: StateCopy, effects: Effects) -> None:
-        """Take a snapshot of the state at a checkpoint. Later entries may have been applied while its digest was computed."""
+    def take_at_checkpoint(self, state: StateCopy, effects: Effects, *, final: bool = False) -> None:
+        """Take a snapshot of the state at a checkpoint. Later entries may have been applied while its digest was computed.
+        `final`: whether the checkpoint ends the epoch of a committee."""
         self._backlog.forget_up_to(state.index, state.term)
-        self._compaction.take_at_checkpoint(state, self._members(), effects)
+        self._compaction.take_at_checkpoint(state, self._members_at(state.index), effects, final=final)
 
     def offer(self, peer: NodeId, index: int, effects: Effects) -> None:
         """Offer a snapshot of entry `index` or later to a peer. If there is none, take one, unless this node is a witness or

@@ -35,7 +35,9 @@ class OptionalFields(TypedDict, total=False):
     certificates: dict[str, int]
     """Certificate -> whole days until it expires."""
     not_a_member: str | None
-    """Why this node knows that it is not a member of the cluster; None if it is one. Raft only."""
+    """Why this node knows that it is not a member of the cluster; None if it is one."""
+    committee_unsaved: str
+    """Why a BFT node cannot keep its committee beside its configuration (`node.io.config.committees`). Absent if it can."""
     facts: dict[str, Any]
     """Fields that only exist for the protocol in use."""
     machine_mistake: str

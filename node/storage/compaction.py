@@ -238,15 +238,16 @@ class Compaction:
         self._write(OwnSnapshot(self._identity, StateCopy(state), members), effects)
         self._early = early
 
-    def take_at_checkpoint(self, state: StateCopy, members: Sequence[NodeId], effects: Effects) -> None:
+    def take_at_checkpoint(self, state: StateCopy, members: Sequence[NodeId], effects: Effects, *, final: bool = False) -> None:
         """Write a snapshot of the state at a checkpoint: all replicas take one there. If another snapshot is being written, this
-        one waits. Only one can wait: the one with the highest chain value (a hash of the log up to there)."""
+        one waits. Only one can wait: the one with the highest chain value (a hash of the log up to there), or the `final` one
+        of a committee."""
         if state.index <= self.index:
             return  # a fetched snapshot became durable while this node applied the same entries itself
         waiting = self._next_checkpoint
         if not self.busy:
             self._write(OwnSnapshot(self._identity, state, members), effects)
-        elif waiting is None or state.chain > waiting.state.chain:
+        elif waiting is None or final or state.chain > waiting.state.chain:
             # Several checkpoints may pass while a snapshot is written. A quorum must then choose the same one of them, or none is
             # certified. The newest one would rarely be the same, because no two disks are equally fast. The chain value is as
             # good as a random number, and the same on all replicas.

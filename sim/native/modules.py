@@ -21,9 +21,9 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks patience quorum wire",
     "consensus.bft": (
-        "attendance block certificates chain checkpoints committee core health ledger mempool messages pacemaker pacing pauses "
-        "payload reads records rejoining rotation rules signing slowness sources switch sync tree trials voter votes waits "
-        "withheld"
+        "attendance block certificates chain change checkpoints committee core health ledger mempool messages news pacemaker "
+        "pacing pauses payload reads records rejoining rotation rules signing slowness sources switch sync tree trials voter "
+        "votes waits withheld"
     ),
     "consensus.raft": (
         "core election follower handover health leader lending log member_change membership messages persistent progress pulses "

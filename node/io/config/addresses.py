@@ -1,4 +1,4 @@
-"""Where a node reaches the other members. The members of a Raft cluster can change while the node runs."""
+"""Where a node reaches the other members. The members of a cluster can change while the node runs."""
 
 from __future__ import annotations
 
@@ -40,8 +40,12 @@ def listed(texts: Sequence[str]) -> dict[str, Member | None]:
 class AddressBook:
     """The addresses of all nodes that this node knows."""
 
-    def __init__(self, config: NodeConfig, membership: Callable[[], Sequence[str]]) -> None:
-        """`membership` returns the members in this node's log; see `listed`."""
+    def __init__(
+        self, config: NodeConfig, membership: Callable[[], Sequence[str]], in_roster: Callable[[str], Member | None] | None = None
+    ) -> None:
+        """`membership` returns the members in a Raft node's log; see `listed`. `in_roster` finds a member of a BFT committee."""
+        self._in_roster = in_roster or (lambda name: None)
+        self._has_keys = config.committee is not None
         self._configured = {member.id: member for member in config.members}
         self._source = config.source
         self._membership = membership
@@ -55,7 +59,8 @@ class AddressBook:
         when it has changed."""
         if name not in self._configured and self._source is not None:
             self._read_again(self._source)
-        return self._configured.get(name) or listed(self._membership()).get(name) or self._heard.get(name)
+        agreed = listed(self._membership()).get(name) or self._in_roster(name)
+        return self._configured.get(name) or agreed or self._heard.get(name)
 
     def heard(self, name: str, text: str) -> None:
         """Remember the address that another node has sent as its own. That node may be a new member which this node's log does
@@ -75,6 +80,6 @@ class AddressBook:
             members = reader.value(tuple[Member, ...], config_file.parse(source).get("members"), "members")
         except (ConfigError, OSError):
             return
-        config_file.check_members(members, RAFT, reader)
+        config_file.check_members(members, RAFT, reader, has_keys=self._has_keys)
         if not reader.problems:
             self._configured |= {member.id: member for member in members}

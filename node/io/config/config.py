@@ -30,8 +30,7 @@ BY_NAMES, BY_DOMAINS = "names", "domains"
 FORMAT_KEY: Final = "machine.format"
 """Among the settings that members compare: the format of commands that a node needs its peers to know."""
 EPOCH: Final = 1
-"""The number that identifies the committee (the members) of a BFT cluster. It is always the same, because the members cannot
-change."""
+"""The number of the first committee (the members) of a BFT cluster."""
 
 
 class ConfigError(Exception):
@@ -148,6 +147,9 @@ class CommitteeConfig:
     before there was a choice."""
     probation: bool = False
     """Whether the chain has probation from its first block on. Otherwise it switches when all members have consented."""
+    epoch: Annotated[int, Whole(0, 1 << 30)] = 0
+    """0: `members`, `stop` and `lie` are those of the first committee. Otherwise they may be of any, and the node does not start
+    unless it has the committees up to this epoch beside its configuration (`node.io.config.committees`)."""
 
 
 def schedule_keys(leaders: str = BY_DOMAINS, probation: bool = True) -> dict[str, str | bool]:
@@ -327,16 +329,18 @@ class NodeConfig:
         """All members but this node."""
         return tuple(member for member in self.members if member.id != self.node)
 
-    def agreed(self, format: int = switching.MODEL_1_FORMAT) -> list[str]:
+    def agreed(self, format: int = switching.MODEL_1_FORMAT, tolerated: tuple[int, int] | None = None) -> list[str]:
         """Returns the settings that must be the same on all members, as `key=value`. Limits of the replicated state are included
         only with BFT. With Raft, the leader writes the limits into the log; with BFT, no single node may do so.
-        `format`: see `FORMAT_KEY`. Older releases refuse a peer with any other than their own."""
+        `format`: see `FORMAT_KEY`. Older releases refuse a peer with any other than their own. `tolerated`: `stop` and
+        `lie` of the first committee, if this configuration may have later ones."""
         same: dict[str, Any] = {"protocol": self.protocol, "machine": self.machine}
         if self.machine == "ranking":
             same[FORMAT_KEY] = format
         if self.committee is not None:
             limits = self.limits
-            same |= {"committee.stop": self.committee.stop, "committee.lie": self.committee.lie}
+            stop, lie = tolerated or (self.committee.stop, self.committee.lie)
+            same |= {"committee.stop": stop, "committee.lie": lie}
             same |= {
                 f"limits.{key}": getattr(limits, key)
                 for key in ("max_command_bytes", "max_sessions", "max_result_bytes", "max_state_bytes")

@@ -31,6 +31,7 @@ from typing import Any, Final
 import structlog
 import trio
 
+from node.io import fork
 from node.io.durable_file import NEW
 from node.io.security import certificates
 from node.io.security.certificates import CertificateError, Identity
@@ -168,6 +169,8 @@ class Credentials:
         """The open connections, with the certificates of their other sides."""
         self._problems: dict[str, str] = {}
         """Log event -> the problem that was logged last, or "" if it is solved."""
+        self._operators: Mapping[str, str] | None = None
+        """See `set_operators`. None: every authority in the file counts."""
         self._loaded = self._load(self._version())
         self._revoked: Mapping[str, int] = {}
         """`role/name` -> a time in Unix seconds. Certificates of this owner are revoked if their validity began at or before this
@@ -178,6 +181,16 @@ class Credentials:
     def set_members(self, names: Iterable[str]) -> None:
         """Replace the nodes that may connect even if their certificates have expired."""
         self._members = frozenset(f"node/{name}" for name in names)
+
+    def set_operators(self, authorities: Mapping[str, str]) -> None:
+        """Accept only these operators of a BFT cluster from now on. `authorities`: member -> the certificate of its operator's
+        authority in PEM form, or "" if the file has it. Has no effect on certificates of a cluster's common authority."""
+        before, self._operators = self._further_authorities(), dict(authorities)
+        if self._further_authorities() != before:
+            self.refresh()
+
+    def _further_authorities(self) -> tuple[str, ...]:
+        return tuple(sorted(pem for pem in (self._operators or {}).values() if pem))
 
     @property
     def server(self) -> ssl.SSLContext:
@@ -210,7 +223,10 @@ class Credentials:
         self._streams[stream] = shown
 
     def _revocation(self, shown: _PeerCertificate) -> str:
-        """Returns an error message if the certificate is revoked, else ""."""
+        """Returns an error message if the certificate is revoked, or its operator has left the cluster, else ""."""
+        operator = "" if shown.identity is None else shown.identity.operator
+        if operator and self._operators is not None and operator not in self._operators:
+            return f"{CERTIFICATE_REFUSED} of {shown.who} was issued by the operator of {operator}, who is not in the committee"
         return revoked_text(shown.who) if self.is_revoked(shown.who, shown.begins) else ""
 
     def is_revoked(self, who: str, begins: int) -> bool:
@@ -287,7 +303,7 @@ class Credentials:
 
     async def end_revoked(self) -> None:
         """Close the connections whose certificate has been revoked."""
-        if not self._revoked:
+        if not self._revoked and self._operators is None:
             return
         for stream, shown in list(self._streams.items()):
             reason = "" if stream.closed else self._revocation(shown)
@@ -302,7 +318,8 @@ class Credentials:
 
     def _version(self) -> tuple[object, ...]:
         files = self.files
-        return tuple(map(_version_of, (files.ca, files.certificate, files.key, files.key.with_name(files.key.name + NEW))))
+        paths = (files.ca, files.certificate, files.key, files.key.with_name(files.key.name + NEW))
+        return (*map(_version_of, paths), *self._further_authorities())
 
     def _load(self, version: tuple[object, ...]) -> _LoadedFiles:
         ca, certificate, key = self.files.ca, self.files.certificate, self.files.key
@@ -314,13 +331,12 @@ class Credentials:
         server = server_context(ca, certificate, key, check_time=False)
         if self._protocols:
             server.set_alpn_protocols(self._protocols)
-        return _LoadedFiles(
-            version,
-            server,
-            client_context(ca, certificate, key, check_time=False),
-            certificates.life_of(certificate),
-            certificates.life_of(ca),
-        )
+        client = client_context(ca, certificate, key, check_time=False)
+        for pem in self._further_authorities():
+            with fork.postponed():
+                server.load_verify_locations(cadata=pem)
+                client.load_verify_locations(cadata=pem)
+        return _LoadedFiles(version, server, client, certificates.life_of(certificate), certificates.life_of(ca))
 
 
 def revoked_text(who: str) -> str:

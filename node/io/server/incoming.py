@@ -15,7 +15,7 @@ import trio
 
 from consensus import wire
 from node.io.config import plugins
-from node.io.config.config import FORMAT_KEY, RAFT, NodeConfig
+from node.io.config.config import FORMAT_KEY, NodeConfig
 from node.io.logs import RateLimitedLog
 from node.io.net.client_connection import (
     CLIENT_FRAME_BYTES,
@@ -39,8 +39,10 @@ from node.io.server.http_thread import MAX_CALLERS
 from node.io.server.peers import STILL_READING, STILL_READING_SINCE
 from node.protocol import (
     SPEAKS_FOR,
+    ChangeCommittee,
     ChangeMembers,
     ChunkRequest,
+    CommitteeRequest,
     Goodbye,
     Hello,
     HistoryRequest,
@@ -84,10 +86,11 @@ _PEER_FRAMES: Final = wire.PEER_KINDS | {40, 41, 42, 43, 44}
 Goodbye."""
 _REQUESTS: Final = frozenset(
     {OpenSession, Submit, Query, StatusRequest, Introduce, SignedOpen, SignedSubmit, UnreachableMembers, ToLeader}
+    | {CommitteeRequest}
 )
-_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, MoveLeadership, StateWanted, ChunkRequest, HistoryRequest})
+_OPERATOR_REQUESTS: Final = frozenset({ChangeMembers, ChangeCommittee, MoveLeadership, StateWanted, ChunkRequest, HistoryRequest})
 """Requests that change the members or fetch a backup. No node may pass them on (`ClientConnection.is_own`)."""
-_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 97, 99})
+_CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 95, 96, 97, 99})
 """Message types that are decoded for a client: Hello, Ping, Pong, Goodbye, ChunkRequest, StateWanted, and requests."""
 
 log = structlog.get_logger()
@@ -151,8 +154,9 @@ class IncomingConnections:
         certificate counts, because a Byzantine node could invent any number of clients."""
         self._heard_contact = heard_contact
         self._receiving = receiving
-        # With Raft, this node's log may not name the present members yet. So every node with a certificate is accepted.
-        self._peers = None if config.protocol == RAFT else frozenset(member.id for member in config.peers)
+        # If the members can change, this node's log may not name the present ones yet. So every node with a certificate is
+        # accepted.
+        self._peers = frozenset(member.id for member in config.peers) if plugins.is_plugin(config.protocol) else None
         self._rate_limited = RateLimitedLog(trio.current_time)
         self._mistakes = Mistakes(lambda who: self._rate_limited(log.warning, "client_slowed", who, who=who))
         self._hosts = {member.id: member.address.host for member in config.peers}

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING
+from dataclasses import replace
 
 from consensus.core import Core, CoreAbilities
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config import plugins
-from node.io.config.config import Limits, NodeConfig, Storage, Timing
+from node.io.config.config import BY_DOMAINS, EPOCH, Limits, NodeConfig, Storage, Timing
 from node.io.security import keys
 from node.machine import Machine, MachineAbilities
 from node.replica.finality import NoProof, Proof, first_index, prove
 from node.state.signed_requests import RequestCheck, nonce_batch
 
-if TYPE_CHECKING:
-    from consensus.seat import Seat
-
 
 def make_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tuple[Core, RequestCheck | None]:
     """Returns (protocol core, check of signed client requests). Clients sign requests only if the protocol tolerates Byzantine
-    members; otherwise the check is None. Raises SigningKeyError if the node's signing key cannot be read, and PluginError if a
-    plugin protocol cannot be used."""
+    members; otherwise the check is None. Raises SigningKeyError if the node's signing key cannot be read, ConfigError if its
+    committees cannot, and PluginError if a plugin protocol cannot be used."""
     if config.committee is not None:
         return _seated_core(config, machine, rng)
     if plugins.is_plugin(config.protocol):
@@ -88,17 +85,18 @@ def _seated_core(config: NodeConfig, machine: Machine, rng: random.Random) -> tu
     requests = RequestCheck(
         config.cluster, keys.verify, machine.check, config.limits.max_command_bytes, config.storage.hash, formats
     )
-    seat = Seat(config.node, config.bft_committee(), keyring_of(config), requests.check)
     if not plugins.is_plugin(config.protocol):
-        return _bft(config, seat, rng), requests
+        return _bft(config, requests, rng), requests
+    seat = Seat(config.node, config.bft_committee(), keyring_of(config), requests.check)
     seated = plugins.protocol(config.protocol).seated
     assert seated is not None  # otherwise the configuration would have no committee
     return _with_timeouts(seated(seat, rng), config.timing.idle_ms, config.timing.round_ms), requests
 
 
-def _bft(config: NodeConfig, seat: Seat, rng: random.Random) -> Core:
+def _bft(config: NodeConfig, requests: RequestCheck, rng: random.Random) -> Core:
     from consensus.bft.core import BftCore
     from consensus.bft.timing import Timing
+    from node.io.config.committees import lineage_of
 
     assert config.committee is not None
     timing = Timing(
@@ -107,7 +105,15 @@ def _bft(config: NodeConfig, seat: Seat, rng: random.Random) -> Core:
         snapshot_bytes=config.storage.snapshot_bytes,
         author_bytes=config.limits.max_inflight_bytes,
     )
-    return BftCore(seat.node, seat.committee, seat.keyring, rng, timing, seat.check, lambda: draw_nonce(config.cluster))
+    lineage = lineage_of(config)
+    founders = lineage.roster(EPOCH)
+    committee = lineage.committee(EPOCH)
+    # The first roster has no power domains, because each founder says in its own configuration which schedule it asks for.
+    domain_of = {member.id: member.domain for member in config.members}
+    if config.committee.leaders == BY_DOMAINS and all(name in domain_of for name in founders.names):
+        committee = replace(committee, domains=tuple(domain_of[name] for name in founders.names))
+    keyring = keys.MemberKeyring(keys.load_key(config.committee.key), {one.name: one.key for one in founders.members})
+    return BftCore(config.node, committee, keyring, rng, timing, requests.check, lambda: draw_nonce(config.cluster), lineage)
 
 
 def draw_nonce(cluster: str) -> tuple[int, bytes]:

@@ -14,7 +14,7 @@ from node.disk import DiskError
 from node.formats import NewerFormat
 from node.io.config import plugins
 from node.io.config.abilities import NO_REPLACEMENT, abilities_of
-from node.io.config.config import NodeConfig, Storage
+from node.io.config.config import ConfigError, NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
@@ -101,7 +101,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
     machine = make_machine(config.machine)
     try:
         core, requests = make_core(config, machine, random.Random(os.urandom(16)))
-    except SigningKeyError as error:
+    except (SigningKeyError, ConfigError) as error:
         raise NodeFailed(str(error), code=2) from None
     found = read_disk(disk, identity, core, config.storage.archive, reserve, entropy=os.urandom)
     for note in found.notes:

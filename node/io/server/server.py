@@ -76,7 +76,9 @@ SLOW_TURN_US: Final = 50_000
 """Time between two heartbeats. A turn that takes longer delays them, so it is counted and logged."""
 
 if TYPE_CHECKING:
+    from consensus.bft.lineage import Lineage
     from node.io.monitoring.metrics import Metrics
+    from node.io.server.committee_watch import CommitteeWatch
 
 SHUTDOWN_S: Final = 3.0
 """Longest time that a stopping node waits for pending disk writes and HTTP requests."""
@@ -168,6 +170,10 @@ class Node:
         except BaseException:
             self.disk.close()
             raise
+        changes = self.replica.abilities.committee_changes
+        self.lineage: Lineage | None = None if changes is None else changes.lineage
+        """The committees of a BFT cluster. Any thread may read `Lineage.newest`."""
+        self._committee_watch: CommitteeWatch | None = None
         self.leaving = False
         self._inbox: deque[Callable[[], None]] = deque()
         """Functions that the next turn calls: they pass messages of peers and results of disk threads to the replica."""
@@ -282,12 +288,13 @@ class Node:
         self._recovery_jobs.clear()
         seed = os.urandom(8).hex()
 
-        book = AddressBook(config, lambda: self.replica.view.membership)
+        book = AddressBook(config, lambda: self.replica.view.membership, self._find_in_rosters)
         formats, machine = self.replica.writes.formats, self.replica.state.abilities.formats
         newest_format = 0 if machine is None else machine.newest_format
+        tolerated = None if self.lineage is None else (self.lineage.rosters[0].stop, self.lineage.rosters[0].lie)
 
         def agreed() -> SharedSettings:
-            return SharedSettings(config.agreed(formats.needed()), contact(config.me), newest_format)
+            return SharedSettings(config.agreed(formats.needed(), tolerated), contact(config.me), newest_format)
 
         def link(peer: str, role: str) -> PeerLink | None:
             member = book.find(peer)
@@ -332,8 +339,7 @@ class Node:
         if config.protocol == RAFT and isinstance(core := self.replica.core, RaftCore):
             nursery.start_soon(RemovalWatch(config, core, self.replica.process_status, book.find, self._dial, now_us).run)
         elif config.committee is not None:
-            lie, status = config.committee.lie, self.replica.process_status
-            nursery.start_soon(RevocationWatch(config, lie, status, self._dial, self._is_fresh, self._certificate_lives).run)
+            self._watch_committee(nursery, book)
         nursery.start_soon(self._incoming.run, listeners)
         nursery.start_soon(self._tls.watch)
         nursery.start_soon(watch_certificates, self.replica.process_status, self._tls, self.http_tls)
@@ -358,6 +364,26 @@ class Node:
         )
         if not http:
             self.settled()
+
+    def _watch_committee(self, nursery: trio.Nursery, book: AddressBook) -> None:
+        # Imported here, because a Raft node starts faster without these modules.
+        from consensus.bft.core import BftCore
+        from node.io.server.committee_watch import CommitteeWatch
+
+        config, core, status = self.config, self.replica.core, self.replica.process_status
+        assert config.committee is not None
+        assert self._peers is not None
+        if isinstance(core, BftCore) and core.lineage is not None:
+            self._committee_watch = CommitteeWatch(config, core, status, self._peers, self._tls, book.find)
+            self._committee_watch.update()
+            nursery.start_soon(self._committee_watch.run)
+        lie, committee = config.committee.lie, self._committee_watch
+        nursery.start_soon(
+            RevocationWatch(config, lie, status, self._dial, self._is_fresh, self._certificate_lives, committee).run
+        )
+
+    def _find_in_rosters(self, name: str) -> Member | None:
+        return None if self._committee_watch is None else self._committee_watch.listed(name)
 
     def _apply_committed(self) -> None:
         """Start the replica, and apply all entries that are known to be committed, before any client is served. Raises NodeFailed
@@ -530,6 +556,8 @@ class Node:
         for name, fields in events:
             if self.metrics is not None:
                 self.metrics.event(name, fields)
+            if name == "committee" and self._committee_watch is not None:
+                self._committee_watch.update()
             if name in ("diverged", "rolled_back", "log_conflict", "bad_message", "machine_mistake"):
                 log.error(name, **fields)
             elif name in ("disk_full", "bad_snapshot", "timeouts_too_short"):

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
@@ -23,6 +23,9 @@ from node.io.server.peers import PING_S, Peers
 from node.protocol import Goodbye, Hello, Status, StatusRequest
 from node.replica.replica import Replica
 from node.replica.status import OptionalFields
+
+if TYPE_CHECKING:
+    from node.io.server.committee_watch import CommitteeWatch
 
 BATTERY_S: Final = 0.1
 """Interval between checks whether the node runs on battery."""
@@ -189,10 +192,12 @@ class RevocationWatch:
 
     def __init__(
         self, config: NodeConfig, lie: int, status: OptionalFields, dial: Callable[[Member], Awaitable[FrameStream]],
-        is_fresh: Callable[[], bool], certificate: Callable[[], object],
+        is_fresh: Callable[[], bool], certificate: Callable[[], object], committee: CommitteeWatch | None = None,
     ) -> None:  # fmt: skip
         """`lie`: how many members may be Byzantine. `is_fresh`: whether a quorum has confirmed this node's state a moment ago.
-        `certificate` returns a value that changes when the node's certificate is renewed."""
+        `certificate` returns a value that changes when the node's certificate is renewed. With `committee`, its members and its
+        tolerance count, and not those of the configuration."""
+        self._committee = committee
         self._config = config
         self._lie = lie
         self._status = status
@@ -213,7 +218,7 @@ class RevocationWatch:
                     ask_at = trio.current_time() + ASK_EVERY_S
                 elif trio.current_time() >= ask_at:
                     ask_at = trio.current_time() + ASK_EVERY_S
-                    for member in self._config.members:
+                    for member in self._config.members if self._committee is None else self._committee.members():
                         if member.id != self._config.node:
                             nursery.start_soon(self._ask, member)
                 self._update()
@@ -227,8 +232,11 @@ class RevocationWatch:
             self._refusing.discard(member.id)
 
     def _update(self) -> None:
-        reason = None
-        if len(self._refusing) > self._lie:
+        reason, lie = None, self._lie
+        if self._committee is not None:
+            reason, lie = self._committee.why_outside(), self._committee.roster.lie
+            self._refusing.intersection_update(self._committee.roster.names)
+        if reason is None and len(self._refusing) > lie:
             reason = f"{', '.join(sorted(self._refusing))} refuse the revoked certificate of this node; renew it"
             if not self._status.get(NOT_A_MEMBER):
                 log.error("not_a_member", reason=reason)
