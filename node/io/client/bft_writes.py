@@ -120,6 +120,16 @@ class Bundle:
         self._reporters.add(node)
         return len(self._reporters)
 
+    def start_over(self) -> None:
+        """Forget where the bundle was sent and what was reported, because the committee has changed."""
+        self.itemise()
+        for pending in self.commands:
+            pending.reports = None
+        self.sent_to.clear()
+        self.carriers.clear()
+        self.attempts = 0
+        self.was_cut_off = True
+
     def itemise(self) -> None:
         """Move the reports on the whole bundle to its unsettled commands. Call this before `PendingCommand.reports` is used."""
         self._itemised = True
@@ -302,6 +312,11 @@ class SessionOpening:
         self.shared_at = None
         self.ask_after = min(self.ask_after, now + wait)
         return True
+
+    def change_committee(self, need: int) -> None:
+        """Ask the new committee, of which `need` members must agree. The nonce stays, because the session may be open already."""
+        self._need = need
+        self._restart(self.nonce, 0.0)
 
     def on_lost(self) -> None:
         """The session was lost. The next request asks for a new one."""
@@ -540,6 +555,23 @@ class BftWrites(Commands):
                         pending.last_problem = f"{channel.node}: {reason}"
         if channel.node == self.leader:
             self._switch(self._sender.now(), f"the connection to {channel.node} was lost")
+
+    def change_committee(self, need: int) -> None:
+        """The links now lead to another committee, of which `need` members must agree. What the old one has reported does not
+        count any more, and what it had not ordered yet is lost."""
+        now = self._sender.now()
+        self._need = need
+        self.opening.change_committee(need)
+        self._session_unknown.clear()
+        self._no_space.clear()
+        self._vain_switches = 0
+        self.budget.start(now)
+        for bundle in self.bundles:
+            bundle.start_over()
+            self._send_later(bundle, now)
+            # If the bundle was applied, each node that gets it reports the outcome. So many nodes include `need` honest ones.
+            self._send_again(bundle, self._next_channels(bundle.sent_to, now)[: 2 * need - 1], "the committee has changed", now)
+        self._wake()
 
     def on_opened(self, channel: Channel, message: SessionOpened) -> None:
         """A node reports that the session is open. The session is used once enough nodes report the same number."""

@@ -5,7 +5,8 @@
         answer = await client.query(query, Consistency.LINEARIZABLE)
 
 For a BFT cluster, pass `signing=Signing(lie=1)`, where `lie` is the number of Byzantine nodes to tolerate. Requests are then
-signed, and a reply counts only if `lie + 1` nodes send the same one. The methods stay the same.
+signed, and a reply counts only if `lie + 1` nodes send the same one. The methods stay the same. When the committee changes,
+the client follows it (`node.io.client.succession`).
 
 The client's background tasks end with the `async with` block. `node.io.client.sync.SyncClient` has blocking methods, for scripts
 and notebooks.
@@ -18,21 +19,25 @@ import random
 import ssl
 import threading
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Any, Final, Protocol, cast
 
 import trio
 
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import Roster
 from node.io import fork
 from node.io.client import arguments, forked_loop
 from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
 from node.io.client.bft_writes import BftWrites
 from node.io.client.calls import decode_result, encode_call, encoded
 from node.io.client.commands import PendingCommand
-from node.io.client.link import Channel, Dial, Link, Links, Sender, outdated_members
+from node.io.client.link import Channel, Dial, Handlers, Link, Links, Sender, outdated_members
 from node.io.client.queries import Queries
 from node.io.client.query_state import QueryOptions
 from node.io.client.raft_writes import RaftWrites
+from node.io.client.succession import Succession
 from node.io.client.types import (
     BadCommand,
     BadQuery,
@@ -52,6 +57,7 @@ from node.io.client.types import (
     Settings,
     Signing,
 )
+from node.io.config import committees
 from node.io.config.config import Member, TlsFiles
 from node.io.net.frames import FrameStream, connect
 from node.io.net.link_timeouts import LONGEST_DIAL_S
@@ -59,10 +65,14 @@ from node.io.net.reactor import run_timer
 from node.io.security.credentials import Credentials
 from node.methods.calls import Call
 from node.protocol import (
+    COMMITTEES_SINCE,
     SPEAKS_FOR,
     Answer,
+    ChangeCommittee,
     ChangeMembers,
     Code,
+    CommitteeRequest,
+    Committees,
     Consistency,
     FromLeader,
     Leader,
@@ -136,6 +146,7 @@ class Client:
         events: EventHook | None,
         signing: Signing | None = None,
         role: str = "client",
+        tls: Credentials | None = None,
     ) -> None:
         self.name = name
         self.events: EventHook | None = events
@@ -189,6 +200,26 @@ class Client:
         handlers[QueryRefused] = self.queries.on_answer
         handlers[Status] = self._on_answer
         handlers[MembersAnswer] = self._on_answer
+        handlers[Committees] = self._on_committees
+
+        def informant(member: Member) -> Link:
+            only_committees: Handlers = {Committees: self._on_committees, Leader: _ignore}
+            return Link(
+                member, dial, cluster, settings, rng(f"informant/{member.id}"), only_committees,
+                up=self._ask_for_committees, down=lambda channel, reason: self._forget_epoch_of(channel), other=_ignore,
+                events=_ignore, sender=self._sender, role=role,
+            )  # fmt: skip
+
+        self._tls = tls
+        self._succession: Succession | None = None
+        if signing is not None:
+            self._succession = Succession(signing, cluster, self.members, self._adopt, self._emit)
+        known = self.roster
+        self._informants = Links(informant, [] if known is None else [one for one in members if one.id not in known.names])
+        """Links to the configured nodes that are not in the known roster. The configuration may be newer than that roster, so
+        they are asked for handovers until the members confirm it. Nothing else that they send counts."""
+        if known is not None:
+            self._adopt(known)
 
     # ------------------------------------------------------------------------------------------------ commands
 
@@ -319,6 +350,37 @@ class Client:
         if answer.code:
             raise NotDone(answer.reason)
 
+    async def change_committee(self, node: str, roster: Roster | None, seconds: int, *, timeout_s: float = 1.0) -> None:
+        """Ask a member of a BFT cluster to consent to `roster` as soon as its members are ready, within `seconds`. None withdraws
+        the request. Only the certificate of that member's operator may do this. Raises BadCommand if the member refuses, and
+        NodeUnavailable if it does not answer, or runs a release before 0.7.0."""
+        encoded_roster = b"" if roster is None else roster.encode()
+        answer: MembersAnswer = await self._request(
+            node, lambda number: ChangeCommittee(number, encoded_roster, seconds), timeout_s, since=COMMITTEES_SINCE
+        )
+        if answer.code:
+            raise BadCommand(answer.reason)
+
+    async def lineage(self, known: Lineage, *, timeout_s: float = 1.0) -> Lineage:
+        """Extend `known` by the committees that have followed it, and return it. Every connected node is asked, and each handover
+        is verified. A node that does not answer in time, or sends an invalid handover, is skipped."""
+
+        async def ask(node: str) -> None:
+            with suppress(NodeUnavailable, ValueError):
+                while True:
+                    first = known.epoch
+                    request = partial(CommitteeRequest, epoch=first, members=[])
+                    answer: Committees = await self._request(node, request, timeout_s, since=COMMITTEES_SINCE)
+                    for handover in answer.handovers[known.epoch - first :]:  # another node may have been quicker
+                        known.extend(handover)
+                    if known.epoch == first or known.epoch >= answer.epoch:
+                        return
+
+        async with trio.open_nursery() as nursery:
+            for node in self.connected:
+                nursery.start_soon(ask, node)
+        return known
+
     async def move_leadership(self, successor: str, *, timeout_s: float = 5.0) -> None:
         """Ask the leader of a Raft cluster to hand over to `successor`; `leader` shows when it has. Only the operator's
         certificate may do this. Raises BadCommand if that is not possible, NotDone if it may be possible later, and
@@ -332,8 +394,9 @@ class Client:
         if answer.code:
             raise BadCommand(answer.reason) if answer.code == Code.BAD_COMMAND else NotDone(answer.reason)
 
-    async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float) -> Any:
-        """Send a request to one node and return the answer. `message` makes the request from its number."""
+    async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float, since: int = 0) -> Any:
+        """Send a request to one node and return the answer. `message` makes the request from its number. `since`: the version of
+        the wire format that the node needs."""
         self._refuse_in_child()
         link = self._links.by_name.get(node)
         if link is None:
@@ -342,6 +405,8 @@ class Client:
             while link.channel is None:
                 await self._changed.wait()
             channel = link.channel
+            if link.version < since:
+                raise NodeUnavailable(f"{node} runs an older release, which does not know this request; upgrade it")
             request = next(self._numbers)
             event, answer = trio.Event(), list[Any]()
             self._statuses[request] = (channel, event, answer)
@@ -372,6 +437,11 @@ class Client:
         return tuple(self._links.by_name)
 
     @property
+    def roster(self) -> Roster | None:
+        """The newest committee of a BFT cluster that this client knows, or None."""
+        return None if self._succession is None else self._succession.roster
+
+    @property
     def connected(self) -> tuple[str, ...]:
         """The nodes that this client is connected to."""
         if self._forked:
@@ -394,7 +464,7 @@ class Client:
         missing = "; ".join(f"{link.member.id}: {link.last_error}" for link in self.links if link.channel is None)
         if missing_count() > 0:
             wanted = len(self.connected) + missing_count()
-            cause = "" if self._signs else outdated_members(self.links)
+            cause = outdated_members(self.links)
             raise NodeUnavailable(
                 f"connected to {len(self.connected)} of {wanted} nodes within {timeout_s:g} s ({missing}){cause}"
             )
@@ -429,11 +499,13 @@ class Client:
     def _on_up(self, channel: Channel) -> None:
         self.writes.on_up(channel)
         self.queries.on_up(channel)
+        self._ask_for_committees(channel)
         self._notify()
 
     def _on_down(self, channel: Channel, reason: str) -> None:
         self.writes.on_down(channel, reason)
         self.queries.on_down(channel, reason)
+        self._forget_epoch_of(channel)
         for asked, event, _ in self._statuses.values():
             if asked is channel:
                 event.set()
@@ -446,7 +518,7 @@ class Client:
 
     def _on_leader(self, channel: Channel, message: Leader) -> None:
         self.writes.on_leader(channel, message)
-        # The members of a BFT cluster never change, and a Byzantine node might leave out all others.
+        # The members of a BFT cluster change only by a handover, because a Byzantine node might leave out all others.
         if message.members and not self._signs:
             try:
                 self._links.on_leader(channel, message)
@@ -454,7 +526,33 @@ class Client:
                 raise ProtocolViolation(f"members that cannot be read: {error}") from None
         self._notify()
 
-    def _on_answer(self, channel: Channel, message: Status | MembersAnswer) -> None:
+    def _ask_for_committees(self, channel: Channel) -> None:
+        if self._succession is not None:
+            self._succession.ask(channel)
+
+    def _forget_epoch_of(self, channel: Channel) -> None:
+        if self._succession is not None:
+            self._succession.on_down(channel)
+
+    def _on_committees(self, channel: Channel, message: Committees) -> None:
+        self._on_answer(channel, message)
+        if self._succession is not None:
+            self._succession.on_committees(channel, message)
+            if self._succession.is_confirmed:
+                self._informants.set_members({})
+
+    def _adopt(self, roster: Roster) -> None:
+        """Talk only to the members of this roster from now on."""
+        assert isinstance(self.writes, BftWrites)
+        if self._tls is not None:  # other clients may share these credentials, so no authority is taken away
+            self._tls.set_further_authorities([*self._tls.further_authorities, *(one.authority for one in roster.members)])
+        self._links.set_members({member.name: committees.member_of(member) for member in roster.members})
+        self.writes.change_committee(roster.lie + 1)
+        self.queries.change_committee(roster.lie + 1)
+        self._emit(Event(trio.current_time(), "committee", None, f"epoch {roster.epoch}: {', '.join(roster.names)}"))
+        self._notify()
+
+    def _on_answer(self, channel: Channel, message: Status | MembersAnswer | Committees) -> None:
         waiting = self._statuses.get(message.request)
         if waiting is not None and waiting[0] is channel:
             waiting[2].append(message)
@@ -514,7 +612,8 @@ async def open_client(
     A child that is forked inside the block cannot use the client: there, the next `await` ends the block with ClientError.
 
     When the block ends, unsettled commands fail with NotDone or OutcomeUnknown. Raises CertificateError if the files cannot be
-    used, and ValueError if `members` is empty or has duplicate ids, or if neither `tls` nor `dial` is given."""
+    used, ConfigError if the folder `Signing.committees` cannot, and ValueError if `members` is empty or has duplicate ids, or if
+    neither `tls` nor `dial` is given."""
     arguments.require_trio("open_client", "SyncClient", "client.submit, command")
     arguments.check_connection(members, tls, settings)
     names = [member.id for member in members]
@@ -540,6 +639,7 @@ async def open_client(
         events=events,
         signing=signing,
         role=role,
+        tls=tls if isinstance(tls, Credentials) else None,
     )
     failure: BaseException | None = None
     async with trio.open_nursery() as nursery:
@@ -549,6 +649,7 @@ async def open_client(
         if watched is not None:
             nursery.start_soon(watched.watch)
         client._links.run(nursery)
+        client._informants.run(nursery)
         nursery.start_soon(client._sender.run)
         nursery.start_soon(client._tick)
         nursery.start_soon(client._report)
@@ -567,6 +668,10 @@ async def open_client(
             nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure
+
+
+def _ignore(*arguments: object) -> None:
+    pass
 
 
 def _dial_with(tls: Credentials | ssl.SSLContext, cluster: str, dial_s: float) -> Dial:

@@ -19,13 +19,14 @@ Relative paths start at the folder of the file. The folder of a local cluster (`
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from consensus.hashing import SHA256
 from node.io.client.types import Signing
 from node.io.config import file as config_file
+from node.io.config.committees import FOLDER
 from node.io.config.config import RAFT, ConfigError, HashName, Member, TlsFiles
 from node.io.schema import Reader, Whole
 from node.io.security.names import ClusterId
@@ -45,12 +46,15 @@ class ClusterAddress:
     """With the protocol `bft`: how many nodes may be Byzantine. None with Raft."""
     hash: HashName = SHA256
     """With the protocol `bft`: the hash function for bundles of commands."""
+    committees: Path | None = field(default=None, compare=False)
+    """With the protocol `bft`: the folder beside the file in which clients keep the newest committee. The file has no such
+    key."""
 
     @property
     def signing(self) -> Signing | None:
         """The settings with which a client of a BFT cluster signs its requests. Each access to this property creates a new key.
         None in a Raft cluster."""
-        return None if self.lie is None else Signing(self.lie, hash=self.hash)
+        return None if self.lie is None else Signing(self.lie, hash=self.hash, committees=self.committees)
 
 
 def load(path: Path) -> ClusterAddress:
@@ -58,7 +62,7 @@ def load(path: Path) -> ClusterAddress:
     if path.is_dir():
         path /= CLIENT_FILE
     reader = Reader(path.parent)
-    found = reader.read(ClusterAddress, config_file.parse(path))
+    found = reader.read(ClusterAddress, config_file.parse(path), given={"committees": path.absolute().with_name(FOLDER)})
     config_file.check_members(found.members, RAFT, reader)  # with every protocol, this file has no keys of members
     if found.lie is not None and reader.valid("members"):
         reader.check(Whole(0, len(found.members)), found.lie, "lie")

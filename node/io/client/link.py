@@ -1,5 +1,5 @@
 """A client's connections. A `Link` keeps it connected to one node: it reconnects, sends heartbeats, and passes messages to their
-handlers. `Links` follows the members, which can change in a Raft cluster. `Sender` decides when messages are sent."""
+handlers. `Links` follows the members, which can change. `Sender` decides when messages are sent."""
 
 from __future__ import annotations
 
@@ -156,6 +156,7 @@ class Link:
         self.highest_term = -1
         """The highest term that this node has announced, over any connection."""
         self._lacks_trust = False
+        self._is_dismissed = False
         self._failures = 0
         """Number of attempts since the last connection that worked."""
         self._was_pinged = False
@@ -194,6 +195,13 @@ class Link:
     def note_latency(self, seconds: float) -> None:
         """Add a measured round-trip time to the average."""
         self.latency = _smoothed(self.latency, seconds)
+
+    def dismiss(self) -> None:
+        """Use nothing more that this node sends, not even what has arrived already. The caller cancels `run`."""
+        self._is_dismissed = True
+        channel, self.channel = self.channel, None
+        if channel is not None:
+            self._down(channel, "it is no longer a member")
 
     async def run(self) -> None:
         """Connect, and use the connection until it ends. Then wait and connect again. The wait is random, and its upper limit
@@ -265,6 +273,8 @@ class Link:
         self.heard = self._sender.begin_handling()
         try:
             for message in messages:
+                if self._is_dismissed:
+                    break
                 self._handle(channel, message)
         finally:
             self._sender.end_handling()
@@ -328,8 +338,8 @@ class Link:
 
 
 def outdated_members(links: Sequence[Link]) -> str:
-    """Returns the continuation of an error message for a client of a Raft cluster that reaches no member. It cannot tell an
-    outage from a list whose members have all been replaced. Empty if a node is connected, or a certificate is the cause."""
+    """Returns the continuation of an error message for a client that reaches no member. It cannot tell an outage from
+    a list whose members have all been replaced. Empty if a node is connected, or a certificate is the cause."""
     if any(link.channel is not None or link.lacks_trust for link in links):
         return ""
     names = ", ".join([link.member.id for link in links])
@@ -382,6 +392,21 @@ class Links:
         self._nursery = nursery
         for link in self.all:
             self._start(link)
+
+    def set_members(self, members: Mapping[str, Member | None]) -> None:
+        """Keep links to exactly these members of a BFT cluster. An address from the client's configuration has priority. A member
+        without any address is left out."""
+        gone = [link for link in self.all if link.member.id not in members]
+        for link in gone:
+            self.all.remove(self.by_name.pop(link.member.id))
+        for link in gone:  # only now, so that nothing is sent to one of them in place of another
+            link.dismiss()
+            if link.member.id in self._scopes:
+                self._scopes.pop(link.member.id).cancel()
+        for name, listed_member in members.items():
+            member = self._addresses.get(name) or listed_member
+            if name not in self.by_name and member is not None:
+                self._add(member)
 
     def follow(self, found: Member) -> None:
         """Connect to a node that answers at the address of a member. It has probably replaced that member on the same host, and
@@ -459,7 +484,8 @@ class Links:
         self._addresses[member.id] = member
         link = self.by_name[member.id] = self._make(member)
         self.all.append(link)
-        self._start(link)
+        if self._nursery is not None:
+            self._start(link)
 
     def _start(self, link: Link) -> None:
         assert self._nursery is not None

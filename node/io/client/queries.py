@@ -139,6 +139,15 @@ class Queries:
             if sent is not None and sent.channel is channel:
                 query.add_reply(request, reason)
 
+    def change_committee(self, need: int) -> None:
+        """The links now lead to another BFT committee, of which `need` members must agree."""
+        self._need = need
+        for query in self._running:
+            if isinstance(query.state, BftQuery):
+                query.replies[:] = [(request, "the committee has changed") for request, _ in query.replies]
+                query.state.change_committee(need, trio.current_time())
+                query.event.set()
+
     # ------------------------------------------------------------------------------------------------ running queries
 
     async def query(self, options: QueryOptions, prefer: str | None) -> QueryResult:
@@ -287,8 +296,7 @@ class Queries:
                 reasons[link.member.id] = f"not connected: {link.last_error}"
             elif link.channel is None:
                 reasons.setdefault(link.member.id, f"not connected: {link.last_error}")
-        cause = outdated_members(self._links) if self._need is None else ""
-        return QueryFailed(f"no answer within {timeout_ms} ms{cause}", reasons)
+        return QueryFailed(f"no answer within {timeout_ms} ms{outdated_members(self._links)}", reasons)
 
     # ------------------------------------------------------------------------------------------ choosing nodes
 

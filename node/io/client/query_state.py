@@ -310,6 +310,16 @@ class BftQuery(QueryState):
         self._entry = 0
         """Nodes are asked to answer from the state right after this log entry. 0: from any state."""
 
+    def change_committee(self, need: int, now: float) -> None:
+        """Forget all replies so far, and ask the new committee, of which `need` members must agree."""
+        self._need = need
+        self._answers = Answers(need)
+        self._malformed.clear()
+        self._target = TargetEntry(need, self._leads[self._consistency])
+        self._entry = 0
+        self._tried = {request.node: None for request in self._requests.values()}
+        self._next_round = now
+
     # ------------------------------------------------------------------------------------------- replies
 
     def on_answer(self, number: int, answer: Answer) -> QueryResult | None:

@@ -6,8 +6,11 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 
+from consensus.bft.roster import Roster, Verify
 from consensus.hashing import SHA256
+from node.io.security import keys
 from node.io.security.keys import SigningKey
 from node.plain import make_fields_plain
 from node.protocol import Code, Consistency
@@ -118,7 +121,8 @@ class Event:
     Kinds: `connected`, `disconnected`, `dial_failed` (no connection could be opened), `leader` (the client now sends commands to
     `node`; None: it knows no leader), `session` (a session was opened), `session_lost`, `resend` (`count` commands were sent
     again), `hedge` (a query was sent to another node because the answer is late), `fallback` (a weaker consistency is accepted
-    from now on), `route` (commands now reach the leader through `node`, which may be the leader itself)."""
+    from now on), `route` (commands now reach the leader through `node`, which may be the leader itself),
+    `committee` (a BFT cluster has other members), `committee_unsaved` (they cannot be written to `Signing.committees`)."""
 
     at: float
     kind: str
@@ -186,6 +190,13 @@ class Signing:
     distinguishes a request for a new session from a retry."""
     hash: str = SHA256
     """The hash function for bundles of commands. "blake3" is faster, and needs nodes with that `storage.hash`."""
+    committees: Path | None = None
+    """The folder in which the client keeps the newest committee (`node.io.config.committees`). Without one, it still follows
+    changes of the members, but trusts those of its configuration again after a restart."""
+    roster: Roster | None = None
+    """The newest committee that the caller knows. It decides over `lie` and the members, unless the folder has a later one."""
+    verify: Verify | None = keys.verify
+    """Checks the signatures of members. None: the client does not follow changes of the members."""
 
 
 @dataclass(slots=True)

@@ -169,8 +169,10 @@ class Credentials:
         """The open connections, with the certificates of their other sides."""
         self._problems: dict[str, str] = {}
         """Log event -> the problem that was logged last, or "" if it is solved."""
-        self._operators: Mapping[str, str] | None = None
-        """See `set_operators`. None: every authority in the file counts."""
+        self.further_authorities: tuple[str, ...] = ()
+        """See `set_further_authorities`."""
+        self._operators: frozenset[str] | None = None
+        """See `set_operators`. None: all are accepted."""
         self._loaded = self._load(self._version())
         self._revoked: Mapping[str, int] = {}
         """`role/name` -> a time in Unix seconds. Certificates of this owner are revoked if their validity began at or before this
@@ -182,15 +184,17 @@ class Credentials:
         """Replace the nodes that may connect even if their certificates have expired."""
         self._members = frozenset(f"node/{name}" for name in names)
 
-    def set_operators(self, authorities: Mapping[str, str]) -> None:
-        """Accept only these operators of a BFT cluster from now on. `authorities`: member -> the certificate of its operator's
-        authority in PEM form, or "" if the file has it. Has no effect on certificates of a cluster's common authority."""
-        before, self._operators = self._further_authorities(), dict(authorities)
-        if self._further_authorities() != before:
+    def set_further_authorities(self, pems: Iterable[str]) -> None:
+        """Trust these authorities besides those in the file. They are those of operators who have joined a BFT cluster, in PEM
+        form. Empty texts are skipped."""
+        wanted = tuple(sorted({pem for pem in pems if pem}))
+        if wanted != self.further_authorities:
+            self.further_authorities = wanted
             self.refresh()
 
-    def _further_authorities(self) -> tuple[str, ...]:
-        return tuple(sorted(pem for pem in (self._operators or {}).values() if pem))
+    def set_operators(self, members: Iterable[str]) -> None:
+        """Refuse the certificates of all operators but those of these members. A cluster's common authority is no operator."""
+        self._operators = frozenset(members)
 
     @property
     def server(self) -> ssl.SSLContext:
@@ -319,7 +323,7 @@ class Credentials:
     def _version(self) -> tuple[object, ...]:
         files = self.files
         paths = (files.ca, files.certificate, files.key, files.key.with_name(files.key.name + NEW))
-        return (*map(_version_of, paths), *self._further_authorities())
+        return (*map(_version_of, paths), *self.further_authorities)
 
     def _load(self, version: tuple[object, ...]) -> _LoadedFiles:
         ca, certificate, key = self.files.ca, self.files.certificate, self.files.key
@@ -332,7 +336,7 @@ class Credentials:
         if self._protocols:
             server.set_alpn_protocols(self._protocols)
         client = client_context(ca, certificate, key, check_time=False)
-        for pem in self._further_authorities():
+        for pem in self.further_authorities:
             with fork.postponed():
                 server.load_verify_locations(cadata=pem)
                 client.load_verify_locations(cadata=pem)

@@ -92,7 +92,8 @@ class CommitteeWatch:
             rosters.append(self._core.wanted_roster)
         accepted = {member.name: member.authority for roster in reversed(rosters) for member in roster.members}
         self._tls.set_members(accepted)
-        self._tls.set_operators({self._config.node: "", **accepted})
+        self._tls.set_operators([self._config.node, *accepted])
+        self._tls.set_further_authorities(accepted.values())
         self._peers.connect([name for name in self.roster.names if name != self._config.node])
         self._peers.keep(self.roster.names, UNUSED_S)
 

@@ -32,6 +32,7 @@ from node.replica.finality import NoProof, Proof
 from node.requests.queries import Read, T
 
 if TYPE_CHECKING:
+    from consensus.bft.lineage import Lineage
     from node.io.client.client import Client, Result
     from node.io.monitoring.metrics import Metrics
 
@@ -62,9 +63,10 @@ class Writers:
     """Submits the writes that a node receives over HTTP. Each caller has a separate client of the cluster, and so its own session
     in the replicated log. A client is created at the caller's first write, and closed when it has been idle for `IDLE_S`."""
 
-    def __init__(self, config: NodeConfig, anonymous: str, tls: Credentials) -> None:
+    def __init__(self, config: NodeConfig, anonymous: str, tls: Credentials, lineage: Lineage | None = None) -> None:
         """`anonymous`: the name that is used for all callers without a certificate. `tls`: shared by all clients, so that a new
-        client can connect even while the certificate files are unusable."""
+        client can connect even while the certificate files are unusable. `lineage`: the committees that the node knows."""
+        self._lineage = lineage
         self._config = config
         self._anonymous = anonymous
         self._tls = tls
@@ -122,7 +124,10 @@ class Writers:
         from node.io.client.client import Signing, open_client
 
         config = self._config
-        signing = None if config.committee is None else Signing(config.committee.lie, hash=config.storage.hash)
+        signing = None
+        if config.committee is not None:
+            roster = None if self._lineage is None else self._lineage.newest
+            signing = Signing(config.committee.lie, hash=config.storage.hash, roster=roster)
         with writer.scope:
             async with open_client(
                 config.members,
@@ -143,6 +148,7 @@ class RunningNode(Protocol):
     """What the HTTP thread needs from `node.io.server.server.Node`, which documents these members."""
 
     config: NodeConfig
+    lineage: Lineage | None
     reactor: Reactor
     http_tls: Credentials | None
     writing_tls: Credentials | None
@@ -237,7 +243,7 @@ class NodeBackend:
         self._to_http = CrossThreadQueue(self._http_loop.run_sync_soon, self._receive_answers)
         self._anonymous = Caller(f"http/{config.node}", self._deliver)
         assert node.writing_tls is not None
-        self.writers = Writers(config, self._anonymous.owner, node.writing_tls)
+        self.writers = Writers(config, self._anonymous.owner, node.writing_tls, node.lineage)
 
     # -- in the replica's thread
 

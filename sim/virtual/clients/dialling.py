@@ -157,7 +157,7 @@ class Dialler:
         if world.protocol.requests is not None:
             # The client only signs with its key, so a simulated signer is enough.
             key: Any = notary(tuple(world.names), world.plan.clients).client(name)
-            signing = Signing(world.may_lie, key, clock=lambda: world.timeline.now * 1000, hash=world.settings.hash)
+            signing = Signing(world.may_lie, key, lambda: world.timeline.now * 1000, world.settings.hash, verify=None)
         return open_client(
             self.members(),
             cluster=CLUSTER,
