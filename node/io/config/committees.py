@@ -118,13 +118,21 @@ def save(folder: Path, cluster: str, roster: Roster, handover: bytes) -> None:
     if not folder.is_dir():
         folder.mkdir(exist_ok=True)
         sync_folder(folder.parent)
-    members = [
-        {"id": one.name, "key": one.key.hex(), "domain": one.domain, "address": one.address, "authority": one.authority}
-        for one in roster.members
-    ]
-    values = {"version": VERSION, "epoch": roster.epoch, "stop": roster.stop, "lie": roster.lie, "handover": handover.hex()}
+    values = {
+        "version": VERSION,
+        "epoch": roster.epoch,
+        "stop": roster.stop,
+        "lie": roster.lie,
+        "handover": handover.hex() or None,
+    }
+    members = [_table_of(member) for member in roster.members]
     with contextlib.suppress(FileExistsError):  # another process was quicker
         write_new(path, documents.dump({**values, "members": members}).encode(), 0o644)
+
+
+def _table_of(member: RosterMember) -> dict[str, str]:
+    optional = {"domain": member.domain, "address": member.address, "authority": member.authority}
+    return {"id": member.name, "key": member.key.hex(), **{key: text for key, text in optional.items() if text}}
 
 
 def _path(folder: Path, cluster: str, epoch: int) -> Path:

@@ -17,6 +17,7 @@ from consensus.bft.block import (
     MAX_ENCODED_BYTES,
     Block,
     BlockError,
+    Ending,
     Rotation,
     batch_digest,
     block_digest,
@@ -63,6 +64,7 @@ def test_a_block_survives_its_encoding() -> None:
         ("standing", ((9, 0),) * 4),
         ("schedule", (1, 0, 2, 3)),
         ("rotation", Rotation((0, 1, 2, 3), 64, (0, 0, 0, 0))),
+        ("ending", Ending()),
     ],
 )
 def test_the_digest_of_a_block_covers_every_field(name: str, value: Any) -> None:
@@ -108,7 +110,7 @@ def changed(place: int, value: Any) -> bytes:
 @pytest.mark.parametrize(
     ("place", "value", "text"),
     [
-        (0, 4, "version 4; this program reads versions 1 to 3"),
+        (0, 5, "version 5; this program reads versions 1 to 4"),
         (0, 2, "malformed block"),
         (0, True, "not the canonical encoding"),
         (1, True, "a number"),

@@ -9,32 +9,42 @@ from typing import Any, get_type_hints
 import msgpack
 import pytest
 from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
+from handovers import handover_of, lineage_of, roster_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from consensus.bft import messages
 from consensus.bft.block import decode_block
+from consensus.bft.committee import Committee
 from consensus.bft.messages import (
     Batch,
     BatchRequest,
     BlockRequest,
     Blocks,
     Certificates,
+    ChangeConsent,
     CheckpointVote,
     Consent,
+    Handover,
+    NewsRequest,
+    Presence,
     Probe,
     ProbeReply,
     Proposal,
     ReadReply,
     ReadRequest,
+    RollCall,
     Timeout,
     Vote,
 )
+from consensus.core import NEVER
 
 KINDS = [
     Proposal, Vote, Timeout, Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadRequest, ReadReply, CheckpointVote,
-    Consent, Probe, ProbeReply,
+    Consent, Probe, ProbeReply, RollCall, Presence, ChangeConsent, NewsRequest, Handover,
 ]  # fmt: skip
+
+WANTED = roster_of(2, "n1 n2 n3 n9")
 
 JUNK = st.binary(max_size=80) | st.recursive(
     st.none() | st.integers(-(1 << 63), (1 << 64) - 1) | st.binary(max_size=70) | st.text(max_size=4) | st.floats(),
@@ -46,7 +56,7 @@ NUMBERS = st.integers(0, 4) | st.integers(0, (1 << 63) - 1)
 
 
 def real() -> list[Any]:
-    """Returns messages of every kind, all valid except the last two. The tests combine parts of them."""
+    """Returns messages of every kind, all valid except the last five. The tests combine parts of them."""
     solo = Solo("n1")
     one = solo.block(solo.genesis, 1, [b"a"])
     two = solo.block(one, 2)
@@ -69,6 +79,11 @@ def real() -> list[Any]:
         ReadReply(5, solo.qc(one).encode()),
         Probe(1, bytes([2])),
         ProbeReply(1, 500),
+        RollCall(1, WANTED.digest()),
+        NewsRequest(1, 0),
+        Presence(WANTED.digest(), 0, bytes(64)),
+        ChangeConsent(1, WANTED.digest(), 9, 9, bytes(64)),
+        Handover(1, handover_of("solo", roster_of(1, " ".join(FOUR)), WANTED)),
         CheckpointVote(1, b"", bytes(64)),
         Consent(bytes(range(4)), bytes(64)),
     ]
@@ -111,9 +126,11 @@ def message() -> st.SearchStrategy[Any]:
 @pytest.mark.medium
 @pytest.mark.simulation
 @settings(max_examples=100, derandomize=True, deadline=None)
-@given(st.lists(st.tuples(st.sampled_from([*FOUR, "n9"]), message()), max_size=16), st.sampled_from(FOUR))
+@given(st.lists(st.tuples(st.sampled_from([*FOUR, "n9"]), message()), max_size=16), st.sampled_from([*FOUR, "n9"]))
 def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tuple[str, Any]], node: str) -> None:
-    solo = Solo(node)
+    solo = Solo(node, (*FOUR, "n9"), committee=Committee.usual("solo", 1, FOUR), lineage=lineage_of("solo", " ".join(FOUR)))
+    if node in FOUR:
+        solo.core.change_committee(WANTED, NEVER, solo.clock, solo.out)
     for sender, what in heard:
         solo.give(sender, what)
         solo.clock += 10_000
@@ -126,7 +143,8 @@ def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tu
     for proposal in solo.said(Proposal):
         assert decode_block(proposal.block).author == node
     assert len(solo.core.rejected) <= 24
-    back, state = solo.again().core.state.safety, solo.core.state.safety
+    restarted = Solo(node, (*FOUR, "n9"), journal=solo.journal, committee=solo.committee, lineage=solo.core.lineage)
+    back, state = restarted.core.state.safety, solo.core.state.safety
     assert (back.voted_round, back.timeout_round) == (state.voted_round, state.timeout_round)
 
 

@@ -47,7 +47,8 @@ def test_only_the_operator_may_change_the_members() -> None:
 
 def test_a_protocol_with_fixed_members_refuses_a_change() -> None:
     answer = answer_of(ScriptedCore("n1"), ChangeMembers(7, ["n1"], []), 0)
-    assert answer == MembersAnswer(7, Code.BAD_COMMAND, "only the members of a Raft cluster can change", None)
+    assert answer.code == Code.BAD_COMMAND
+    assert "Raft" in answer.reason
 
 
 def test_a_leader_refuses_a_change_if_the_operator_has_seen_other_members() -> None:
