@@ -198,7 +198,7 @@ class CoreView:
     quorums: tuple[tuple[NodeId, ...], ...] = ()
     """With Raft: groups of members. Each decision needs a majority of every group (`consensus.quorum`). With BFT: empty."""
     membership: tuple[str, ...] = ()
-    """With Raft: the members in text form (`consensus.raft.membership`). Empty if the members cannot change."""
+    """With Raft: the members in text form (`consensus.raft.membership`). Empty with other protocols."""
     members_settled: bool = True
     """Whether `members` are committed, and no change of them is under way."""
     facts: dict[str, Any] = field(default_factory=dict)
