@@ -8,22 +8,31 @@ one is the parent of the other, then the parent and all its ancestors are final 
 as two blocks are in consecutive rounds. The proof also contains the certificate of the last block. The other certificates are in
 the blocks: each contains that of its parent.
 
-All functions are pure. A proof is transferred as JSON (`to_json`, `from_json`), with bytes in hexadecimal."""
+If the committee has changed, the proof also contains the handovers, which lead from any earlier committee to the one that has
+signed the blocks (`consensus.bft.lineage`).
+
+No function does I/O. A proof is transferred as JSON (`to_json`, `from_json`), with bytes in hexadecimal."""
 
 from __future__ import annotations
 
 import itertools
 import json
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
 
 from consensus.bft.block import Block, batch_digest, decode_block, genesis
 from consensus.bft.certificates import decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.signing import Keyring
 
-VERSION: Final = 1
+if TYPE_CHECKING:
+    from consensus.bft.lineage import Lineage
+
+VERSION: Final = 2
+"""The format of a proof with handovers."""
+FIRST_EPOCH_VERSION: Final = 1
+"""The format of a proof without handovers, which earlier releases can verify, too."""
 MAX_BLOCKS: Final = 1024
 """Maximum number of blocks in a proof. Without faults, a proof has two."""
 
@@ -47,6 +56,8 @@ class Proof:
     rounds."""
     certificate: bytes
     """The quorum certificate of the last block."""
+    handovers: tuple[bytes, ...] = ()
+    """The encoded handovers of the epochs before `epoch`, oldest first."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -64,6 +75,11 @@ class ProofResult:
     """Round of the last block but one, whose commit made the entry final."""
     signers: tuple[str, ...]
     """Signers of the last certificate."""
+    epoch: int = 1
+    """The epoch of the committee to which they belong."""
+    ended_at: int | None = None
+    """The last entry of that epoch, if the verifier knows that it has ended. Members that have left may have turned Byzantine
+    since, so the proof then counts only if it was obtained before."""
 
 
 def first_index(block: Block) -> int:
@@ -88,11 +104,12 @@ def prove(
     certificate: bytes,
     batch: Callable[[bytes], tuple[int, bytes] | None],
     index: int,
+    handovers: Sequence[bytes] = (),
 ) -> Proof:
     """Make the proof for entry `index`. `path`: consecutive blocks, each the parent of the next. `certificate`: the encoded
     quorum certificate of the last one. `batch`: takes a digest, and returns the (kind, payload) of that batch, or None if it is
-    no longer stored. Raises NoProof if the path does not contain the entry or does not commit it, if the batch is missing, or if
-    the proof would be too long."""
+    no longer stored. `handovers`: those before the committee's epoch. Raises NoProof if the path does not contain the entry or
+    does not commit it, if the batch is missing, or if the proof would be too long."""
     place = next((place for place, block in enumerate(path) if first_index(block) <= index <= block.index), None)
     if place is None:
         raise NoProof(f"none of the given blocks contains entry {index}")
@@ -120,6 +137,7 @@ def prove(
         payload=payload,
         blocks=blocks,
         certificate=last_certificate,
+        handovers=tuple(handovers),
     )
 
 
@@ -130,6 +148,8 @@ def verify(proof: Proof, committee: Committee, keyring: Keyring) -> ProofResult:
         raise NoProof(
             f"the proof is for epoch {proof.epoch} of cluster {proof.cluster}, not epoch {committee.epoch} of {committee.cluster}"
         )
+    if proof.index <= committee.start_index:
+        raise NoProof(f"epoch {committee.epoch} begins after entry {committee.start_index}, so it cannot prove {proof.index}")
     if not 2 <= len(proof.blocks) <= MAX_BLOCKS:
         raise NoProof(f"a proof has 2 to {MAX_BLOCKS} blocks, not {len(proof.blocks)}")
     origin = genesis(committee).digest
@@ -168,13 +188,35 @@ def verify(proof: Proof, committee: Committee, keyring: Keyring) -> ProofResult:
         block=block.digest,
         committed_round=committed.round,
         signers=signers,
+        epoch=committee.epoch,
     )
+
+
+def verify_across_epochs(proof: Proof, lineage: Lineage) -> ProofResult:
+    """Like `verify`, for a cluster whose committee may have changed. `lineage`: the committees that the verifier trusts. It is
+    extended by the proof's handovers of later epochs. The others are ignored, so those who have left cannot replace them."""
+    if proof.cluster != lineage.cluster:
+        return verify(proof, lineage.committee(lineage.epoch), lineage.keyring(lineage.epoch))  # which names both clusters
+    missing = proof.epoch - lineage.epoch
+    if missing > len(proof.handovers):
+        raise NoProof(f"the proof is for epoch {proof.epoch}, but lacks the handovers that lead there from epoch {lineage.epoch}")
+    if proof.epoch < lineage.rosters[0].epoch:
+        raise NoProof(f"the proof is for epoch {proof.epoch}, but the first known committee is of {lineage.rosters[0].epoch}")
+    for handover in proof.handovers[len(proof.handovers) - missing :]:
+        try:
+            lineage.extend(handover)
+        except ValueError as error:
+            raise NoProof(f"the handover of epoch {lineage.epoch} is invalid: {error}") from None
+    ended_at = lineage.committee(proof.epoch + 1).start_index if proof.epoch < lineage.epoch else None
+    if ended_at is not None and proof.index > ended_at:
+        raise NoProof(f"the committee of epoch {proof.epoch} has ended at entry {ended_at}, so it cannot prove {proof.index}")
+    return replace(verify(proof, lineage.committee(proof.epoch), lineage.keyring(proof.epoch)), ended_at=ended_at)
 
 
 def to_json(proof: Proof) -> dict[str, Any]:
     """Return the proof as JSON-compatible values."""
-    return {
-        "version": VERSION,
+    values = {
+        "version": FIRST_EPOCH_VERSION,
         "cluster": proof.cluster,
         "epoch": proof.epoch,
         "index": proof.index,
@@ -183,21 +225,26 @@ def to_json(proof: Proof) -> dict[str, Any]:
         "blocks": [block.hex() for block in proof.blocks],
         "certificate": proof.certificate.hex(),
     }
+    if proof.handovers:
+        values |= {"version": VERSION, "handovers": [handover.hex() for handover in proof.handovers]}
+    return values
 
 
 def from_json(text: str | bytes) -> Proof:
     """Decode a proof. Unknown keys are ignored. Raises NoProof if it is malformed."""
     try:
         value = json.loads(text)
-        if value["version"] != VERSION:
-            raise NoProof(f"the proof has format version {value['version']!r:.20}; this program reads version {VERSION}")
+        if value["version"] not in (FIRST_EPOCH_VERSION, VERSION):
+            raise NoProof(f"the proof has format version {value['version']!r:.20}; this program reads versions up to {VERSION}")
         epoch, index, kind = value["epoch"], value["index"], value["kind"]
         if any(type(number) is not int for number in (epoch, index, kind)) or type(value["cluster"]) is not str:
             raise TypeError
         blocks = tuple(bytes.fromhex(block) for block in value["blocks"])
+        handovers = tuple(bytes.fromhex(handover) for handover in value.get("handovers", ()))
         payload, certificate = bytes.fromhex(value["payload"]), bytes.fromhex(value["certificate"])
     except (ValueError, KeyError, TypeError, RecursionError):
         raise NoProof("not a proof: JSON with version, cluster, epoch, index, kind, payload, blocks and certificate") from None
     return Proof(
-        cluster=value["cluster"], epoch=epoch, index=index, kind=kind, payload=payload, blocks=blocks, certificate=certificate
-    )
+        cluster=value["cluster"], epoch=epoch, index=index, kind=kind, payload=payload, blocks=blocks, certificate=certificate,
+        handovers=handovers,
+    )  # fmt: skip

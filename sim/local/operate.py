@@ -18,6 +18,7 @@ from node import ranking
 from node.admin import blocking, connection, proofs
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.known_committees import folders_of_others
 from node.admin.results import ModelUsage
 from node.admin.statuses import ask_statuses, lags, leader_among
 from node.formats import NewerFormat
@@ -314,7 +315,10 @@ def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
         raise ClusterError(
             f"{cluster.folder}: the cluster is running (supervisor's pid: {supervisor.pid}); `down` first, or add --live"
         )
-    folders = {name: path for name, path in cluster.data_folders().items() if name not in cluster.byzantine}
+    folders = cluster.data_folders()
+    if cluster.has_committee:
+        folders |= folders_of_others(cluster, folders)  # the first entries may be only on the disks of those who have left
+    folders = {name: path for name, path in folders.items() if name not in cluster.byzantine}
     missing = [name for name, path in folders.items() if not path.is_dir()]
     if missing:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)
@@ -341,4 +345,4 @@ def verify_proof(folder: Path, proof: Path) -> ProofResult:
     except layout.NotLocal:
         raise ClusterError(f"{folder}: a client's folder lacks the members' public keys; give the operator's folder") from None
     proofs.require_proofs(folder, cluster.protocol)
-    return proofs.verify(proof, cluster.committee(), cluster.public_keys())
+    return proofs.verify(proof, cluster.committee(), cluster.public_keys(), cluster)

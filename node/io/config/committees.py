@@ -81,13 +81,19 @@ def lineage_of(config: NodeConfig) -> Lineage:
     return found or Lineage(config.cluster, founders_of(config), keys.verify)
 
 
-def load_lineage(folder: Path, cluster: str) -> Lineage | None:
-    """Read all committees, and verify the handovers between them. Returns None if there are none. Raises ConfigError."""
+def load_lineage(folder: Path, cluster: str, founders: Roster | None = None) -> Lineage | None:
+    """Read all committees, and verify the handovers between them. Returns None if there are none. Raises ConfigError.
+
+    Give `founders` for a folder that clients may have written to, which keep only the newest committee. They stand in for a
+    missing first file, and the result ends before the next file that is missing."""
     epochs = _epochs_in(folder, cluster)
     if not epochs:
         return None
-    lineage = Lineage(cluster, _read(folder, cluster, EPOCH)[0], keys.verify)
+    first = founders if founders is not None and EPOCH not in epochs else _read(folder, cluster, EPOCH)[0]
+    lineage = Lineage(cluster, first, keys.verify)
     for epoch in range(EPOCH + 1, epochs[-1] + 1):
+        if founders is not None and epoch not in epochs:
+            break
         roster, handover = _read(folder, cluster, epoch)
         try:
             lineage.extend(handover)

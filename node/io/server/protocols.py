@@ -126,7 +126,7 @@ def draw_nonce(cluster: str) -> tuple[int, bytes]:
 def proof_of(core: Core, index: int) -> Proof:
     """Returns a finality proof of a log entry: signed evidence that it is committed and will never change. The proof is built
     from the blocks that a BFT core has in memory. Raises NoProof if the core is not a BFT core, if the entry is not committed
-    yet, if its block was deleted after a checkpoint, or if `prove` raises it."""
+    yet, if its block was deleted after a checkpoint or with its epoch, or if `prove` raises it."""
     from consensus.bft.core import BftCore
 
     if not isinstance(core, BftCore):
@@ -134,6 +134,12 @@ def proof_of(core: Core, index: int) -> Proof:
     tree = core.tree
     if index > tree.committed.block.index:
         raise NoProof(f"entry {index} is not committed here yet; the newest committed entry is {tree.committed.block.index}")
+    committee = core.committee
+    if 0 < index <= committee.start_index:
+        raise NoProof(
+            f"entry {index} is of a committee that has ended, and its block was deleted; the present epoch {committee.epoch}"
+            f" begins with entry {committee.start_index + 1}"
+        )
     if not tree.root.block.index < index:
         raise NoProof(
             f"entry {index} is covered by a checkpoint, and its block was deleted; the oldest entry with a block is"
@@ -160,4 +166,4 @@ def proof_of(core: Core, index: int) -> Proof:
         found = batches.get(digest)
         return None if found is None else (found[1], found[2])
 
-    return prove(core.committee, blocks, certificate, batch, index)
+    return prove(committee, blocks, certificate, batch, index, () if core.lineage is None else core.lineage.handovers)

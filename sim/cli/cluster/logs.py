@@ -15,7 +15,7 @@ from node.admin.errors import FAILED
 from node.io.terminal import echo
 from node.state.blocks import SIGNED_COMMANDS, decode_block
 from node.wording import counted
-from sim.cli.cluster.options import common, hint, say, wants_json
+from sim.cli.cluster.options import common, hint, say, wants_json, warn
 from sim.local import operate
 
 if TYPE_CHECKING:
@@ -120,9 +120,15 @@ def _verify_proof(folder: Path, proof: Path) -> dict[str, Any]:
         f"FINAL: entry {shown.index}, in the block of round {shown.round}, by the commit of round {shown.committed_round}; "
         f"the last certificate is signed by {', '.join(shown.signers)}"
     )
+    if shown.ended_at is not None:
+        warn([
+            f"the committee of epoch {shown.epoch}, which has signed this proof, has ended at entry {shown.ended_at}. Its "
+            "members may have turned Byzantine since, so rely on the proof only if you obtained it before that change"
+        ])  # fmt: skip
     for bundle in asked:
         say(f"  {len(bundle['seqs'])} commands of session {bundle['session']}, key {bundle['key'][:16]}...")
     return {
         "final": True, "index": shown.index, "round": shown.round, "block": shown.block.hex(),
         "committed_round": shown.committed_round, "signers": list(shown.signers), "kind": shown.kind, "bundles": asked,
+        "epoch": shown.epoch, "ended_at": shown.ended_at,
     }  # fmt: skip

@@ -245,8 +245,8 @@ def test_the_first_entry_of_a_block_follows_the_last_of_its_parent() -> None:
 
 
 def test_a_complete_proof_in_another_format_version_is_refused_with_both_versions() -> None:
-    with pytest.raises(NoProof, match="format version 2; this program reads version 1"):
-        from_json(json.dumps({**to_json(forged()), "version": 2}))
+    with pytest.raises(NoProof, match="format version 3; this program reads versions up to 2"):
+        from_json(json.dumps({**to_json(forged()), "version": 3}))
 
 
 @pytest.mark.parametrize("change", [{"epoch": "1"}, {"index": 3.0}, {"kind": True}, {"cluster": 7}])
