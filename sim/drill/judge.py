@@ -13,6 +13,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any, Final
 
+from node.admin.known_committees import known_lineage
 from node.io.config.abilities import abilities_of
 from node.io.config.config import EPOCH
 from node.io.config.plugins import ProtocolDescription
@@ -172,7 +173,7 @@ def judge(
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
         signed = collect_folders(run.data_folders)
         more += bft_promises.judge(signed, signatures, run.byzantine)
-        more.append(check_evidence(facts["evidence"], signatures, run.byzantine))
+        more.append(check_evidence(facts["evidence"], signatures, run.byzantine, later_epochs=signed.members))
         journals = {node: read_folder(data) for node, data in run.data_folders.items() if node not in run.byzantine}
         more.append(check_leaders(journals, signatures.members, signatures.stop))
         if rejoined := [name for name in run.data_folders if facts["nodes"][name].get("disk") == REJOIN]:
@@ -374,12 +375,13 @@ def _signatures_of(folder: Path) -> Signatures:
     """Returns a verifier for the signatures of a local BFT cluster. It uses the nodes' public keys from `folder`, the cluster's
     folder. Raises ClusterError."""
     cluster = load_cluster(folder)
-    publics = cluster.public_keys()
+    rosters = known_lineage(cluster, cluster.committee(), cluster.public_keys()).rosters
+    publics = {member.name: member.key for roster in rosters for member in roster.members}
 
     def verify(node: str, data: bytes, signature: bytes) -> bool:
         return node in publics and keys.verify(publics[node], data, signature)
 
-    return Signatures(cluster.cluster, EPOCH, verify, cluster.committee().members, cluster.stop)
+    return Signatures(cluster.cluster, EPOCH, verify, rosters[0].names, rosters[0].stop)
 
 
 def _versions() -> dict[str, str]:

@@ -10,6 +10,8 @@ at which two nodes committed different entries.
 
 The *agreed log* is what the cluster committed: the entries that some node recorded as committed, followed by those that a
 majority of the cluster's nodes have in their folders.
+
+If a BFT cluster has changed its committee, all nodes must also agree on where and how each epoch has ended.
 """
 
 from __future__ import annotations
@@ -30,7 +32,8 @@ from numpy.typing import NDArray
 from consensus.core import EntryKind, entry_position
 from consensus.raft import records as raft
 from sim.check.assertable import Assertable
-from sim.check.audit.folders import Damage, Item, Source, read_folder
+from sim.check.audit.bft_handovers import FIRST_EPOCH, Handover, read_handover
+from sim.check.audit.folders import EPOCH_END, Damage, Item, Source, read_folder
 
 ZERO: Final = bytes(32)
 """Chain value before the first entry. At other indexes, the arrays of this module contain it where a value is unknown."""
@@ -123,6 +126,8 @@ class _Chain:
     def __init__(self) -> None:
         self.values = bytearray(ZERO)
         self.terms = array("Q", [0])
+        self.handovers: dict[Handover, None] = {}
+        """BFT only: the ends of epochs that the node has recorded, oldest first."""
 
     def __len__(self) -> int:
         """Index of the last entry."""
@@ -216,6 +221,11 @@ def _scan(node: str, items: Iterator[Item], anchor: Callable[[int, int], bytes |
                 value = anchor(index, term)
                 unknown += value is None
                 chain.jump(index, term, value)
+        elif kind == EPOCH_END:
+            try:
+                chain.handovers[read_handover(data)] = None
+            except (ValueError, TypeError, IndexError) as error:
+                log.errors.append(f"{segment}: {error}")
     log.last_index = len(chain)
     if log.commit > log.last_index and not log.damage:
         log.errors.append(f"its journal says that entries up to {log.commit} are committed, but its log ends at {log.last_index}")
@@ -266,6 +276,7 @@ def _audit(
                 progress = progress or lacking < unknown[name]
                 unknown[name] = lacking
 
+    _compare_handovers(logs, chains)
     reference = _Chain()
     if began:
         reference.jump(began, 0, first_value)
@@ -288,6 +299,27 @@ def _audit(
         compared=max(compared, 0),
     )
     return report, reference
+
+
+def _compare_handovers(logs: Mapping[str, NodeLog], chains: Mapping[str, _Chain]) -> None:
+    """Add an error to the log of each node that contradicts a handover. Chain values alone would not show that: they do not cover
+    the next committee, and a node that has missed the end may be the only one with later entries."""
+    first_found: dict[int, tuple[str, Handover]] = {}
+    for name, chain in chains.items():
+        for handover in chain.handovers:
+            other, known = first_found.setdefault(handover.epoch, (name, handover))
+            if handover != known:
+                logs[name].errors.append(f"its handover of epoch {handover.epoch} differs from one that {other} has")
+            if chain.at(handover.index) not in (None, handover.chain):
+                logs[name].errors.append(f"its handover of epoch {handover.epoch} is not that of its log at {handover.index}")
+    for name, chain in chains.items():
+        epoch = max((handover.epoch + 1 for handover in chain.handovers), default=FIRST_EPOCH)
+        if epoch in first_found:
+            other, end = first_found[epoch]
+            if logs[name].commit > end.index:
+                logs[name].errors.append(
+                    f"it has committed entry {logs[name].commit} in epoch {epoch}, which {other} has seen end at {end.index}"
+                )
 
 
 def _complete(

@@ -7,6 +7,7 @@ follow its schedule.
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from typing import Final
 
 import msgpack
 
+from sim.check.audit.bft_handovers import FIRST_EPOCH, HANDOVER_RECORD, Round, block_fields, read_handover
 from sim.check.audit.folders import Damage, Item
 from sim.check.verdict import Check
 
@@ -44,11 +46,12 @@ class Header:
     failures: list[int]
     consents: list[bytes]
     probation: bool
+    epoch: int = FIRST_EPOCH
 
 
 def read_header(data: bytes) -> Header:
     """Decode a block. Raises ValueError, TypeError or IndexError if it is malformed."""
-    fields = msgpack.unpackb(data, raw=False)
+    fields = block_fields(data)
     _, parent, votes = msgpack.unpackb(fields[5], raw=False)
     domains, exile, failures, consents = fields[13] if fields[0] in (2, 3) else ([], 0, [], [])
     return Header(
@@ -66,6 +69,7 @@ def read_header(data: bytes) -> Header:
         failures=failures,
         consents=consents,
         probation=fields[0] == 3,
+        epoch=fields[1],
     )
 
 
@@ -161,23 +165,29 @@ def _is_unheard(block: Header, member: int, author: int) -> bool:
 
 
 def check_leaders(journals: Mapping[str, Iterable[Item]], members: Sequence[str], stop: int) -> Check:
-    """Check every block that is in a journal together with its parent. `journals`: honest node -> its records. Skips damaged
-    and malformed records, which other checks report."""
+    """Check every block that is in a journal together with its parent. `journals`: honest node -> its records. `members` and
+    `stop` are those of the first committee; the handovers in the journals name the later ones. Skips damaged and malformed
+    records, which other checks report."""
     headers: dict[bytes, Header] = {}
+    committees: dict[int, tuple[Sequence[str], int]] = {}
     for items in journals.values():
         for item in items:
-            if isinstance(item, Damage) or item[1][0] != _BLOCK_RECORD:
+            if isinstance(item, Damage):
                 continue
-            try:
-                header = read_header(item[1][1])
-            except (ValueError, TypeError, IndexError):
-                continue
-            headers[header.digest] = header
+            kind, data = item[1]
+            with contextlib.suppress(ValueError, TypeError, IndexError):
+                if kind == _BLOCK_RECORD:
+                    header = read_header(data)
+                    headers[header.digest] = header
+                elif kind == HANDOVER_RECORD:
+                    handover = read_handover(data)
+                    committees[handover.epoch + 1] = (handover.members, handover.stop)
     children = [block for block in headers.values() if block.parent in headers]
     for block in children:
-        problem = why_wrong(block, headers[block.parent], members, stop)
+        problem = why_wrong(block, headers[block.parent], *committees.get(block.epoch, (members, stop)))
         if problem:
-            return Check("leaders_in_turn", False, f"in round {block.round}, a node accepted {problem}", len(children))
+            round = Round(block.epoch, block.round)
+            return Check("leaders_in_turn", False, f"in round {round}, a node accepted {problem}", len(children))
     by_domains = sum(bool(block.domains) for block in children)
     detail = f"{len(children):,} blocks are of the leaders of their rounds; in {by_domains:,} of them, domains take turns"
     if on_probation := sum(block.probation for block in children):

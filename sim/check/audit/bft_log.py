@@ -10,6 +10,9 @@ recorded it, and `sim.check.audit.bft_promises` checks the signatures of honest 
 
 Entries that are certified but not yet committed come last, without a commit record, like the tail of a Raft log. The audit
 treats them as committed if a majority of the folders contains them.
+
+A handover ends the chain of one committee. The log goes on with the next committee's chain, whose heights begin again. Handovers
+are passed on as `EPOCH_END` records, so that the audit can compare those of different nodes.
 """
 
 from __future__ import annotations
@@ -19,11 +22,13 @@ from typing import Final
 
 from consensus.bft import records as bft
 from consensus.bft.block import Block, batch_digest, decode_block, genesis
-from consensus.bft.certificates import QuorumCertificate, decode_qc
+from consensus.bft.certificates import QuorumCertificate, decode_checkpoint, decode_qc
+from consensus.bft.checkpoints import read_header
 from consensus.bft.committee import Committee
 from consensus.core import Record, encode_entry
 from consensus.raft import records as raft
-from sim.check.audit.folders import Damage, Item
+from sim.check.audit.bft_handovers import FIRST_EPOCH
+from sim.check.audit.folders import EPOCH_END, Damage, Item
 
 KEPT_BYTES: Final = 64 << 20
 """Bytes of batches that stay in memory after their entries were emitted. They may be needed again, because a Byzantine leader may
@@ -35,7 +40,7 @@ _ANY: Final = genesis(Committee("", 0, ("any",), 0, 0))
 
 def translate(items: Iterable[Item]) -> Iterator[Item]:
     """Translate the records of a BFT journal, oldest first. Yields Raft records of the kinds `ENTRY`, `COMMIT` and `BASE` (the
-    position of a snapshot), and any damage."""
+    position of a snapshot), records of the kind `EPOCH_END`, and any damage."""
     log = _Log()
     segment = ""
     for item in items:
@@ -73,6 +78,8 @@ class _Log:
         self._ordered: dict[bytes, None] = {}  # batches whose entries were emitted, the longest unused first
         self._ordered_bytes = 0
         self._certified: Block | None = None  # certified block with the highest round
+        self._epoch = FIRST_EPOCH
+        self._end: Block | None = None  # the block that ends this epoch, if it is the tip or an ancestor of it
 
     def add(self, record: Record) -> None:
         kind, data = record
@@ -83,12 +90,14 @@ class _Log:
             if digest in self._ordered:  # a later block probably contains it again
                 self._ordered[digest] = self._ordered.pop(digest)
         elif kind == bft.BLOCK:
-            block = decode_block(data)
+            block = self._decode(data)
             if block.height > self._height:
                 self._blocks[block.digest] = block
                 self._certify(block.parent)
         elif kind == bft.BASE:
-            self._rebase(decode_block(data))
+            self._rebase(self._decode(data))
+        elif kind == bft.HANDOVER:
+            self._hand_over(data)
         elif kind in (bft.SAFETY, bft.COMMIT, bft.CHECKPOINT, bft.OWN_CHECKPOINT, bft.FORGOT, bft.REJOINED):
             if kind == bft.COMMIT:
                 self._commit(self._blocks.get(data))
@@ -98,6 +107,27 @@ class _Log:
                     self._certify(decode_qc(signed.high_qc))
         else:
             raise ValueError("unknown; was this journal written by another protocol?")
+
+    def _decode(self, data: bytes) -> Block:
+        block = decode_block(data)
+        if block.epoch != self._epoch:
+            raise ValueError(f"its block is of epoch {block.epoch}, but the journal's handovers lead to epoch {self._epoch}")
+        return block
+
+    def _hand_over(self, data: bytes) -> None:
+        """Begin the next epoch, unless this handover is repeated at the start of a new segment."""
+        end = read_header(decode_checkpoint(data))
+        if end.epoch > self._epoch:
+            raise ValueError(f"it ends epoch {end.epoch}, but the journal lacks the handover of epoch {self._epoch}")
+        if end.epoch == self._epoch:
+            self._rebase(end)
+            if self._end is None or self._end.digest != end.digest:
+                message = f"epoch {end.epoch} ends at entry {end.index}, but this node has committed another block there"
+                self.emitted.append(Damage(self.segment, "corrupt", message))
+            self._epoch += 1
+            self._tip, self._height, self._blocks = b"", 0, {}
+            self._certified = self._end = None
+        self.emitted.append((EPOCH_END, data))
 
     def _certify(self, qc: QuorumCertificate) -> None:
         """Note that a block has a certificate. Commits its parent if their rounds are consecutive."""
@@ -142,6 +172,9 @@ class _Log:
     def _emit(self, path: list[Block]) -> None:
         """Emit the entries of these blocks, which follow the tip."""
         for block in path:
+            if self._end is not None and block.index > self._end.index:
+                message = f"entry {block.index} is of epoch {self._epoch}, which has ended at entry {self._end.index}"
+                self.emitted.append(Damage(self.segment, "corrupt", message))
             index = block.index - len(block.payload) - (1 if block.mark else 0)
             for digest in block.payload:
                 index += 1
@@ -163,6 +196,8 @@ class _Log:
     def _advance(self, block: Block) -> None:
         """Make this block the tip, and forget what is no longer needed."""
         self._tip, self._height, self._index = block.digest, block.height, block.index
+        if block.successor is not None:
+            self._end = block
         self._blocks = {digest: other for digest, other in self._blocks.items() if other.height > self._height}
         while self._ordered_bytes > KEPT_BYTES:
             oldest = next(iter(self._ordered))

@@ -10,6 +10,9 @@ two sources: its own journal and those of the others.
 A member that has lost its disk has the older messages only in the files that it has set aside, or not at all. After it has
 rejoined, it may sign only in rounds above all of them.
 
+Rounds begin again when the committee changes, so a round here includes its epoch (`bft_handovers.Round`). A node signs only in
+epochs in which it is a member, and never in one whose handover it has recorded.
+
 To be independent of the code under test, this module decodes the records and rebuilds the signed bytes itself.
 """
 
@@ -25,6 +28,7 @@ from typing import Any, Final
 
 import msgpack
 
+from sim.check.audit.bft_handovers import FIRST_EPOCH, HANDOVER_RECORD, Round, block_fields, read_handover
 from sim.check.audit.folders import Damage, Item, read_folder, read_set_aside
 from sim.check.verdict import Check
 
@@ -35,8 +39,8 @@ Verify = Callable[[str, bytes, bytes], bool]
 @dataclass(slots=True, frozen=True)
 class Signatures:
     """The function that verifies a signature, and two values that are part of every signed message: the cluster's name and the
-    epoch, which is the number of its current set of members. `members`, in the committee's order, and `stop`, how many of them
-    may fail, are for the check of leaders (`sim.check.audit.bft_leaders`)."""
+    epoch, which is the number of a committee. `epoch`, `members` (in the committee's order) and `stop` (how many of them may
+    fail) are those of the first committee. `verify` must also know the members of later ones."""
 
     cluster: str
     epoch: int
@@ -56,6 +60,8 @@ _FORGOT_RECORD, _REJOINED_RECORD = 8, 9
 """Between these two records, a member must sign nothing. The second one has the round above which it signs again."""
 _TIMED_OUT: Final = 2
 """A safety record contains a list of rounds. The element at this index is the highest round in which the node timed out."""
+_NO_ROUND: Final = Round(0, 0)
+"""Below all rounds."""
 _EXAMPLES: Final = 3
 """Maximum number of problems that a check describes."""
 
@@ -64,14 +70,14 @@ _EXAMPLES: Final = 3
 class SignedMessages:
     """Messages that one node has signed, by round."""
 
-    votes: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
+    votes: dict[Round, dict[bytes, bytes]] = field(default_factory=dict)
     """Round -> block -> signature."""
-    timeouts: dict[int, dict[int, bytes]] = field(default_factory=dict)
+    timeouts: dict[Round, dict[int, bytes]] = field(default_factory=dict)
     """Round -> round of the highest certificate named in the timeout -> signature."""
-    proposals: dict[int, dict[bytes, bytes]] = field(default_factory=dict)
+    proposals: dict[Round, dict[bytes, bytes]] = field(default_factory=dict)
     """Round -> block -> signature."""
 
-    def above(self, last: int) -> SignedMessages:
+    def above(self, last: Round) -> SignedMessages:
         """Returns the messages of rounds above `last`."""
         return SignedMessages(
             votes={round: found for round, found in self.votes.items() if round > last},
@@ -95,8 +101,10 @@ class CollectedMessages:
     own: dict[str, SignedMessages] = field(default_factory=dict)
     received: dict[str, SignedMessages] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
-    rejoined: dict[str, int | None] = field(default_factory=dict)
+    rejoined: dict[str, Round | None] = field(default_factory=dict)
     """Node that has lost a journal -> the round above which it signs again. None if it has not rejoined since."""
+    members: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    """Epoch -> its committee, for the epochs that have begun with a handover."""
 
 
 class _Journal:
@@ -106,47 +114,63 @@ class _Journal:
         self._node = node
         self._collected = collected
         self._own = collected.own.setdefault(node, SignedMessages())
-        self._last_vote: tuple[int, bytes] = (0, b"")
-        self._timed_out = 0
+        self._last_vote: tuple[Round, bytes] = (_NO_ROUND, b"")
+        self._timed_out = _NO_ROUND
         self._seen: dict[bytes, None] = {}
+        self._epoch = FIRST_EPOCH  # that of the latest block or safety record
+        self._ended_epoch = 0  # the highest one whose handover was recorded
 
     def add(self, kind: int, data: bytes) -> None:
         """Add one record. Raises ValueError, TypeError or IndexError if it is malformed."""
         if kind == _BLOCK_RECORD:
-            self._add_votes(msgpack.unpackb(data, raw=False)[5])
+            fields = block_fields(data)
+            self._epoch = fields[1]
+            self._add_votes(fields[5])
+        elif kind == HANDOVER_RECORD:
+            handover = read_handover(data)
+            self._ended_epoch = max(self._ended_epoch, handover.epoch)
+            self._collected.members[handover.epoch + 1] = handover.members
         elif kind == _FORGOT_RECORD:
             self._collected.rejoined[self._node] = None
         elif kind == _REJOINED_RECORD:
-            self._collected.rejoined[self._node] = int.from_bytes(data, "big")
+            self._collected.rejoined[self._node] = self._round(int.from_bytes(data, "big"))
         elif kind == _SAFETY_RECORD:
-            _, rounds, vote, timeout, proposal, high_qc, high_tc = msgpack.unpackb(data, raw=False)
+            self._epoch, rounds, vote, timeout, proposal, high_qc, high_tc = msgpack.unpackb(data, raw=False)
             if vote:
-                _, _, round, block, signature = msgpack.unpackb(vote, raw=False)
+                _, epoch, number, block, signature = msgpack.unpackb(vote, raw=False)
+                round = Round(epoch, number)
                 self._check_allowed("votes", round)
                 self._add_own_vote(round, block, signature)
             if timeout:
-                _, _, round, certificate, _, signature = msgpack.unpackb(timeout, raw=False)
+                _, epoch, number, certificate, _, signature = msgpack.unpackb(timeout, raw=False)
+                round = Round(epoch, number)
                 self._check_allowed("times out", round)
                 high = msgpack.unpackb(certificate, raw=False)[0]
                 self._own.timeouts.setdefault(round, {})[high] = signature
                 self._timed_out = max(self._timed_out, round)
-            self._timed_out = max(self._timed_out, rounds[_TIMED_OUT])
+            self._timed_out = max(self._timed_out, self._round(rounds[_TIMED_OUT]))
             if proposal:
-                round, block, _, signature = proposal
+                number, block, _, signature = proposal
+                round = self._round(number)
                 self._check_allowed("proposes", round)
                 self._own.proposals.setdefault(round, {})[block] = signature
             self._add_votes(high_qc)
             self._add_timeouts(high_tc)
 
-    def _check_allowed(self, action: str, round: int) -> None:
-        """Check a message against what the journal has said so far about rejoining."""
-        above = self._collected.rejoined.get(self._node, 0)
+    def _round(self, number: int) -> Round:
+        return Round(self._epoch, number)
+
+    def _check_allowed(self, action: str, round: Round) -> None:
+        """Check a message against what the journal has said so far about handovers and about rejoining."""
+        if round.epoch <= self._ended_epoch:
+            self._collected.problems.append(f"{self._node} {action} in round {round} after the handover of that epoch")
+        above = self._collected.rejoined.get(self._node, _NO_ROUND)
         if above is None:
             self._collected.problems.append(f"{self._node} {action} in round {round} before it has rejoined")
-        elif above and round <= above:
+        elif round <= above:
             self._collected.problems.append(f"{self._node} {action} in round {round}, but has rejoined only above round {above}")
 
-    def _add_own_vote(self, round: int, block: bytes, signature: bytes) -> None:
+    def _add_own_vote(self, round: Round, block: bytes, signature: bytes) -> None:
         if (round, block) != self._last_vote:
             # This is a new vote. (Later records repeat the last vote.) All timeouts in earlier records were on disk before it.
             if round <= self._last_vote[0]:
@@ -168,7 +192,7 @@ class _Journal:
         round, block, votes = msgpack.unpackb(data, raw=False)
         for who, signature in votes:
             if who != self._node:
-                self._received(who).votes.setdefault(round, {})[block] = signature
+                self._received(who).votes.setdefault(self._round(round), {})[block] = signature
 
     def _add_timeouts(self, data: bytes) -> None:
         """Add the timeouts in an encoded timeout certificate."""
@@ -178,7 +202,7 @@ class _Journal:
         round, rows, high_qc = msgpack.unpackb(data, raw=False)
         for who, high, signature in rows:
             if who != self._node:
-                self._received(who).timeouts.setdefault(round, {})[high] = signature
+                self._received(who).timeouts.setdefault(self._round(round), {})[high] = signature
         self._add_votes(high_qc)
 
     def _received(self, who: str) -> SignedMessages:
@@ -215,7 +239,7 @@ def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Colle
     }
     return [
         _check_contradictions(honest, collected.problems),
-        _check_signatures(honest, signatures),
+        _check_signatures(honest, signatures, {signatures.epoch: signatures.members, **collected.members}),
         _check_recorded(honest, collected.rejoined),
     ]
 
@@ -237,9 +261,9 @@ def check_rejoined(collected: CollectedMessages, nodes: Collection[str]) -> Chec
         later = sum(round > above for round in rounds)
         counted += later
         if not later:
-            problems.append(f"{node} has rejoined above round {above:,}, but no certificate has a later vote of it")
+            problems.append(f"{node} has rejoined above round {above}, but no certificate has a later vote of it")
         details.append(
-            f"{node} has rejoined above round {above:,}; certificates have {len(rounds) - later:,} earlier and {later:,} later "
+            f"{node} has rejoined above round {above}; certificates have {len(rounds) - later:,} earlier and {later:,} later "
             "votes of it"
         )
     return Check("members_rejoined", not problems, "; ".join(problems or details), counted)
@@ -274,30 +298,35 @@ def _check_contradictions(honest: _Honest, found: Sequence[str]) -> Check:
     return Check("one_word_a_round", not problems, _examples(problems) or detail, votes)
 
 
-def _check_signatures(honest: _Honest, signatures: Signatures) -> Check:
-    """Check that each message carries a valid signature of its node."""
+def _check_signatures(honest: _Honest, signatures: Signatures, members: Mapping[int, Sequence[str]]) -> Check:
+    """Check that each message carries a valid signature of its node, and that this node is a member in that epoch. `members`:
+    epoch -> its committee, or nothing if that was not given. A message must not be of any other epoch."""
     problems = []
     verified = 0
-    known: dict[tuple[str, int, bytes, bytes], bool] = {}
+    known: dict[tuple[int, str, int, bytes, bytes], bool] = {}
     for node, (own, received) in honest.items():
-        for what, body, signature, description in _messages(own, received):
+        for epoch, what, body, signature, description in _messages(own, received):
             verified += 1
-            key = (node, what, body, signature)
+            key = (epoch, node, what, body, signature)
             if key not in known:  # the same message is usually in several journals
                 known[key] = _signed(signatures, *key)
             if not known[key]:
                 problems.append(f"{node} has not signed {description}")
+            elif epoch not in members:
+                problems.append(f"{node} has signed {description}, but no committee of epoch {epoch} is known")
+            elif members[epoch] and node not in members[epoch]:
+                problems.append(f"{node} has signed {description}, but is not in that committee")
     detail = f"{verified:,} votes, timeouts and proposals of honest nodes have valid signatures"
     return Check("words_signed", not problems, _examples(problems) or detail, verified)
 
 
-def _check_recorded(honest: _Honest, rejoined: Mapping[str, int | None]) -> Check:
+def _check_recorded(honest: _Honest, rejoined: Mapping[str, Round | None]) -> Check:
     """Check that every message that others received is in its signer's own journal. A node that has lost a journal may lack
     those up to the round above which it has rejoined, but no later one. `rejoined`: see `CollectedMessages`."""
     problems = []
     count = 0
     for node, (own, heard) in honest.items():
-        above = rejoined.get(node, 0)
+        above = rejoined.get(node, _NO_ROUND)
         if above is None:
             continue  # it has signed nothing since the loss
         received = heard.above(above)
@@ -315,28 +344,31 @@ def _check_recorded(honest: _Honest, rejoined: Mapping[str, int | None]) -> Chec
     return Check("words_on_disk", not problems, _examples(problems) or detail, count)
 
 
-def _messages(*collections: SignedMessages) -> Iterable[tuple[int, bytes, bytes, str]]:
-    """Yield (type, body, signature, description) of each message."""
+def _messages(*collections: SignedMessages) -> Iterable[tuple[int, int, bytes, bytes, str]]:
+    """Yield (epoch, type, body, signature, description) of each message."""
     for messages in collections:
         for round, blocks in messages.votes.items():
             for block, signature in blocks.items():
-                yield _VOTE, _u64(round) + block, signature, f"the vote of round {round}"
+                yield round.epoch, _VOTE, _u64(round.number) + block, signature, f"the vote of round {round}"
         for round, highs in messages.timeouts.items():
             for high, signature in highs.items():
-                yield _TIMEOUT, _u64(round) + _u64(high), signature, f"the timeout of round {round}"
+                yield round.epoch, _TIMEOUT, _u64(round.number) + _u64(high), signature, f"the timeout of round {round}"
         for round, blocks in messages.proposals.items():
             for block, signature in blocks.items():
-                yield _PROPOSAL, _u64(round) + block, signature, f"the proposal of round {round}"
+                yield round.epoch, _PROPOSAL, _u64(round.number) + block, signature, f"the proposal of round {round}"
 
 
 def check_evidence(
-    held: Mapping[str, Sequence[Mapping[str, Any]]], signatures: Signatures, byzantine: Mapping[str, str]
+    held: Mapping[str, Sequence[Mapping[str, Any]]],
+    signatures: Signatures,
+    byzantine: Mapping[str, str],
+    later_epochs: Collection[int] = (),
 ) -> Check:
     """Check the evidence that nodes have collected. Each piece is a pair of contradicting messages that the same node has signed.
 
     Evidence may accuse only Byzantine nodes, and both messages must carry valid signatures. `held`: node -> its evidence, as
     in its status (`CoreView.facts`). `byzantine`: Byzantine node -> strategy. If one of them has the strategy `equivocate`, there
-    must be at least one piece of evidence.
+    must be at least one piece of evidence. A piece does not name its epoch, so it may be of the first one or of `later_epochs`.
     """
     problems: list[str] = []
     pieces: dict[str, int] = {}
@@ -356,9 +388,9 @@ def check_evidence(
                 continue
             if halves[0][1] == halves[1][1]:
                 problems.append(f"{claim} that do not contradict each other")
-            for what, body, signature in halves:
-                if not _signed(signatures, node, what, body, signature):
-                    problems.append(f"{claim}, one of which it has not signed")
+            epochs = (signatures.epoch, *later_epochs)
+            if not any(all(_signed(signatures, epoch, node, *half) for half in halves) for epoch in epochs):
+                problems.append(f"{claim}, one of which it has not signed")
     found = ", ".join(f"{count:,} against {node}" for node, count in sorted(pieces.items()))
     return Check(
         "blame_on_liars",
@@ -388,10 +420,10 @@ def _half(piece: Mapping[str, Any], name: str) -> tuple[int, bytes, bytes]:
     return (_VOTE if kind == "vote" else _PROPOSAL), _u64(round) + data[:32], data[32:]
 
 
-def _signed(signatures: Signatures, node: str, what: int, body: bytes, signature: bytes) -> bool:
+def _signed(signatures: Signatures, epoch: int, node: str, what: int, body: bytes, signature: bytes) -> bool:
     """Return whether `signature` is the node's signature of a message of type `what`."""
     name = signatures.cluster.encode()
-    data = _TAG + struct.pack(">BQ", len(name), signatures.epoch) + name + bytes([what]) + body
+    data = _TAG + struct.pack(">BQ", len(name), epoch) + name + bytes([what]) + body
     return signatures.verify(node, data, signature)
 
 

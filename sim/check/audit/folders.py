@@ -6,12 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from consensus.core import Record
 from node.disk import Disk
 from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.storage import forgetting
 from node.storage.journal import read_segments
+
+EPOCH_END: Final = 255
+"""The kind of a record that no Raft journal has. A `Source` for BFT yields it with each handover (`bft_handovers`)."""
 
 
 @dataclass(slots=True)

@@ -127,7 +127,7 @@ def test_certificates_in_blocks_are_read_as_well() -> None:
     records: list[Record] = [(bft.BLOCK, first.encoded), (bft.BLOCK, second.encoded)]
     received = collect({"a": [("s", record) for record in records]}).received
     assert sorted(received) == ["b", "c", "d"]
-    assert all(list(messages.votes) == [first.round] for messages in received.values())
+    assert all(list(messages.votes) == [(EPOCH, first.round)] for messages in received.values())
 
 
 def test_messages_of_byzantine_nodes_are_not_checked() -> None:
@@ -207,8 +207,8 @@ def test_a_run_with_an_equivocating_node_is_void_without_evidence_against_it() -
 def test_the_records_are_read_as_the_core_writes_them() -> None:
     spoken = bft.LastSigned(EPOCH, Safety(4, 3, 5, 1), vote("a", 4, block(4)), timeout("a", 5))
     found = collect({"a": [("s", spoken.record())]}).own["a"]
-    assert wire.decode(wire.encode(vote("a", 4, block(4)))) == Vote(EPOCH, 4, block(4), found.votes[4][block(4)])
-    assert found.timeouts == {5: {0: timeout("a", 5).signature}}
+    assert wire.decode(wire.encode(vote("a", 4, block(4)))) == Vote(EPOCH, 4, block(4), found.votes[EPOCH, 4][block(4)])
+    assert found.timeouts == {(EPOCH, 5): {0: timeout("a", 5).signature}}
 
 
 def test_after_a_loss_only_messages_up_to_the_round_of_rejoining_may_be_missing_in_the_own_journal() -> None:
