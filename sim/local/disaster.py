@@ -45,7 +45,7 @@ def load(folder: Path) -> Source:
         )
     settings, description = with_stated_hash(cluster.settings), None
     if cluster.has_committee:
-        description = Description(signers_of(cluster.committee(), cluster.public_keys()), cluster.machine, settings)
+        description = Description(signers_of(cluster.committee(), cluster.public_keys(), cluster), cluster.machine, settings)
     return Source(
         files=cluster,
         machine=cluster.machine,

@@ -7,7 +7,11 @@
 3. From the same member, fetch the snapshot that the checkpoint names, as for Raft (`node.admin.backup.download`).
 
 Everything is verified as it arrives. If a member fails, the next one is asked. Only a comparison shows whether a member is
-slow or the network is. So while steps 2 and 3 go on, other members are tried beside it, and the first complete download wins."""
+slow or the network is. So while steps 2 and 3 go on, other members are tried beside it, and the first complete download wins.
+
+If a member shows the handover of a later committee, all steps begin again with that one. No backup is made of a history that ends
+its epoch, because the next committee may have acknowledged writes. Once it has, every quorum in step 1 has an honest member that
+shows the handover, or leads step 2 to that end (`consensus.bft.lineage`)."""
 
 from __future__ import annotations
 
@@ -23,12 +27,14 @@ import trio
 
 from consensus.bft.block import decode_block
 from consensus.bft.certificates import decode_qc
+from consensus.bft.roster import Roster
 from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
 from node.admin.backup.download import FAILURES, POLL_S, Dial, Overtaken, Source, dialer
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress
+from node.io.config.committees import member_of
 from node.io.config.config import Member
 from node.protocol import Chunk, ChunkRequest, HistoryPart, HistoryRequest
 
@@ -50,16 +56,38 @@ OVERTAKEN_S: Final = 60.0
 the signed snapshot yet, or delete the blocks after it. With several operators, there is no other member to ask."""
 
 
+class _Succeeded(Exception):
+    """The committee has ended. `signers`: a later one."""
+
+    def __init__(self, signers: PublicKeys) -> None:
+        super().__init__(f"the committee of epoch {signers.committee.epoch} has taken over")
+        self.signers = signers
+
+
 async def fetch(where: ClusterAddress, signers: PublicKeys, progress: Watch) -> tuple[History, Snapshot | None]:
     """Return a history in which every write that was acknowledged before this call is final, and the snapshot of its checkpoint
-    if it has one. `where`: with the operator's certificate. Raises ClusterError, with the reason of each member."""
-    return await fetch_with(dialer(where), where.members, signers, progress)
+    if it has one. `where`: with the operator's certificate. The history is of a later committee than `signers` if that has
+    ended. Raises ClusterError, with the reason of each member."""
+    while True:
+        roster = signers.lineage.newest
+        dial = dialer(where, {member.name: member.authority for member in roster.members})
+        try:
+            return await fetch_with(dial, _addresses(roster, where.members), signers, progress)
+        except* _Succeeded as news:
+            signers = next(error.signers for error in news.exceptions if isinstance(error, _Succeeded))
+
+
+def _addresses(roster: Roster, configured: tuple[Member, ...]) -> tuple[Member, ...]:
+    """Return the roster's members. An address in the client's file has priority, because this machine may need another one."""
+    by_name = {member.id: member for member in configured}
+    found = [by_name.get(member.name) or member_of(member) for member in roster.members]
+    return tuple(member for member in found if member is not None)
 
 
 async def fetch_with(
     dial: Dial, members: tuple[Member, ...], signers: PublicKeys, progress: Watch
 ) -> tuple[History, Snapshot | None]:
-    """Like `fetch`, on the connections that `dial` opens."""
+    """Like `fetch`, for one committee, on the connections that `dial` opens. Raises a group of `_Succeeded` if it has ended."""
     progress(0, "asking a quorum how far the log is")
     rounds = await _certified_rounds(dial, members, signers)
     # Those that have answered come first, the furthest before the others.
@@ -179,7 +207,7 @@ async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: Pu
             try:
                 source = Source(member.id, frames, committee.cluster, lambda percent, problem: None)
                 await source.greet()
-                part = await source.ask_until_done(HistoryRequest(0), HistoryPart)
+                part = await _certificates(source, signers)
                 rounds[member.id] = signers.certified_round(decode_qc(part.high_qc))
                 del reasons[member.id]
                 if committee.is_quorum(rounds):
@@ -203,18 +231,43 @@ async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: Pu
     return rounds
 
 
+async def _certificates(source: Source, signers: PublicKeys) -> HistoryPart:
+    """Return a member's highest certificates in the epoch of `signers`."""
+    await _require_epoch(source, signers)
+    part = await source.ask_until_done(HistoryRequest(0), HistoryPart)
+    # The certificate with which the next epoch begins has no signatures, and would pass for one of this epoch.
+    await _require_epoch(source, signers)
+    return part
+
+
+async def _require_epoch(source: Source, signers: PublicKeys) -> None:
+    """Wait until a member has reached the epoch of `signers`. Raises _Succeeded if it proves that it is in a later one, and
+    ValueError if it only says so."""
+    epoch = signers.committee.epoch
+    while (claimed := await source.epoch()) < epoch:
+        await trio.sleep(POLL_S)
+    if claimed > epoch:
+        handovers = await source.handovers_from(epoch)
+        if not handovers:
+            raise ValueError(f"it says that it is in epoch {claimed}, but has no handover of epoch {epoch}")
+        raise _Succeeded(signers.after(handovers))
+
+
 async def _download(
     source: Source, signers: PublicKeys, round: int, arrived: Callable[[int, bool], None]
 ) -> tuple[History, Snapshot | None]:
     """Fetch a history that is final up to `round`. `arrived` is called with each number of verified bytes, and whether they are
     of the snapshot. Raises ValueError if something is invalid, or one of `FAILURES`."""
     await source.greet()
-    history = History(signers, (await source.ask_until_done(HistoryRequest(0), HistoryPart)).checkpoint)
-    meta = history.checkpoint.checkpoint.meta(signers.committee.members) if history.checkpoint else None
+    history = History(signers, (await _certificates(source, signers)).checkpoint)
+    meta = None
+    if history.checkpoint is not None:
+        signed = history.checkpoint.checkpoint
+        meta = signed.meta(signers.lineage.roster_at(signed.index).names)
     # The member keeps a snapshot that is being fetched, but not the blocks. So claim the snapshot, and fetch the blocks first.
     if meta is not None and not (await source.ask_until_done(ChunkRequest(meta.index, 0), Chunk)).pieces:
         raise Overtaken(f"it does not have the signed snapshot of entry {meta.index}")
-    while history.final_round < round:
+    while history.final_round < round or history.has_ended:
         part = await source.ask_until_done(HistoryRequest(history.height + 1), HistoryPart)
         remaining = iter(part.batches)
         for encoded in part.blocks:
@@ -223,6 +276,7 @@ async def _download(
             arrived(len(encoded) + sum(map(len, batches)), False)
         if not part.blocks:
             await trio.sleep(POLL_S)
+            await _require_epoch(source, signers)
     if meta is None:
         return history, None
     assembly = await source.pieces(meta, lambda size_bytes: arrived(size_bytes, True))

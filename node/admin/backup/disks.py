@@ -15,6 +15,7 @@ from node.admin.backup.bft_salvage import Snapshot
 from node.admin.backup.source import Source
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import ClusterFolder, node_names
+from node.admin.known_committees import folders_of_others
 from node.disk import Disk, DiskError, UnusableData
 from node.io.disk.file_disk import FileDisk
 from node.io.disk.frozen_disk import FrozenDisk
@@ -36,11 +37,16 @@ def folders_to_read(cluster: Source, disks: Mapping[str, Path | None]) -> dict[s
                 " nodes' data folders here, and name each with --disk NODE=FOLDER"
             )
     elif not disks:
-        return cluster.data_folders()
+        folders = cluster.data_folders()
+        if cluster.description is not None:
+            # Right after a change, only those who have left may have the state. The folder may also not know of a change yet.
+            folders |= folders_of_others(cluster.files, folders)
+        return folders
     # Nodes that were replaced still have a folder. The members of other operators have none.
     known = sorted({*node_names(cluster.files.folder), *cluster.names})
-    for node in disks:
-        if node not in known:
+    for node, copy in disks.items():
+        may_have_joined = cluster.description is not None and copy is not None  # the handovers on the disks tell
+        if node not in known and not may_have_joined:
             raise ClusterError(f"--disk: there is no node {node!r}; there are: {', '.join(known)}")
     return {node: copy or cluster.files.node_folder(node) / "data" for node, copy in disks.items()}
 

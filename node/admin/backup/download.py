@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import trio
@@ -24,7 +24,7 @@ from consensus.core import SnapshotMeta
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress
-from node.io.config.config import Member
+from node.io.config.config import EPOCH, Member
 from node.io.net import frames as framing
 from node.io.net.frames import FrameError, Frames, HandshakeError
 from node.io.security.certificates import CertificateError
@@ -33,6 +33,8 @@ from node.protocol import (
     Chunk,
     ChunkRequest,
     Code,
+    CommitteeRequest,
+    Committees,
     Goodbye,
     Hello,
     HistoryRequest,
@@ -97,12 +99,15 @@ async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Asse
     return await fetch_with(dialer(where), where.members, where.cluster, BARRIER_S + barrier_ms / 1000, progress)
 
 
-def dialer(where: ClusterAddress) -> Dial:
-    """Return a function that connects to a node. Raises ClusterError if the client's certificate cannot be used."""
+def dialer(where: ClusterAddress, authorities: Mapping[str, str] | None = None) -> Dial:
+    """Return a function that connects to a node. `authorities`: see `Credentials.set_operators`. Raises ClusterError if the
+    client's certificate cannot be used."""
     try:
         tls = Credentials(where.tls)
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
+    if authorities is not None:
+        tls.set_operators(authorities)
 
     async def dial(member: Member) -> Frames:
         host, port = member.address.host, member.address.port
@@ -223,6 +228,17 @@ class Source:
             self._percent = 100 * received_bytes // max(1, meta.size)
             self._progress(self._percent, "")
         return assembly
+
+    async def epoch(self) -> int:
+        """Return the epoch in which a BFT node says it is. Releases whose committee cannot change name none."""
+        facts = (await self._status()).get("facts")
+        epoch = facts.get("epoch") if isinstance(facts, dict) else None
+        return epoch if type(epoch) is int else EPOCH
+
+    async def handovers_from(self, epoch: int) -> list[bytes]:
+        """Return the first few handovers that a BFT node has, beginning with that of `epoch`. They are not verified."""
+        answer: Committees = await self._ask(CommitteeRequest(1, epoch, []), (Committees,))
+        return answer.handovers
 
     async def _status(self) -> dict[str, Any]:
         answer: Status = await self._ask(StatusRequest(0), (Status,))

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,11 +17,11 @@ from consensus.raft.membership import read_texts
 from node.admin import blocking
 from node.admin.backup import bft_backup, bft_download, download
 from node.admin.backup.bft_backup import Description
-from node.admin.backup.bft_history import History
+from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
-from node.admin.backup.disks import opened, read_bft_disks
+from node.admin.backup.disks import folders_to_read, opened, read_bft_disks
 from node.admin.backup.source import Source
-from node.admin.backup.surveying import BACKUP_FILE, VERSION, survey_disks
+from node.admin.backup.surveying import BACKUP_FILE, PLAIN_VERSION, VERSION, survey_disks
 from node.admin.deployment.files import OPERATOR
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import PRIVATE, require_empty
@@ -51,7 +52,7 @@ def backup(cluster: Source, target: Path, progress: Watch = lambda percent, prob
     else:
         manifest, chunks, not_kept = _state_from_disks(cluster)
     about = {
-        "version": VERSION,
+        "version": PLAIN_VERSION,
         "cluster": cluster.files.cluster,
         "machine": cluster.machine,
         "index": manifest.index,
@@ -72,11 +73,15 @@ def _backup_bft(cluster: Source, description: Description, target: Path, taken: 
         history, signed = blocking.run(bft_download.fetch, where, description.signers, progress)
     else:
         history, signed = _final_history_from_disks(cluster, description, progress)
+    description = replace(description, signers=history.signers)  # the cluster may be further than its folder
+    has_changed = history.signers.beginning is not None
     files = {bft_backup.BLOCKS_FILE: history.encode()}
+    if has_changed:
+        files[bft_backup.HANDOVERS_FILE] = bft_backup.encode_handovers(history.signers)
     if signed is None and description.first_root:
         files[first_state.FILE] = first_state.encode(bft_backup.first_chunks(cluster.files, description))
     about = {
-        "version": VERSION,
+        "version": VERSION if has_changed else PLAIN_VERSION,
         "cluster": cluster.files.cluster,
         "protocol": BFT,
         "machine": cluster.machine,
@@ -114,19 +119,22 @@ def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None
 
 
 def _final_history_from_disks(cluster: Source, description: Description, progress: Watch) -> tuple[History, Snapshot | None]:
-    """Read the disks until the highest block that was certified at first is final, or has no entries that are not."""
+    """Read the disks until the highest block that was certified at first is final, or has no entries that are not. If the
+    committee changes meanwhile, begin again in the next epoch."""
     deadline = time.monotonic() + FINALITY_S
     needed: Block | None = None
     while True:
-        history, signed, tip, found, lost = read_bft_disks(cluster, description, cluster.data_folders())
-        if not description.signers.committee.is_quorum(found):
+        history, signed, tip, found, lost = read_bft_disks(cluster, description, folders_to_read(cluster, {}))
+        newest = PublicKeys.of(history.signers.lineage).committee
+        if not newest.is_quorum(found):
             raise ClusterError(
                 f"{cluster.files.folder}: {', '.join(lost)}: unreadable, so a backup could lack acknowledged writes;"
                 " see `recover`",
                 FAILED,
             )
-        needed = needed or tip
-        if needed is None or history.final_round >= needed.round or (needed is tip and history.final_index == needed.index):
+        if needed is None or needed.epoch != newest.epoch:
+            needed = tip
+        if history.signers.ended_at is None and history.successor is None and _has_all_of(history, needed, tip):
             return history, signed
         if not (cluster.supervisor and cluster.supervisor.running) or time.monotonic() > deadline:
             raise ClusterError(
@@ -136,6 +144,13 @@ def _final_history_from_disks(cluster: Source, description: Description, progres
             )
         progress(0, "the newest writes are not final on the disks yet")
         time.sleep(download.POLL_S)
+
+
+def _has_all_of(history: History, needed: Block | None, tip: Block | None) -> bool:
+    """Return whether the entries up to the block `needed` are final. `tip`: the highest certified block now."""
+    if needed is None or history.final_round >= needed.round:
+        return True
+    return needed is tip and history.final_index == needed.index
 
 
 def _state_from_disks(cluster: Source) -> tuple[Manifest, Sequence[bytes], list[str]]:

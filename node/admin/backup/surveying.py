@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from consensus.raft.membership import read_texts
 from node import escape
 from node.admin.backup import bft_backup
 from node.admin.backup.bft_backup import Description
+from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.disks import folders_to_read, read_bft_disks, read_disks
 from node.admin.backup.source import Loader, Source, Tables, load_deployed
 from node.admin.errors import FAILED, ClusterError
@@ -35,7 +36,10 @@ from node.storage import first_state, snapshot
 from node.storage.snapshot import SnapshotError, SnapshotVersion
 
 BACKUP_FILE: Final = "backup.toml"
-VERSION: Final = 1
+VERSION: Final = 2
+"""The format of a backup with handovers, from a BFT cluster whose committee has changed."""
+PLAIN_VERSION: Final = 1
+"""The format of all other backups, which earlier releases can read, too."""
 _TAKEN: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2} [0-9:]{8} UTC")
 _MAX_NOTE_CHARACTERS: Final = 1000
 
@@ -57,13 +61,16 @@ class Survey:
     not_kept: list[str] = field(default_factory=list)
     """What else the cluster had that a recovered one does not get, in words."""
     committee: Committee | None = None
-    """The committee of the old cluster. None with Raft."""
+    """The newest known committee of the old cluster. None with Raft."""
     first_state: bytes = b""
     """BFT only: the file with which each new node begins (`node.storage.first_state`). `state` is then before entry 1."""
     old_index: int = 0
     """BFT only: see `index`."""
     description: Description | None = None
     """BFT only: the old cluster, as the operator's own folder or fingerprint confirms it."""
+    doubt: str = ""
+    """BFT only: why a change of the committee makes this state doubtful, in words. If that is why it is not `complete`, it may
+    lack writes. Otherwise it comes from a backup of a committee that has ended."""
 
     @property
     def index(self) -> int:
@@ -74,7 +81,8 @@ class Survey:
     def meets_every_quorum(self) -> bool:
         """BFT only: whether every quorum has one of the disks that were found. Each acknowledged write is then on one of them,
         unless that disk is an older copy or its member is Byzantine."""
-        return self.committee is not None and len(self.found) + self.committee.quorum > len(self.committee.members)
+        committee = self.committee
+        return committee is not None and committee.count(self.found) + committee.quorum > len(committee.members)
 
 
 def survey(
@@ -132,6 +140,7 @@ def survey_disks(cluster: Source, disks: Mapping[str, Path | None]) -> Survey:
 
 def _survey_bft_disks(cluster: Source, description: Description, folders: Mapping[str, Path]) -> Survey:
     history, signed, _, found, lost = read_bft_disks(cluster, description, folders)
+    description = replace(description, signers=PublicKeys.of(history.signers.lineage))
     chunks = signed[1] if signed else bft_backup.first_chunks(cluster.files, description)
     try:
         # A write may have been acknowledged although the certificate that made it final has reached no disk.
@@ -139,10 +148,21 @@ def _survey_bft_disks(cluster: Source, description: Description, folders: Mappin
     except (ValueError, ApplyFailed) as error:
         raise ClusterError(f"{cluster.files.folder}: the state cannot be rebuilt: {error}", FAILED) from None
     survey = _bft_survey(description, state, ", ".join(found), found)
-    survey.complete = description.signers.committee.is_quorum(found)
+    survey.doubt = _doubt_about_disks(history, description.signers.committee, survey.index, found)
+    survey.complete = description.signers.committee.is_quorum(found) and not survey.doubt
     survey.lost = lost
     survey.not_kept = cluster.peculiarities(read_texts(()))
     return survey
+
+
+def _doubt_about_disks(history: History, newest: Committee, index: int, found: Collection[str]) -> str:
+    """Return why disks whose log ends at `index` may lack the writes of a later committee, or an empty string."""
+    if index < newest.start_index:
+        return f"no disk has the state at entry {newest.start_index}, with which the committee of epoch {newest.epoch} has begun"
+    successor = history.successor
+    if successor is not None and not successor.committee(newest.cluster).is_quorum(found) and successor.epoch > newest.epoch:
+        return f"the committee was handing over to {', '.join(successor.names)}, and there are no disks of a quorum of them"
+    return ""
 
 
 def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:
@@ -165,8 +185,8 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
     path = folder / BACKUP_FILE
     try:
         about = read_toml(path)
-        if about.get("version") != VERSION:
-            raise ClusterError(f"{path}: version {shown(about.get('version'))}; this program reads version {VERSION}")
+        if about.get("version") not in (PLAIN_VERSION, VERSION):
+            raise ClusterError(f"{path}: version {shown(about.get('version'))}; this program reads versions up to {VERSION}")
         if "committee" in about or about.get("protocol") == BFT:
             return _read_bft_backup(folder, about, trust)
         if trust is not None:
@@ -206,12 +226,19 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
 
 
 def _read_bft_backup(folder: Path, about: Mapping[str, Any], trust: str | Description | None) -> Survey:
-    description = bft_backup.trusted(bft_backup.read_description(about), trust, folder)
-    state = bft_backup.read_state(folder, description)
+    claimed = bft_backup.read_description(about, bft_backup.read_handovers(folder) if about["version"] == VERSION else ())
+    description = bft_backup.trusted(claimed, trust, folder)
+    signers = PublicKeys.of(description.signers.lineage, claimed.signers.committee.epoch)
+    state = bft_backup.read_state(folder, description, signers)
     if state.applied_index != about["index"]:
         raise ValueError(f"its blocks end at entry {state.applied_index}, but {BACKUP_FILE} says {about['index']}")
     found = _bft_survey(description, state, _backup_name(about), {"backup": state.applied_index})
     found.not_kept = _notes(about["not_kept"])
+    if signers.ended_at is not None:
+        found.doubt = (
+            f"the committee of epoch {signers.committee.epoch}, which has signed this backup, has ended at entry"
+            f" {signers.ended_at}. The backup lacks all later writes, and members who have left could have forged it"
+        )
     return found
 
 

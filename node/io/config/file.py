@@ -98,9 +98,7 @@ def _check(config: NodeConfig, reader: Reader) -> None:
     except ValueError as error:
         reader.problem("founders", str(error))
     if config.founders and protocol != RAFT:
-        reader.problem(
-            "founders", f"only a Raft cluster lists its founders in this file; the protocol here is {protocol}"
-        )
+        reader.problem("founders", f"only a Raft cluster lists its founders in this file; the protocol here is {protocol}")
     if config.witness and protocol != RAFT:
         reader.problem("witness", f"only a Raft cluster can have witnesses; the protocol here is {protocol}")
     if names:

@@ -345,6 +345,8 @@ def backup(target: Path, folder: Path) -> dict[str, Any]:
     hint(f"{target}: the state after log entry {about['index']}; make a cluster of it with {command}")
     if trust:
         hint("Keep the fingerprint after --trust apart from the backup: it tells this cluster's keys from a forger's.")
+    if about["version"] == surveying.VERSION:
+        hint("The committee has changed. Keep this fingerprint for new backups, because former members can fool an earlier one.")
     return about
 
 
@@ -425,6 +427,8 @@ def recover(
         made = local = disaster.recover(found, place, node_count, domain_count)
         warnings = [*layout.warnings(local), *recovery.lost_tolerance(found, node_count)]
         next_step = "Start it with `up`"
+    if found.complete and found.doubt:
+        warnings.insert(0, found.doubt)
     _, not_kept = recovery.settings_for(found, domain_count)
     entry = found.index
     hint(f"{place}: a new cluster with the state after entry {entry}, from {found.source}. {next_step}")
@@ -481,7 +485,10 @@ def _ask_for_consent(found: surveying.Survey, chosen: bool, unsafe: bool, yes: b
     newest = f"that of {found.source}, up to entry {found.index}"
     enough = "quorum" if found.committee else "majority"
     too_many = "too many for a quorum" if found.committee else "a majority of the voters"
-    if found.meets_every_quorum:
+    if found.doubt:
+        message = f"The readable disks may lack acknowledged writes: {found.doubt}. Their log ends at entry {found.index}"
+        advice = "Add the disks of further members if you can; to go on with these, add --unsafe"
+    elif found.meets_every_quorum:
         message = (
             f"The readable disks ({found.source}) are no quorum. Their log ends at entry {found.index}. It has every acknowledged"
             " write only if none of them is an older copy or comes from a Byzantine member, and nothing can prove that"

@@ -158,6 +158,7 @@ def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> 
             )
         found = disaster.survey(backup, trust=trust)
         say(f"{backup}: the state after log entry {found.index}")
+        warn([found.doubt] if found.doubt else [])
         return found
     if backup is not None:
         raise ClusterError("give either --backup or --disk; the new cluster begins with one state")
@@ -169,7 +170,8 @@ def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> 
     show_disks(found)
     say(f"Together: the state after log entry {found.index}")
     if not found.complete:
-        warn(["these disks are no quorum, so acknowledged writes may be lost; each operator will need --unsafe to recover"])
+        reason = found.doubt or "these disks are no quorum"
+        warn([f"{reason}, so acknowledged writes may be lost; each operator will need --unsafe to recover"])
     return found
 
 

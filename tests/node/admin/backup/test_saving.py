@@ -5,20 +5,22 @@ from types import SimpleNamespace
 from bft_chain import committee_of
 
 from node.admin.backup import download, saving
+from node.admin.backup.bft_backup import signers_of
 
 
 def test_a_backup_does_not_wait_for_writes_that_came_after_its_start(monkeypatch):
-    committee = committee_of(4)
-    cluster = SimpleNamespace(data_folders=dict, supervisor=SimpleNamespace(running=True))
-    description = SimpleNamespace(signers=SimpleNamespace(committee=committee))
+    keys = {name: name.encode() * 32 for name in "abcd"}
+    signers = signers_of(committee_of(4), keys)
+    cluster = SimpleNamespace(data_folders=dict, description=None, supervisor=SimpleNamespace(running=True))
+    description = SimpleNamespace(signers=signers)
     # (final round, certified round) at each reading. The writes pause only before the last one.
     readings = iter([(3, 5), (4, 6), (5, 7), (8, 8)])
 
     def read_disks(*_):
         final, certified = next(readings)
-        history = SimpleNamespace(final_round=final, final_index=final)
-        tip = SimpleNamespace(round=certified, index=certified)
-        return history, None, tip, committee.members, []
+        history = SimpleNamespace(final_round=final, final_index=final, signers=signers, successor=None)
+        tip = SimpleNamespace(round=certified, index=certified, epoch=1)
+        return history, None, tip, keys, []
 
     monkeypatch.setattr(saving, "read_bft_disks", read_disks)
     monkeypatch.setattr(download, "POLL_S", 0)
