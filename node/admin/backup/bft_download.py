@@ -70,7 +70,7 @@ async def fetch(where: ClusterAddress, signers: PublicKeys, progress: Watch) -> 
     ended. Raises ClusterError, with the reason of each member."""
     while True:
         roster = signers.lineage.newest
-        dial = dialer(where, {member.name: member.authority for member in roster.members})
+        dial = dialer(where, [member.authority for member in roster.members])
         try:
             return await fetch_with(dial, _addresses(roster, where.members), signers, progress)
         except* _Succeeded as news:

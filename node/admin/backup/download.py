@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
 import trio
@@ -99,15 +99,14 @@ async def fetch(where: ClusterAddress, barrier_ms: int, progress: Watch) -> Asse
     return await fetch_with(dialer(where), where.members, where.cluster, BARRIER_S + barrier_ms / 1000, progress)
 
 
-def dialer(where: ClusterAddress, authorities: Mapping[str, str] | None = None) -> Dial:
-    """Return a function that connects to a node. `authorities`: see `Credentials.set_operators`. Raises ClusterError if the
-    client's certificate cannot be used."""
+def dialer(where: ClusterAddress, authorities: Iterable[str] = ()) -> Dial:
+    """Return a function that connects to a node. `authorities`: those of operators who have joined, in PEM form. Raises
+    ClusterError if the client's certificate cannot be used."""
     try:
         tls = Credentials(where.tls)
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
-    if authorities is not None:
-        tls.set_operators(authorities)
+    tls.set_further_authorities(authorities)
 
     async def dial(member: Member) -> Frames:
         host, port = member.address.host, member.address.port
