@@ -14,11 +14,12 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
-from consensus.bft.block import PROBATION_VERSION
+from consensus.bft.block import ENDING_VERSION
 from node.admin.backup import surveying
 from node.admin.deployment import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
+from node.io.config import committees
 from node.io.config import file as config_file
 from node.io.config.config import ConfigError
 from node.io.disk import durability_marks
@@ -189,7 +190,7 @@ def test_the_reference_page_has_the_present_versions():
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,
         "backup": surveying.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
-        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": PROBATION_VERSION,
-        "an operator's `member.toml`, and the committee's file": operators.FORMAT,
+        "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ENDING_VERSION,
+        "an operator's `member.toml`, and the committee's file": operators.FORMAT, "a file in the folder `committees`": committees.VERSION,
         "folder of `drill explore`": explored_runs.FORMAT, "call, result and snapshot of a `StateMachine`": method_values.VERSION,
     }  # fmt: skip
