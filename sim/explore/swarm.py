@@ -14,9 +14,11 @@ from consensus.quorum import max_witnesses
 from node.io.config.plugins import is_plugin
 from node.io.schema import suggest
 from sim.explore.machines import with_machine
+from sim.faults import twins
 from sim.faults.aimed import drawing
 from sim.faults.aimed.attacks import KIND as AIMED
-from sim.faults.catalogue import IN_PLANS, not_in_plans, plan_kinds
+from sim.faults.byzantine.epochs import USURPER
+from sim.faults.catalogue import COMMITTEE, IN_PLANS, not_in_plans, plan_kinds
 from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.themes import THEMES, Themes
 from sim.virtual import subjects
@@ -42,6 +44,11 @@ LONELY_HUB_SHARE: Final = 0.04
 entries."""
 MEMBERS_SHARE: Final = 0.08
 """Share of the runs in which the members of the cluster change, besides the other faults."""
+COMMITTEE_SHARE: Final = 0.1
+"""The same for a BFT committee. Such a run takes about twice as long as others."""
+SPARE_NODES: Final = (1, 2, 4, 4)
+"""How many nodes such a run has besides the founders. With four, a usual committee can be replaced as a whole."""
+MOST_NODES_WITH_SPARES: Final = 8
 LIMP_SHARE: Final = 0.05
 """Share of the runs in which one node limps (is slow, but not dead) for seconds, besides the other faults."""
 OUT_OF_REACH_SHARE: Final = 0.1
@@ -85,7 +92,8 @@ class Options:
     over_budget: bool = False
     """Whether faults may damage more nodes than the protocol tolerates."""
     members: bool = False
-    """Whether the members of the cluster change in every run. Usually they do in `MEMBERS_SHARE` of the runs."""
+    """Whether the members of the cluster change in every run. Usually they do in `MEMBERS_SHARE` of the runs, or in
+    `COMMITTEE_SHARE`. With BFT, `nodes` is then the size of the first committee."""
     oracles: tuple[str, ...] = ()
     """Additional oracles, as `module:Class`."""
     themes: tuple[str, ...] = ()
@@ -135,6 +143,9 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Streams(seed).fresh("nodes"))
     plan = Plan(seed, options.protocol, options.machine, nodes, options.clients, oracles=options.oracles)
+    if _changes_committee(seed, options, nodes):
+        spare = Streams(seed).fresh("spare nodes").choice(SPARE_NODES)
+        plan = replace(plan, nodes=min(nodes + spare, max(nodes + 1, MOST_NODES_WITH_SPARES)), founders=nodes)
     topology = _topology(rng, plan, options)
     plan = replace(
         plan,
@@ -187,6 +198,8 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
         plan = _with_declared_wipes(plan)
         if all_faults and topology.damageable:
             plan = _with_rejoins(plan, topology)
+    if plan.changes_committee:
+        return _with_changes_of_committee(plan, topology, options)
     if not subject.changes_members:
         return plan
     if not all_faults:
@@ -211,8 +224,10 @@ def drawable(options: Options) -> list[str]:
         found += [LIMP] if options.members else [LIMP, AIMED]
     if subject.rejoins and _all_faults(options, nodes) and subject.budget(nodes):
         found.append(OLDER_DISK)
+    if options.protocol == "bft" and (options.members or _may_change_committee(options, nodes)):
+        found += [COMMITTEE, USURPER, twins.KIND] if subject.liars(nodes) and _all_faults(options, nodes) else [COMMITTEE]
     if not subject.changes_members:
-        return found
+        return list(dict.fromkeys(found))
     if _all_faults(options, nodes):
         found.append(OUT_OF_REACH)
     if options.members:
@@ -239,7 +254,8 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     """Returns the cluster of a plan. The nodes that faults may damage are drawn."""
     subject = subjects.protocol(options.protocol)
     names, places = plan.node_names, PowerTree(plan.power_paths).places()
-    max_damaged = plan.nodes if options.over_budget else subject.budget(plan.nodes)
+    members = plan.founders or plan.nodes
+    max_damaged = plan.nodes if options.over_budget else subject.budget(members)
     # The protocol needs the first `subject.vital` nodes for progress, so these must stay undamaged, also with `over_budget`.
     expendable = names[subject.vital :]
     damageable = rng.sample(expendable, min(max_damaged, len(expendable)))
@@ -247,7 +263,7 @@ def _topology(rng: Random, plan: Plan, options: Options) -> Topology:
     for name in options.strategies:
         if subject.byzantine and name not in subject.strategy_names:
             raise FaultError(f"no strategy {name!r}; {suggest(name, subject.strategy_names)}")
-    liars = damageable[: subject.liars(plan.nodes)]
+    liars = damageable[: subject.liars(members)]
     return Topology(names, places, damageable, liars, options.strategies or subject.strategy_names)
 
 
@@ -429,6 +445,36 @@ def _with_changes_of_members(plan: Plan, *, always: bool, sometimes: bool = True
     return replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=_in_order(*others, changes))
 
 
+def _may_change_committee(options: Options, nodes: int) -> bool:
+    """Whether some seeds change the committee although the user has not asked for it. They need more nodes than others."""
+    return _all_faults(options, nodes) and not (options.nodes or options.over_budget or options.themes)
+
+
+def _changes_committee(seed: int, options: Options, nodes: int) -> bool:
+    if options.protocol != "bft":
+        return False
+    if options.members:
+        return True
+    is_drawn = Streams(seed).fresh(COMMITTEE).random() < COMMITTEE_SHARE
+    return is_drawn and _may_change_committee(options, nodes) and not _is_aimed(seed, options, all_faults=True)
+
+
+def _with_changes_of_committee(plan: Plan, topology: Topology, options: Options) -> Plan:
+    """Let operators change the committee all the time. In most runs, the node that may lie attacks the changes or runs twice."""
+    rng = Streams(plan.seed).fresh("changes of the committee")
+    wanted = [COMMITTEE]
+    if topology.liars and not options.kinds:
+        wanted += rng.choice(([], [USURPER], [USURPER], [twins.KIND]))
+    liars = [fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].lies]
+    topology = replace(topology, liars=liars or topology.liars)
+    faults = [
+        Fault(number, kind, CALM_US, plan.duration, KINDS[kind].draw(rng, topology))
+        for number, kind in enumerate(wanted, _unused_number(plan))
+        if kind == COMMITTEE or kind not in options.without
+    ]
+    return replace(plan, schedule=_in_order(*plan.schedule, *faults))
+
+
 def _themed(plan: Plan, rng: Random, topology: Topology, themes: Themes) -> Plan:
     """Replace the plan's schedule by a theme, which may also change its settings."""
     begins = [CALM_US + window * SPAN_US for window in range(WINDOWS)]
@@ -455,6 +501,7 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
         known = [name for name in known if name not in plan_kinds("raft only")]
+    known = [name for name in known if name not in plan_kinds("changes the committee")]
     if not options.kinds:
         known = [name for name in known if name not in (*plan_kinds("on request"), *subjects.protocol(options.protocol).left_out)]
     if not topology.liars:

@@ -16,6 +16,7 @@ from node.io.schema import shown, suggest, texts
 from sim.faults import shapes, twins
 from sim.faults.aimed import attacks
 from sim.faults.byzantine.client_lies import STRATEGIES
+from sim.faults.byzantine.epochs import USURPER
 from sim.faults.entry import Drawn, Entry, InScenarios, Need, NotDrawn, Slows, Trait
 from sim.faults.fault import MAX_US, FaultError, Params, Topology
 from sim.faults.rules import (
@@ -55,6 +56,9 @@ ROTTING: Final = (
 )  # fmt: skip
 """The parts of `sim.virtual.hosts.disk.rot.PARTS` that a starting node reads."""
 REACHES: Final = ("both", "requests", "replies")
+COMMITTEE: Final = "committee"
+MISHAPS: Final = ("none", "minority", "discord", "withdrawal", "wrong key", "unready", "stragglers", "power cut")
+"""What may happen to a change of a BFT committee."""
 LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")
 ATTACKS: Final = ("greedy", "never reads", "guessing", "flooding", "bulky")
@@ -78,6 +82,12 @@ AMNESIA: Final = "amnesia"
 _OF_PLUGINS: Final = (
     "The protocol must tolerate Byzantine nodes. With the built-in BFT, campaigns use this fault only if you ask for it"
 )
+
+
+def _unknown_mishaps(value: Any) -> str:
+    if texts(value) or not set(value) <= set(MISHAPS):
+        return f"{shown(value)} is not a list of some of these: {', '.join(MISHAPS)}"
+    return ""
 
 
 def _unknown_strategy(value: Any, params: Params, topology: Topology | None) -> str:
@@ -454,6 +464,21 @@ ENTRIES: Final = (
             why_no_effect="change_unfinished",
         ),
         note="At most half of the voters become witnesses. Campaigns add this fault to 14 % of their runs",
+    ),
+    Entry(
+        COMMITTEE, "operators change the committee again and again (BFT only)",
+        params={
+            "pace": required(PACE, "time between two changes"),
+            "mishaps": required(plain(_unknown_mishaps), "what may happen to each change"),
+            "keeps": required(FLAG, "whether nodes keep the committees beside their configuration"),
+            "dismissals": required(SHARE, "share of the changes after which those who left are switched off or turn Byzantine"),
+        },
+        note="See [below](#changes-of-a-bft-committee)", traits=("changes the committee", "on request"),
+    ),
+    Entry(
+        USURPER, "a Byzantine node tries to cause, alter or block changes of the committee (BFT only)",
+        params={"node": NAME},
+        lies=True, note="See [below](#changes-of-a-bft-committee)", traits=("changes the committee", "on request"),
     ),
     Entry(
         "older disk", "a Raft follower or a BFT member restarts on an older copy of its disk",

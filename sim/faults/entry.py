@@ -11,7 +11,10 @@ from sim.faults.rules import Rules
 
 Target = Literal["links", "process", "disk", "power", "clients", "members", "data"]
 
-Trait = Literal["ousts leader", "restarts nodes", "leaves late messages", "simulated clients only", "raft only", "on request"]
+Trait = Literal[
+    "ousts leader", "restarts nodes", "leaves late messages", "simulated clients only", "raft only", "changes the committee",
+    "on request",
+]  # fmt: skip
 """What campaigns of the simulator must know about a kind of fault:
 
 - `ousts leader`: it can cut off a leader that keeps running.
@@ -20,6 +23,7 @@ Trait = Literal["ousts leader", "restarts nodes", "leaves late messages", "simul
 - `simulated clients only`: a run with the project's own client cannot have it. Either it is written for simulated clients, or it
   affects single messages, whereas a connection of that client delivers every message once and in order, or breaks.
 - `raft only`: it needs a protocol whose members can change.
+- `changes the committee`: it needs a plan of the BFT log with `founders`.
 - `on request`: it is drawn among the other faults of a schedule only if the user names it. Campaigns add it by rules of its own.
 """
 

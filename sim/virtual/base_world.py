@@ -122,6 +122,8 @@ class BaseWorld(RunContext):
 
     def members_change(self) -> bool:
         """Whether the members of the cluster may change in this run."""
+        if self.lineage is not None:
+            return True
         return len(self.founders) < len(self.names) or any(running.fault.kind == "members" for running in self.running)
 
     def lost(self) -> dict[str, str]:
@@ -130,7 +132,7 @@ class BaseWorld(RunContext):
 
     def forgetful(self) -> list[str]:
         """Returns the BFT members that have yet to rejoin (`Host.forgot`)."""
-        return [host.name for host in self.hosts.values() if host.forgot and not host.lost]
+        return [name for name in self.members if self.hosts[name].forgot and not self.hosts[name].lost]
 
     def has_lost_too_many(self) -> bool:
         """Whether more nodes are lost than the protocol tolerates, and the plan allows that."""
@@ -139,7 +141,7 @@ class BaseWorld(RunContext):
     def able_to_serve(self) -> list[str]:
         """Returns the nodes with a correct state: not lost, not diverged, and no witnesses."""
         unable = {*self.lost(), *self.damage.diverged, *self.witnesses}
-        return [name for name in self.names if name not in unable and self.hosts[name].judged]
+        return [name for name in self.members if name not in unable and self.hosts[name].judged]
 
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""

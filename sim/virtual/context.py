@@ -12,8 +12,11 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from consensus.bft.committee import CommitteeError
+from consensus.bft.roster import Roster
 from node.replica.replica import Settings
 from sim.check.history import Operation
+from sim.faults.byzantine.committee import EPOCH, notary, roster_of
 from sim.faults.fault import Fault, Topology, label
 from sim.virtual import subjects
 from sim.virtual.determinism.streams import Streams
@@ -21,6 +24,7 @@ from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.plan import Plan
 from sim.virtual.power import PowerTree
 from sim.virtual.records.damage import DamageRecord
+from sim.virtual.records.lineage import LineageRecord
 from sim.virtual.records.observers import Observers
 from sim.virtual.records.trace import Trace
 
@@ -69,6 +73,10 @@ class RunContext:
         """Nodes that vote and store the log, but do not apply it."""
         self.quorum, self.budget, self.may_lie = _tolerated(self.protocol, plan)
         """How many nodes must be healthy for progress, how many may be lost, and how many may be Byzantine."""
+        self.lineage: LineageRecord | None = None
+        """The committees so far, if the plan lets them change. The three numbers above are then those of the newest one."""
+        if plan.changes_committee:
+            self.lineage = LineageRecord(first_roster(plan))
         self.power = PowerTree(plan.power_paths)
         self.topology = Topology(self.names, self.power.places(), self.names, strategies=self.protocol.strategy_names)
         """The nodes and the places in the power supply that the parameters of faults may name."""
@@ -108,6 +116,18 @@ class RunContext:
         self.phase, self.phase_began = "faults", 0
         """Part of the run, and when it began: `faults`, `members` (all nodes become members), `quorum` (only a majority is
         healthy), `lost` (too many nodes, or committed entries, may be lost) or `healed`."""
+
+    @property
+    def members(self) -> list[str]:
+        """The members of the newest BFT committee if that can change, else all nodes."""
+        return self.names if self.lineage is None else list(self.lineage.newest.names)
+
+    def hand_over(self, handover: bytes, roster: Roster) -> None:
+        """Note that the first node has entered the epoch of `roster`."""
+        assert self.lineage is not None
+        self.lineage.handovers.append(handover)
+        self.lineage.rosters.append(roster)
+        self.quorum, self.budget, self.may_lie = len(roster.members) - roster.stop, roster.stop, roster.lie
 
     def asked(self, operation: Operation) -> Operation:
         """Add an operation that a client has started to the history. Returns the operation."""
@@ -203,7 +223,17 @@ def _settings(plan: Plan) -> Settings:
 
 def _tolerated(protocol: subjects.ProtocolSubject, plan: Plan) -> tuple[int, int, int]:
     """Returns the values of `World.quorum`, `World.budget` and `World.may_lie`."""
+    nodes = plan.founders if plan.changes_committee else plan.nodes
     if plan.committee is not None:
         budget, may_lie = plan.committee
-        return plan.nodes - budget, budget, may_lie
-    return protocol.quorum(plan.nodes), protocol.budget(plan.nodes), protocol.liars(plan.nodes)
+        return nodes - budget, budget, may_lie
+    return protocol.quorum(nodes), protocol.budget(nodes), protocol.liars(nodes)
+
+
+def first_roster(plan: Plan) -> Roster:
+    """Returns the roster of the founders of a BFT cluster. Raises SubjectError if they are too few for `Plan.committee`."""
+    names = plan.node_names
+    try:
+        return roster_of(EPOCH, names[: plan.founders], notary(tuple(names), plan.clients), plan.committee)
+    except CommitteeError as error:
+        raise subjects.SubjectError(f"committee: {error}") from None

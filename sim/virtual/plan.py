@@ -226,7 +226,8 @@ class Plan:
     """For BFT: (how many nodes may fail, how many of these may be Byzantine). If None, both numbers are as high
     as the number of nodes allows."""
     founders: Annotated[int, Whole(0, MAX_NODES)] = 0
-    """How many of the nodes are members at first (Raft only); 0 means all. The others join the cluster during the run."""
+    """How many of the nodes are members at first; 0 means all. The others join the cluster during the run. Only for the built-in
+    protocols. A BFT committee can change only if this is above 0, and `committee` then applies to the founders."""
     witnesses: Annotated[int, Whole(0, MAX_NODES)] = 0
     """Number of witnesses (Raft only, `node.settings.Settings.witness`). These are the last of the nodes."""
     votes: Annotated[int, Whole(1, MAX_VOTES)] = 1
@@ -258,6 +259,11 @@ class Plan:
     @property
     def node_names(self) -> list[str]:
         return [f"n{number}" for number in range(1, self.nodes + 1)]
+
+    @property
+    def changes_committee(self) -> bool:
+        """Whether this is a plan of the BFT log whose committee can change."""
+        return self.protocol == "bft" and self.founders > 0
 
     @property
     def witness_names(self) -> list[str]:
@@ -342,8 +348,8 @@ def _check(plan: Plan, reader: Reader) -> None:
     nodes, raft = plan.nodes, plan.protocol == "raft"
     if plan.committee is not None and plan.committee[0] >= nodes:
         reader.problem("committee", f"{list(plan.committee)}: at most {nodes - 1} of {nodes} nodes may fail")
-    if plan.founders > nodes or (plan.founders and not raft):
-        reader.problem("founders", f"{plan.founders}: at most {nodes}, and only with the protocol raft")
+    if plan.founders > nodes or (plan.founders and not raft and not plan.changes_committee):
+        reader.problem("founders", f"{plan.founders}: at most {nodes}, and only with the protocols raft and bft")
     most = max_witnesses(nodes)
     if plan.witnesses > most or (plan.witnesses and not raft):
         reader.problem("witnesses", f"{plan.witnesses}: at most {most} of {nodes} nodes, and only with the protocol raft")

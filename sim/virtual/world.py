@@ -25,6 +25,7 @@ from sim.virtual.determinism.timeline import Clock, Timeline
 from sim.virtual.faults import catalogue
 from sim.virtual.hosts.host import Host
 from sim.virtual.net.network import Network
+from sim.virtual.oracles.bft_epochs import across_epochs
 from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.oracles.durability import DurableCommits, KeptPromises
 from sim.virtual.oracles.oracle import Violation
@@ -78,7 +79,7 @@ class World(BaseWorld):
         if plan.load.steady_bytes and not (plan.project_client and plan.machine == "kv"):
             raise subjects.SubjectError("load.steady_bytes needs project_client and the machine kv")
         # Create one core only to check the options. Invalid ones would otherwise look like nodes that cannot start.
-        self.protocol.core(self.names[0], self.names, Random(0), plan)
+        self.protocol.core(self.names[0], self.members, Random(0), plan)
         self.observers = Observers([oracle(self) for oracle in oracles])
         clients = [f"c{number}" for number in range(1, plan.clients + 1)]
         self.network = Network(self, self.names, clients, plan.weather)
@@ -258,7 +259,7 @@ def oracles_of(plan: Plan) -> list[type[Observer]]:
         found.append(CommittedLog)
     if is_plugin(plan.protocol) and not (protocol.byzantine or protocol.changes_members):
         found += [DurableCommits, KeptPromises]
-    return found
+    return across_epochs(found) if plan.changes_committee else found
 
 
 def observed(plan: Plan, trace: Trace | None = None, on_crash: str = "stop", timeline: Timeline | None = None) -> World:

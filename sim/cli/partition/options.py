@@ -73,7 +73,7 @@ _PLAN_OPTIONS = (
     click.option("--fault", "kinds", multiple=True, metavar="KIND", help="Use only this kind of fault. May be repeated."),
     click.option("--without", multiple=True, metavar="KIND", help="Leave out this kind of fault. May be repeated."),
     click.option("--over-budget", is_flag=True, help="Damage more nodes than the protocol promises to survive."),
-    click.option("--members", is_flag=True, help="Change Raft's members in every run, and not only in some."),
+    click.option("--members", is_flag=True, help="Change the members in every run, and not only in some."),
     click.option("--oracle", "oracles", multiple=True, metavar="MODULE:CLASS", help="Add your own check to every run."),
     click.option(
         "--theme", "themes", multiple=True, metavar="MODULE:NAME",

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Final
 
 from consensus.bft.committee import Committee
+from consensus.bft.roster import Roster, RosterMember
 from consensus.core import NodeId
 from node.io.config.plugins import byzantine_budget_of
 from sim.faults.byzantine.keys import Notary
 
 CLUSTER: Final = "virtual"
 EPOCH: Final = 1
+ADDRESS: Final = "virtual:1"
+"""Simulated nodes are found by their names, so all have the same address."""
 
 
 def max_byzantine(nodes: int) -> int:
@@ -25,6 +28,16 @@ def committee(members: Sequence[NodeId], tolerated: tuple[int, int] | None = Non
     None: as many as this number of members allows. Raises consensus.bft.committee.CommitteeError."""
     stop, lie = tolerated or (byzantine_budget_of(len(members)), max_byzantine(len(members)))
     return Committee(CLUSTER, EPOCH, tuple(members), stop, lie)
+
+
+def roster_of(
+    epoch: int, members: Sequence[NodeId], keys: Notary, tolerated: tuple[int, int] | None = None,
+    domains: Mapping[NodeId, str] | None = None,
+) -> Roster:  # fmt: skip
+    """Returns the roster of `committee(members, tolerated)`. As in a real cluster, the first one has only names and keys."""
+    made, address = committee(members, tolerated), "" if epoch == EPOCH else ADDRESS
+    listed = [RosterMember(name, keys.signer(name).public, (domains or {}).get(name, ""), address) for name in members]
+    return Roster(epoch, tuple(listed), made.stop, made.lie)
 
 
 @lru_cache(maxsize=8)

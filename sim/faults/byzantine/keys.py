@@ -55,8 +55,8 @@ class Notary:
     def __init__(self, names: tuple[str, ...], secret: bytes = b"virtual") -> None:
         self._seed = secret
         self._members = {name: self._secret_of("member", name) for name in names}
-        self._by_public: dict[bytes, bytes] = {}
-        """Public key of a client -> its secret."""
+        self._by_public = {_public(secret): secret for secret in self._members.values()}
+        """Public key of a member or a client -> its secret."""
         self.nonce_keys: set[bytes] = set()
         """The public keys of `nonce_signer`."""
         self._blanks: dict[tuple[NodeId, bytes], bytes | None] = {}

@@ -248,7 +248,7 @@ class BadPayload(Strategy):
     def _forged_block(self, block: Block) -> Block | None:
         own = self.own
         parent = self.known.parent(block)
-        if parent is None:
+        if parent is None or parent.ending is not None:
             return None
         if self.known.batches and self.rng.random() < 0.5:
             made = self._forged_batch(self.rng.choice(list(self.known.batches.values())))

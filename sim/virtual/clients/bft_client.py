@@ -8,10 +8,14 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
+from consensus.bft.certificates import CertificateError
+from consensus.bft.lineage import successor
 from consensus.hashing import BLAKE3, SHA256
 from node.io.config.plugins import is_plugin
 from node.protocol import (
     Answer,
+    CommitteeRequest,
+    Committees,
     Consistency,
     Introduce,
     OpenSession,
@@ -28,10 +32,11 @@ from node.requests.pinned_queries import Lead, TargetEntry
 from node.requests.signed import KEYS_A_CONNECTION
 from node.state.signed_requests import SUFFIXES, open_statement, submit_statement
 from sim.check.history import Operation
+from sim.faults.byzantine.committee import EPOCH
 from sim.faults.byzantine.keys import Notary, Signer
 from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client
 from sim.virtual.clients.connection import SimulatedConnection
-from sim.virtual.context import RunContext
+from sim.virtual.context import CoreFailed, RunContext
 from sim.virtual.determinism.streams import pick
 from sim.virtual.hosts.host import CLUSTER, Host
 from sim.virtual.plan import Load
@@ -44,6 +49,8 @@ QUERY_WAIT_US: Final = 60_000
 NEW_NONCE_US: Final = 10_000_000
 """Like the real client, this one asks anew for a session that has been unconfirmed for so long. The session may have been opened
 and evicted meanwhile, and the log accepts the same request only once."""
+FOLLOW_US: Final = 200_000
+"""How often a client asks one of the members whether the committee has changed."""
 _HOPS: Final = 5
 """Message delays to allow for an answer: client to node, node to peers and back, node to client, and one spare."""
 _KEPT_REQUESTS: Final = 64
@@ -80,6 +87,11 @@ class BftClient(Client):
         self._notary = notary
         self.signer = notary.client(name)
         self.enough = enough
+        self.members = world.members
+        self._roster = None if world.lineage is None else world.lineage.newest
+        """The newest committee that this client knows, if the committee can change."""
+        if self._roster is not None:
+            world.timeline.after(FOLLOW_US, self._ask_for_committees, None)
         links = world.plan.weather
         self._query_wait = max(QUERY_WAIT_US, _HOPS * (links.low + links.spread))
         self._is_patient = is_plugin(world.plan.protocol)
@@ -101,11 +113,13 @@ class BftClient(Client):
 
     def _send_signed(self, message: SignedOpen | SignedSubmit, again: bool) -> None:
         """Send a request to one node at first, and to as many as `enough` says if it is sent `again`."""
-        names = self.world.names
+        names = self.members
         # Every node gets the public key first. Restarted nodes have forgotten it, and earlier messages may be lost.
         for name in names:
             self._connection(name).to_node(Introduce(self.signer.public))
         first = self._node_to_ask()
+        if first not in names:
+            first = self.leader = self.rng.choice(names)
         # At least one of `enough` nodes is honest.
         for name in self.rng.sample(names, min(self.enough, len(names))) if again else [first]:
             self._connection(name).to_node(message)
@@ -127,7 +141,7 @@ class BftClient(Client):
                 self.opening = None
                 self._open()
                 return
-            self.leader = self.rng.choice(self.world.names)
+            self.leader = self.rng.choice(self.members)
             self._send_signed(self._signed_open(self.signer, request), True)
             wait = self.rng.randint(*self.load.patience) + self.load.patience_most // 2
             self.world.timeline.after(wait, self._open_again, request)
@@ -164,7 +178,7 @@ class BftClient(Client):
 
     def _send_query(self, request: int, asked: QueryAttempt) -> None:
         self._queries[request] = asked
-        for name in self.world.names:
+        for name in self.members:
             self._connection(name).to_node(asked.message)
         self.world.timeline.after(self._wait_for(asked.message), self._retry_query, request)
 
@@ -193,7 +207,7 @@ class BftClient(Client):
         """Send something that a correct client never sends: requests that are unsigned, or signed with another key, for another
         cluster or for other content; old requests; more public keys than allowed; the same key from every client; or requests for
         sessions that are never used."""
-        connection = self._connection(rng.choice(self.world.names))
+        connection = self._connection(rng.choice(self.members))
         session, public, sign = self.session or 7, self.signer.public, self.signer.sign
         good = self.workload.command(0, 0)
         low = self.low
@@ -246,7 +260,7 @@ class BftClient(Client):
 
     def flood(self, rng: Random, count: int) -> None:
         """Send one node `count` requests with invalid signatures."""
-        connection = self._connection(pick(rng, self.world.names))
+        connection = self._connection(pick(rng, self.members))
         session, low, public = self.session or 7, self.low, self.signer.public
         command = self.workload.command(0, 0)
         for number in range(count):
@@ -267,6 +281,38 @@ class BftClient(Client):
         super().quit()
         self._queries.clear()
 
+    # ------------------------------------------------------------------------------------ changes of the committee
+
+    @property
+    def epoch(self) -> int:
+        """The epoch of the newest committee that this client knows."""
+        return EPOCH if self._roster is None else self._roster.epoch
+
+    def _ask_for_committees(self, _nothing: None) -> None:
+        if self.active or self.connections:
+            self._connection(pick(self.rng, self.members)).to_node(CommitteeRequest(1, self.epoch, []))
+        self.world.timeline.after(FOLLOW_US, self._ask_for_committees, None)
+
+    def _follow_committees(self, message: Committees) -> None:
+        if self._roster is None or message.first_epoch > self.epoch:
+            return
+        for handover in message.handovers[self.epoch - message.first_epoch :]:
+            try:
+                self._roster = successor(CLUSTER, self._roster, handover, self._notary.verify_key)
+            except CertificateError:
+                return
+            assert self.world.lineage is not None
+            if self._roster not in self.world.lineage.rosters:
+                raise CoreFailed(f"{self.name} has accepted a false handover to {', '.join(self._roster.names)}", "FalseHandover")
+            self.members, self.enough = list(self._roster.names), self._roster.lie + 1
+            # The reports of two committees must not be added up.
+            self._opened_reports.clear()
+            self._outcomes.clear()
+            self._unknown.clear()
+            for asked in self._queries.values():
+                asked.said.clear()
+                asked.refused.clear()
+
     # ------------------------------------------------------------------------------------------- receiving replies
 
     def hear(self, carried: tuple[SimulatedConnection, Any]) -> None:
@@ -275,7 +321,11 @@ class BftClient(Client):
             return
         name = connection.host.name
         kind = type(message)
-        if kind is Outcome:
+        if kind is Committees:
+            self._follow_committees(message)
+        elif name not in self.members:
+            return
+        elif kind is Outcome:
             self._outcome_from(name, message)
         elif kind is Answer:
             self._answer_from(name, message)
@@ -287,7 +337,7 @@ class BftClient(Client):
             asked = self._queries.get(message.request)
             if asked is not None:
                 asked.refused[name] = None
-                if len(asked.refused) == len(self.world.names):
+                if len(asked.refused) == len(self.members):
                     del self._queries[message.request]
                     self._return(asked.operation, "refused")
                 else:
@@ -295,7 +345,7 @@ class BftClient(Client):
 
     def _retry_if_all_have_replied(self, request: int, asked: QueryAttempt) -> None:
         """Too few replies agree, and no more will come, so a patient client need not wait any longer."""
-        if self._is_patient and len({*asked.said, *asked.refused}) == len(self.world.names):
+        if self._is_patient and len({*asked.said, *asked.refused}) == len(self.members):
             self._retry_query(request)
 
     def _enough_equal(self, said: dict[str, Any], value: Any) -> bool:
@@ -329,7 +379,7 @@ class BftClient(Client):
     def _refused_from(self, name: str, message: Refused) -> None:
         self.refusal = f"{name}: {message.reason}"
         if name == self.leader and message.code != UNKNOWN_SESSION:
-            self.leader = self.rng.choice(self.world.names)
+            self.leader = self.rng.choice(self.members)
         if message.code == UNKNOWN_SESSION and message.session == self.session:
             self._unknown[name] = None
             if len(self._unknown) >= self.enough:

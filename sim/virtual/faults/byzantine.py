@@ -28,20 +28,35 @@ def _corruptible(world: BaseWorld, running: ActiveFault) -> Host | None:
     host = world.hosts.get(running.fault.params["node"])
     if host is None or host.lies is not None:
         return None  # the node does not exist in this run, or is Byzantine already
-    others = [name for name in world.byzantine if name != host.name]
-    if len(others) >= world.may_lie:
+    if not _tolerates_lies_of(world, host.name):
         running.took_effect("no effect: no more nodes may be Byzantine")
         return None
     return host
 
 
+def _tolerates_lies_of(world: BaseWorld, name: str) -> bool:
+    liars, lineage = {name, *world.byzantine}, world.lineage
+    if lineage is None:
+        return len(liars) <= world.may_lie
+    if name in lineage.turncoats:
+        return False
+    # Earlier committees count, too, because a node may still be in their epochs.
+    liars.difference_update(lineage.turncoats)
+    return all(len(liars.intersection(roster.names)) <= roster.lie for roster in (*lineage.rosters, *lineage.possible()))
+
+
 def _byzantine(world: BaseWorld, running: ActiveFault) -> Course:
     """A node is Byzantine until the fault ends. `variant`: its strategy, which changes the messages that it sends."""
+    return be_byzantine(world, running, running.fault.params["variant"])
+
+
+def be_byzantine(world: BaseWorld, running: ActiveFault, strategy: str) -> Course:
+    """Let the node that the parameter `node` names follow a strategy until the fault ends."""
     host = _corruptible(world, running)
     if host is None:
         return
     assert world.protocol.liar is not None
-    host.lie(world.protocol.liar(world, host.name, running.fault.params["variant"], running.rng), running)
+    host.lie(world.protocol.liar(world, host.name, strategy, running.rng), running)
     try:
         yield UNTIL_THE_END
     finally:

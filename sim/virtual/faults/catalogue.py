@@ -12,6 +12,7 @@ from sim.faults.rules import first_error
 from sim.virtual.faults import (
     byzantine,
     clocks,
+    committee,
     disks,
     leadership,
     links,
@@ -28,7 +29,8 @@ from sim.virtual.faults.kind import Kind
 _BUILT_IN: Final = {
     kind.name: kind
     for module in (
-        adversary, byzantine, clocks, disks, leadership, links, load, members, older_disk, out_of_reach, power, slowdown,
+        adversary, byzantine, clocks, committee, disks, leadership, links, load, members, older_disk, out_of_reach, power,
+        slowdown,
     )
     for kind in module.KINDS
 }  # fmt: skip

@@ -48,6 +48,9 @@ def can_spare(world: BaseWorld, host: Host) -> bool:
         entry, params = IN_PLANS.get(other.fault.kind), other.fault.params
         if entry is not None and entry.damages and not params.get("rejoin"):
             failed.add(params["node"])
+    if world.lineage is not None:
+        failed.update(other.name for other in world.hosts.values() if other.forgot)
+        return all(len(failed.intersection(roster.names)) <= roster.stop for roster in world.lineage.needed())
     return len(failed) <= world.budget or world.plan.over_budget
 
 

@@ -65,7 +65,8 @@ def run_twice(world: BaseWorld, running: ActiveFault, host: Host, own: Byzantine
     """Let a node run twice. The parameter `partitions` lists partitions (`sim.faults.twins`), which take turns. Each lasts
     `pace` microseconds."""
     params = running.fault.params
-    core = SecondCore(host, world.protocol.core(host.name, world.names, running.rng, world.plan, host.has_signed), running.rng)
+    members = world.names if world.lineage is None else world.founders
+    core = SecondCore(host, world.protocol.core(host.name, members, running.rng, world.plan, host.has_signed), running.rng)
     if not core.is_running:
         return
     twin = Twin(own, host, core)

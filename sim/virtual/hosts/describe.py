@@ -22,6 +22,8 @@ def describe_host(host: BaseHost) -> str:
         f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}",
         f"applied {host.replica.state.applied_index}",
     ]
+    if host.world.lineage is not None:
+        facts.append(f"epoch {view.epoch} of {' '.join(view.members)}, change {view.facts['change']}")
     return "; ".join(facts + obstacles(host))
 
 

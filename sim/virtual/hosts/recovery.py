@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from consensus.core import Record
+from consensus.core import CoreAbilities, Record
 from node.disk import Op
 from node.io.config.plugins import is_plugin
 from node.replica.output_check import MessageCheck
@@ -54,6 +54,10 @@ def recover(host: BaseHost, sender: WatchedSender) -> tuple[Replica, list[Record
     world = host.world
     rng = world.streams.fresh(f"core/{host.name}/{host.life}")
     core = world.protocol.core(host.name, world.first_members, rng, world.plan, host.has_signed)
+    changes = CoreAbilities(core).committee_changes
+    if changes is not None and world.lineage is not None:
+        for handover in world.lineage.handovers[: world.lineage.kept.get(host.name, 0)]:
+            changes.lineage.extend(handover)
     found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES, entropy=rng.randbytes)
     machine = world.machine.make()
     if world.observers.entered:

@@ -20,12 +20,15 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_catching_up import CatchingUp
 from sim.virtual.oracles.bft_chain import Chain
-from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader
+from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader, reader_of
 from sim.virtual.oracles.bft_rejoining import Rejoins
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.bft_slow_members import SlowMembers
 from sim.virtual.oracles.byzantine import SignedLog, TrueAges
 from sim.virtual.oracles.oracle import Oracle
+
+_OF_OTHER_EPOCHS: Final = ("a proposal of another epoch",)
+"""Why a node may reject the message of an honest member that is in another epoch."""
 
 
 class BftLog(SignedLog):
@@ -47,7 +50,7 @@ class Checkpoints(Oracle):
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._readers: dict[int, Reader] = {}
         self._said: dict[int, tuple[bytes, str]] = {}
         """Index of a checkpoint -> (what was signed there, first member that signed it)."""
         self._marks: dict[int, None] = {}
@@ -69,7 +72,9 @@ class Checkpoints(Oracle):
         if host.name in self.world.damage.harmed:
             return
         body = message.checkpoint
-        if not self._reader.signed(host.name, CHECKPOINT, sha256(body).digest(), message.signature):
+        if message.epoch not in self._readers:
+            self._readers[message.epoch] = reader_of(self.world, message.epoch)
+        if not self._readers[message.epoch].signed(host.name, CHECKPOINT, sha256(body).digest(), message.signature):
             self.violated(f"{host.name} sends a checkpoint with an invalid signature", host.name)
         index = msgpack.unpackb(body, raw=False)[3]
         known, other = self._said.setdefault(index, (body, host.name))
@@ -108,8 +113,11 @@ class Blame(Oracle):
                     f"{item['round']}",
                     host.name, item["node"],
                 )  # fmt: skip
-        if not self.world.byzantine and facts.get("rejected"):
-            self.violated(f"{host.name} rejects messages of honest members: {facts['rejected']}", host.name)
+        rejected = facts.get("rejected", {})
+        if self.world.lineage is not None and self.world.lineage.handovers:
+            rejected = {reason: count for reason, count in rejected.items() if reason not in _OF_OTHER_EPOCHS}
+        if not self.world.byzantine and rejected:
+            self.violated(f"{host.name} rejects messages of honest members: {rejected}", host.name)
 
 
 BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (

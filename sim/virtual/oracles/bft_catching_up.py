@@ -49,7 +49,7 @@ class CatchingUp(Oracle):
         unthrottled = plan.timing.get("served_bytes", usual.served_bytes) >= usual.served_bytes
         links = plan.weather
         quick = links.low + links.spread <= 5_000 and links.bulk <= 1_000 and links.loss <= 0.01
-        self._applies = unthrottled and quick and not plan.over_budget
+        self._applies = unthrottled and quick and not plan.over_budget and not plan.changes_committee
         self._running: dict[str, _CatchUp] = {}
 
     def said(self, host: Host, dest: str, message: Any) -> None:

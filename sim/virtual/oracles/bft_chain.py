@@ -11,7 +11,7 @@ from consensus.bft.messages import Blocks, Certificates, Proposal, ReadReply, Ti
 from consensus.core import Record, entry_position
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
-from sim.virtual.oracles.bft_reader import BLOCK_RECORD, SAFETY_RECORD, Bad, Reader, SeenBlock
+from sim.virtual.oracles.bft_reader import BLOCK_RECORD, SAFETY_RECORD, Bad, Reader, SeenBlock, reader_of
 from sim.virtual.oracles.oracle import Oracle, Violation
 
 
@@ -22,9 +22,9 @@ class Chain(Oracle):
     name = "certified chain"
     listens: ClassVar[tuple[type, ...]] = (Proposal, Vote, Timeout, Blocks, Certificates, ReadReply)
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(self, world: BaseWorld, reader: Reader | None = None) -> None:
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._reader = reader or reader_of(world)
         # Blocks are identified by their digest.
         self._blocks: dict[bytes, SeenBlock] = {}
         self._children: dict[bytes, list[SeenBlock]] = {}

@@ -7,6 +7,7 @@ This module knows the same wire format as the code under test, but uses none of 
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Final
@@ -17,6 +18,7 @@ from blake3 import blake3
 from consensus.core import EntryKind
 from node.state.signed_requests import open_statement
 from sim.faults.byzantine.committee import CLUSTER, EPOCH, max_byzantine, notary
+from sim.virtual.base_world import BaseWorld
 
 _TAG: Final = b"ridethrough/bft/1"
 PROPOSAL: Final = 1
@@ -24,6 +26,8 @@ VOTE: Final = 2
 TIMEOUT: Final = 3
 CHECKPOINT: Final = 4
 CONSENT: Final = 8
+CHANGE: Final = 9
+PRESENCE: Final = 10
 """The types of signed statements."""
 
 BATCH_RECORD: Final = 1
@@ -32,6 +36,10 @@ SAFETY_RECORD: Final = 3
 BASE_RECORD: Final = 4
 """The kinds of journal records: a batch of commands, a block, the state that keeps a node from voting twice, and the block up to
 which a snapshot covers the log."""
+HANDOVER_RECORD: Final = 10
+"""The kind of the record with which the next epoch begins."""
+_ENDING_VERSION: Final = 4
+"""A block of this version has a roster and consents, and then the fields of an ordinary one."""
 
 COMMANDS: Final = 3
 OPENING: Final = 4
@@ -57,12 +65,20 @@ class SeenBlock:
     index: int
     parent: bytes
     parent_round: int
+    is_ending: bool
+    """Whether this block or an ancestor ends the epoch."""
+    successor: bytes
+    """The encoded roster of the next committee, if this block ends the epoch."""
+    consents: list[Any]
+    """For that roster: (member, last index, last height, signature)."""
+    ordinary: bytes
+    """The encoded block without these three fields."""
 
 
-def statement(what: int, body: bytes) -> bytes:
+def statement(what: int, body: bytes, epoch: int = EPOCH) -> bytes:
     """Returns the bytes that a member of the simulated cluster signs. `what`: the type of the statement, such as `VOTE`."""
     name = CLUSTER.encode()
-    return _TAG + struct.pack(">BQ", len(name), EPOCH) + name + bytes([what]) + body
+    return _TAG + struct.pack(">BQ", len(name), epoch) + name + bytes([what]) + body
 
 
 def batch_digest(kind: int, payload: bytes) -> bytes:
@@ -72,41 +88,47 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
     return digest
 
 
-def _u64(number: int) -> bytes:
+def u64(number: int) -> bytes:
+    """Returns a number as it is signed."""
     return struct.pack(">Q", number)
 
 
 class Reader:
     """Reads data of one simulated cluster. Caches blocks and valid certificates by their bytes."""
 
-    def __init__(self, members: list[str], clients: int, lie: int | None = None) -> None:
+    def __init__(self, members: list[str], clients: int, lie: int | None = None, epoch: int = EPOCH, nodes: Sequence[str] = ()) -> None:
         """`clients`: how many clients have keys. `lie`: how many members may be Byzantine. None: as many as a cluster of this
-        size tolerates."""
+        size tolerates. `nodes`: all nodes of the run, if not all are members."""
+        self.epoch = epoch
         self.members = tuple(members)
         n, r = len(members), max_byzantine(len(members)) if lie is None else lie
         # Two quorums share at least 2q - n members. That must be more than can be Byzantine.
         self.quorum = next(q for q in range(1, n + 1) if 2 * q - n > r)
-        self._notary = notary(self.members, clients)
+        self._notary = notary(tuple(nodes or members), clients)
         self._blocks: dict[bytes, SeenBlock] = {}
         self._qcs: dict[bytes, tuple[int, bytes]] = {}
         self._tcs: dict[bytes, int] = {}
 
     def signed(self, who: str, what: int, body: bytes, signature: bytes) -> bool:
         """Returns whether a member has signed a statement."""
-        return self._notary.verify(who, statement(what, body), signature)
+        return self._notary.verify(who, statement(what, body, self.epoch), signature)
+
+    def signed_with(self, key: bytes, what: int, body: bytes, signature: bytes) -> bool:
+        """Returns whether the owner of a public key has signed a statement."""
+        return self._notary.verify_key(key, statement(what, body, self.epoch), signature)
 
     def vote(self, who: str, round: int, block: bytes, signature: bytes) -> bool:
         """Returns whether a vote carries the member's signature."""
-        return self.signed(who, VOTE, _u64(round) + block, signature)
+        return self.signed(who, VOTE, u64(round) + block, signature)
 
     def timeout(self, who: str, round: int, high: int, signature: bytes) -> bool:
         """Returns whether a timeout message, with which a member gives up a round, carries its signature. `high`: the round of
         the highest certificate that the member names."""
-        return self.signed(who, TIMEOUT, _u64(round) + _u64(high), signature)
+        return self.signed(who, TIMEOUT, u64(round) + u64(high), signature)
 
     def proposal(self, who: str, round: int, block: bytes, signature: bytes) -> bool:
         """Returns whether a proposal carries the member's signature."""
-        return self.signed(who, PROPOSAL, _u64(round) + block, signature)
+        return self.signed(who, PROPOSAL, u64(round) + block, signature)
 
     def is_nonce(self, payload: bytes) -> bool:
         """Returns whether a batch is a nonce: it only opens a session, and is signed with a key that was made for that."""
@@ -122,17 +144,23 @@ class Reader:
         if known is None:
             try:
                 value: Any = msgpack.unpackb(data, raw=False)
+                is_ending, successor, consents, ordinary = value[0] == _ENDING_VERSION, b"", [], data
+                if is_ending:
+                    successor, consents, value = value[1], value[2], value[3:]
+                    ordinary = msgpack.packb(value)
                 _, epoch, round, height, author, justify, payload, index = value[:8]
                 parent_round, parent, _ = msgpack.unpackb(justify, raw=False)
             except Exception as error:
                 raise Bad(f"not a block: {error}") from None
             digest = sha256(_TAG + b"/block" + data).digest()
             known = self._blocks[data] = SeenBlock(
-                digest, epoch, round, height, author, justify, tuple(payload), index, parent, parent_round
-            )
+                digest, epoch, round, height, author, justify, tuple(payload), index, parent, parent_round,
+                is_ending, successor, consents, ordinary,
+            )  # fmt: skip
         return known
 
-    def _check_signers(self, rows: list[Any], what: str) -> None:
+    def check_signers(self, rows: list[Any], what: str) -> None:
+        """Raise Bad unless the rows begin with the names of a quorum, and of nobody else."""
         names = [row[0] for row in rows]
         if len(dict.fromkeys(names)) != len(names):
             raise Bad(f"it contains two {what} of one member: {names}")
@@ -150,7 +178,7 @@ class Reader:
             except Exception as error:
                 raise Bad(f"not a quorum certificate: {error}") from None
             if round > 0:
-                self._check_signers(votes, "votes")
+                self.check_signers(votes, "votes")
                 for name, signature in votes:
                     if not self.vote(name, round, block, signature):
                         raise Bad(f"{name} has not signed the vote of round {round}")
@@ -167,7 +195,7 @@ class Reader:
                 round, rows, high_qc = msgpack.unpackb(data, raw=False)
             except Exception as error:
                 raise Bad(f"not a timeout certificate: {error}") from None
-            self._check_signers(rows, "timeouts")
+            self.check_signers(rows, "timeouts")
             for name, high, signature in rows:
                 if not self.timeout(name, round, high, signature):
                     raise Bad(f"{name} has not signed the timeout of round {round}")
@@ -184,7 +212,7 @@ class Reader:
             fields: list[Any] = msgpack.unpackb(body, raw=False)
         except Exception as error:
             raise Bad(f"not a checkpoint certificate: {error}") from None
-        self._check_signers(rows, "checkpoints")
+        self.check_signers(rows, "checkpoints")
         for name, signature in rows:
             if not self.signed(name, CHECKPOINT, sha256(body).digest(), signature):
                 raise Bad(f"{name} has not signed the checkpoint")
@@ -192,3 +220,11 @@ class Reader:
         if (block.height, block.round, block.digest, block.index) != tuple(fields[:4]):
             raise Bad("its header is not the block that the checkpoint names")
         return fields
+
+
+def reader_of(world: BaseWorld, epoch: int = EPOCH) -> Reader:
+    """Returns a new reader for an epoch of a run."""
+    if world.lineage is None:
+        return Reader(world.names, world.plan.clients, world.may_lie)
+    roster = world.lineage.rosters[epoch - EPOCH]
+    return Reader(list(roster.names), world.plan.clients, roster.lie, epoch, world.names)

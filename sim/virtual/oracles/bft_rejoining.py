@@ -14,7 +14,7 @@ from consensus.bft.messages import Batch, CheckpointVote, Proposal, ReadReply, T
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_chain import Chain
-from sim.virtual.oracles.bft_reader import Reader, batch_digest
+from sim.virtual.oracles.bft_reader import Reader, batch_digest, reader_of
 from sim.virtual.oracles.oracle import Oracle
 
 
@@ -28,9 +28,14 @@ class Rejoins(Oracle):
     name = "rejoining"
     listens: ClassVar[tuple[type, ...]] = (Batch, Proposal, Vote, Timeout, CheckpointVote, ReadReply)
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(
+        self, world: BaseWorld, reader: Reader | None = None, chain: Chain | None = None, earlier: Rejoins | None = None
+    ) -> None:
+        """If the committee changes, each epoch has its own `reader` and `chain`. `earlier`: the oracle of the previous one."""
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._reader = reader or reader_of(world)
+        self._chain = chain
+        self._earlier = earlier
         self._last_signed: dict[str, int] = {}
         """Member -> the highest round in which it has ever signed."""
         self._forgotten: dict[str, int] = {}
@@ -43,6 +48,8 @@ class Rejoins(Oracle):
         """Member that has rejoined -> the round of the block with its nonce."""
         self._without_vote: set[str] = set()
         """Members that have not voted since they forgot."""
+        if earlier is not None:  # a silence outlasts its epoch
+            self._nonces, self._fresh, self._without_vote = earlier._nonces, earlier._fresh, earlier._without_vote
 
     def forgot(self, host: Host) -> None:
         self._forgotten[host.name] = self._last_signed.get(host.name, 0)
@@ -76,11 +83,17 @@ class Rejoins(Oracle):
             self._fresh[name].add(digest)
 
     def _end_silence(self, name: str, what: str) -> None:
-        chain = next(oracle for oracle in self.world.observers.oracles if isinstance(oracle, Chain))
-        round = chain.first_committed_round(self._fresh.pop(name))
+        round = self._round_of(self._fresh.pop(name))
         if round is None:
             self.violated(f"{name} has forgotten what it signed, and sends a {what} before a fresh nonce is committed", name)
         self._nonce_round[name] = round
+
+    def _round_of(self, nonces: set[bytes]) -> int | None:
+        """Returns the round in which the first of these nonces was committed: 0 if in an earlier epoch, None if in none."""
+        if self._earlier is not None and self._earlier._round_of(nonces) is not None:
+            return 0
+        chain = self._chain or next(oracle for oracle in self.world.observers.oracles if isinstance(oracle, Chain))
+        return chain.first_committed_round(nonces)
 
     def _check_round(self, name: str, what: str, round: int) -> None:
         forgotten, nonce_round = self._forgotten.get(name, 0), self._nonce_round.get(name, 0)

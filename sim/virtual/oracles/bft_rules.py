@@ -11,7 +11,7 @@ These oracles detect the first message that breaks a rule. Such a message rarely
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final
 
 import msgpack
@@ -19,6 +19,7 @@ import msgpack
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.core import Record, entry_position
 from sim.check.audit.bft_leaders import Header, read_header, why_wrong
+from sim.faults.byzantine.committee import EPOCH
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_reader import (
@@ -31,6 +32,7 @@ from sim.virtual.oracles.bft_reader import (
     Reader,
     SeenBlock,
     batch_digest,
+    reader_of,
 )
 from sim.virtual.oracles.oracle import JournalOracle, Oracle
 from sim.virtual.records.result import CONFLICTS
@@ -50,9 +52,9 @@ class OneMessagePerRound(Oracle):
     name = "one message per round"
     listens: ClassVar[tuple[type, ...]] = (Vote, Timeout, Proposal)
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(self, world: BaseWorld, reader: Reader | None = None) -> None:
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._reader = reader or reader_of(world)
         self._votes: dict[tuple[str, int], bytes] = {}
         self._timeouts: dict[tuple[str, int], bytes] = {}
         self._proposals: dict[tuple[str, int], bytes] = {}
@@ -127,9 +129,9 @@ class DurableMessages(JournalOracle):
     name = "durable messages"
     listens: ClassVar[tuple[type, ...]] = (Vote, Timeout, Proposal)
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(self, world: BaseWorld, reader: Reader | None = None) -> None:
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._reader = reader or reader_of(world)
         self._recorded: dict[str, _Contents] = {}
         """Node -> its journal, including records that are not synced yet."""
         self._durable: dict[str, _Contents] = {}
@@ -254,14 +256,16 @@ class VoteRules(Oracle):
     name = "vote rules"
     listens: ClassVar[tuple[type, ...]] = (Proposal, Vote, Timeout)
 
-    def __init__(self, world: BaseWorld) -> None:
+    def __init__(self, world: BaseWorld, reader: Reader | None = None) -> None:
         super().__init__(world)
-        self._reader = Reader(world.names, world.plan.clients, world.may_lie)
+        self._reader = reader or reader_of(world)
         self._blocks: dict[bytes, SeenBlock] = {}
         self._fields: dict[bytes, tuple[int, Header]] = {}
         """Digest of a block -> (mark, the fields that determine leaders)."""
         tolerated = world.plan.committee
         self._stop = tolerated[0] if tolerated else len(world.names) - self._reader.quorum
+        if world.lineage is not None:
+            self._stop = world.lineage.rosters[self._reader.epoch - EPOCH].stop
         self._in_turn: dict[bytes, None] = {}
         """Blocks whose author and schedule were found to be right."""
         self._excused: dict[bytes, None] = {}
@@ -296,8 +300,8 @@ class VoteRules(Oracle):
         try:
             block = self._reader.block(message.block)
             if block.digest not in self._blocks:
-                value = msgpack.unpackb(message.block, raw=False)
-                self._fields[block.digest] = value[_MARK], read_header(message.block)
+                value = msgpack.unpackb(block.ordinary, raw=False)
+                self._fields[block.digest] = value[_MARK], replace(read_header(block.ordinary), digest=block.digest)
                 self._blocks[block.digest] = block
             if message.tc and block.digest not in self._excused and self._reader.tc(message.tc) == block.round - 1:
                 _, rows, _ = msgpack.unpackb(message.tc, raw=False)
@@ -326,7 +330,8 @@ class VoteRules(Oracle):
 
     def _check_first(self, what: str, name: str, block: SeenBlock) -> None:
         header = self._fields[block.digest][1]
-        if header.domains and header.probation != bool(self.world.plan.timing.get("probation_from_start")):
+        has_probation = block.epoch > EPOCH or bool(self.world.plan.timing.get("probation_from_start"))
+        if header.domains and header.probation != has_probation:
             self.violated(f"{what} for a first block that disagrees with the cluster's setting of probation", name, block.author)
 
     def _check_child(self, what: str, name: str, block: SeenBlock, parent: SeenBlock) -> None:

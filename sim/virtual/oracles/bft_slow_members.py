@@ -41,6 +41,8 @@ class SlowMembers(Oracle):
         self._slow_us = plan.timing.get("slow", SLOW_US)
         is_quick = links.low + links.spread <= 2_000 and links.loss <= 0.01
         self._applies = is_quick and self._probe_us >= 20_000 and self._slow_us in (0, SLOW_US) and not plan.over_budget
+        if plan.changes_committee:
+            self._applies = False  # the measurements begin anew in each epoch
         self._situation: list[int] = []
         self._since = 0
         self._timeout_round = 0

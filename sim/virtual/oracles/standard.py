@@ -54,7 +54,8 @@ class Monotonic(Oracle):
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         # (node, number of its process) identifies a node until it restarts.
-        self._terms: dict[tuple[str, int], int] = {}
+        self._terms: dict[tuple[str, int], tuple[int, int]] = {}
+        """The values are (epoch, term), because the rounds of a BFT log begin again with each committee."""
         self._votes: dict[tuple[str, int, int], str] = {}
         """(node, number of its process, term) -> vote."""
         self._commits: dict[tuple[str, int], int] = {}
@@ -67,10 +68,10 @@ class Monotonic(Oracle):
             self.violated(f"{host.name}'s commit index fell from {known} to {view.commit_index}", host.name)
         self._commits[life] = view.commit_index
         # A restart may lose a term that was not synced. An oracle of the protocol checks that no other node knew of it.
-        term = self._terms.get(life, 0)
-        if view.term < term:
+        epoch, term = self._terms.get(life, (0, 0))
+        if (view.epoch, view.term) < (epoch, term):
             self.violated(f"{host.name}'s term fell from {term} to {view.term}", host.name)
-        self._terms[life] = view.term
+        self._terms[life] = view.epoch, view.term
         # Within a term, a vote is neither changed nor withdrawn (paper 5.2).
         ballot = (host.name, host.life, view.term)
         vote = self._votes.get(ballot)

@@ -10,17 +10,20 @@ from random import Random
 from typing import Final
 
 from consensus.bft.mempool import IGNORED_US
+from consensus.bft.roster import Roster
 from consensus.raft import RaftCore
 from node.io.config.plugins import is_plugin
 from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import RunFailed
+from sim.virtual.faults.committee import ask_members, draw_roster
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.hosts.host import TURN_US
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import can_work, is_quorum, voters_of
+from sim.virtual.records.lineage import LineageRecord
 from sim.virtual.records.result import STALLED_BY
 
 MEMBERS_AGAIN_US: Final = 300_000
@@ -97,9 +100,13 @@ class Healing:
             host.boot()
 
     def make_all_members(self) -> None:
-        """Repair everything, and make every node a member, except lost ones. The later checks rely on that."""
+        """Repair everything, and make every node a member, except lost ones. The later checks rely on that. A BFT cluster
+        gets one more committee instead."""
         world = self._world
         self.heal()
+        if world.lineage is not None:
+            self._change_committee(world.lineage)
+            return
         wanted = [name for name in world.names if not world.hosts[name].lost]
         world.enter_phase("members", f"everything is repaired, and {', '.join(wanted)} become members")
         asked = -MEMBERS_AGAIN_US
@@ -123,6 +130,32 @@ class Healing:
             raise self._stuck(
                 f"{', '.join(wanted)} have not become the members within {self._limit}, although everything is repaired"
             )
+
+    def _change_committee(self, lineage: LineageRecord) -> None:
+        """Check that a possible change completes if all operators ask for it, and that all members and clients learn of it."""
+        world, rng = self._world, self._world.streams.of("last committee")
+        world.enter_phase("members", "everything is repaired, and the committee changes")
+        wanted: Roster | None = None
+        asked = -MEMBERS_AGAIN_US
+
+        def done() -> bool:
+            nonlocal asked, wanted
+            if lineage.newest == wanted:
+                views = [world.hosts[name].view for name in world.able_to_serve()]
+                epochs = [0 if view is None else view.epoch for view in views] + [one.epoch for one in world.any_clients()]
+                return min(epochs) == lineage.newest.epoch
+            if wanted is None or wanted.epoch <= lineage.newest.epoch:  # an earlier change may have been under way
+                wanted = draw_roster(world, rng)
+            if world.timeline.now - asked >= MEMBERS_AGAIN_US:
+                asked = world.timeline.now
+                ask_members(world, wanted, world.members)
+            return False
+
+        if not self._wait_for_transfer(done) and not self.divergence_has_spread():
+            names = "" if wanted is None else ", ".join(wanted.names)
+            raise self._stuck(f"{names} have not become the committee within {self._limit}, although everything is repaired")
+        # An earlier change may have brought in a member that has forgotten what it signed.
+        self.wait_for_rejoins()
 
     def _wait_for_transfer(self, done: Callable[[], bool], extra_us: int = 0) -> bool:
         """Like `wait`, for something that may need a snapshot. A repair does not speed up the pieces that are under way, so the
@@ -166,7 +199,7 @@ class Healing:
         self.heal()
         self.wait_for_lost_entries()
         rng = world.streams.of("quorum")
-        remaining = [name for name in world.names if not world.hosts[name].lost]
+        remaining = [name for name in world.members if not world.hosts[name].lost]
         need = world.quorum
         if len(remaining) < need:
             raise Violation(
@@ -337,7 +370,7 @@ class Healing:
             raise self._stuck(f"the nodes have not reached the same state {self._limit} after everything was repaired")
         self._check_reads()
         if world.protocol.takes_part is not None:
-            running = [host.replica.core for host in world.hosts.values() if host.replica is not None]
+            running = [core for name in world.members if (core := world.core(name)) is not None]
             since = max((core.observe().term for core in running), default=0)
             if not self.wait(lambda: not self._silent(since)):
                 silent = ", ".join(self._silent(since))
@@ -418,7 +451,7 @@ class Healing:
         return [
             host.name
             for host in world.hosts.values()
-            if takes_part is not None and host.judged and not host.lost
+            if takes_part is not None and host.judged and not host.lost and host.name in world.members
             if host.replica is None or not takes_part(host.replica.core, since)
         ]
 
@@ -439,7 +472,7 @@ class Healing:
         reached = None
         leader = world.leader() if is_plugin(world.plan.protocol) and not world.protocol.byzantine else None
         for host in world.hosts.values():
-            if host.lost or not host.judged:
+            if host.lost or not host.judged or host.name not in world.members:
                 continue
             if host.replica is None:
                 return False

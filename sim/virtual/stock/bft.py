@@ -9,6 +9,8 @@ from random import Random
 
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import RosterKeyring
 from consensus.bft.signing import Keyring
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
@@ -19,10 +21,12 @@ from sim.faults import twins
 from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.base import ByzantineStrategy, Statement
-from sim.faults.byzantine.committee import EPOCH, notary
+from sim.faults.byzantine.committee import CLUSTER, notary, roster_of
+from sim.faults.byzantine.epochs import USURPER, InEveryEpoch, Usurper
 from sim.faults.catalogue import AMNESIA
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
+from sim.virtual.context import first_roster
 from sim.virtual.oracles.bft import BFT_ORACLES
 from sim.virtual.oracles.byzantine import NearForks
 from sim.virtual.oracles.slow_progress import SlowProgress
@@ -53,10 +57,11 @@ class WatchedKeyring:
 
 
 def seated(
-    seat: Seat, rng: Random, times: Timing | None = None, draw_nonce: Callable[[], tuple[int, bytes]] | None = None
-) -> Core:
+    seat: Seat, rng: Random, times: Timing | None = None, draw_nonce: Callable[[], tuple[int, bytes]] | None = None,
+    lineage: Lineage | None = None,
+) -> Core:  # fmt: skip
     keyring = seat.keyring if seat.on_sign is None else WatchedKeyring(seat.keyring, seat.on_sign)
-    return BftCore(seat.node, seat.committee, keyring, rng, times, seat.check, draw_nonce)
+    return BftCore(seat.node, seat.committee, keyring, rng, times, seat.check, draw_nonce, lineage)
 
 
 def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on_sign: OnSign | None = None) -> Core:
@@ -65,28 +70,60 @@ def planned(node: NodeId, members: Sequence[NodeId], rng: Random, plan: Plan, on
     is_watched = any(fault.kind == AIMED for fault in plan.schedule)  # in other runs, that would only cost time
     seat = byzantine.seat_of(node, members, plan, on_sign if is_watched else None)
     seat.committee = _with_domains(seat.committee, plan)
-    return seated(seat, rng, timing(plan), lambda: byzantine.new_request(members, plan, rng))  # each process has its own `rng`
+    lineage = None
+    if plan.changes_committee:
+        lineage = Lineage(CLUSTER, first_roster(plan), notary(tuple(plan.node_names), plan.clients).verify_key)
+        seat.keyring = RosterKeyring(lineage.newest, lineage.verify, seat.keyring)
+    # Each process has its own `rng`.
+    return seated(seat, rng, timing(plan), lambda: byzantine.new_request(members, plan, rng), lineage)
 
 
 def _with_domains(committee: Committee, plan: Plan) -> Committee:
     """A committee names power domains only if the plan has a `switch_height`, so that plans without one keep the schedule of
     leaders with which they were saved."""
-    return replace(committee, domains=tuple(plan.power_domains.values())) if "switch_height" in plan.timing else committee
+    domains = tuple(plan.power_domains.values())[: len(committee.members)]
+    return replace(committee, domains=domains) if "switch_height" in plan.timing else committee
 
 
 def byzantine_strategy(world: BaseWorld, node: NodeId, name: str, rng: Random) -> ByzantineStrategy:
     """Returns the strategy called `name`, which changes what a Byzantine node sends. Raises SubjectError for an unknown name."""
     own = byzantine.context_of(world, node, rng)
-    here = _with_domains(own.committee, world.plan)
+    own = replace(own, committee=_with_domains(own.committee, world.plan), timing=timing(world.plan))
+    lineage = world.lineage
+    if lineage is None:
+        return byzantine.strategy_class(NAME, name)(_with_borrowed_signatures(world, own))
+    kind = Usurper if name == USURPER else byzantine.strategy_class(NAME, name)
+
+    def present() -> ByzantineContext:
+        nonlocal own
+        core = world.core(node)
+        if isinstance(core, BftCore) and core.committee.epoch != own.committee.epoch:
+            own = replace(own, committee=core.committee, timing=core.timing)
+        return own
+
+    def begin() -> ByzantineStrategy:
+        context = _with_borrowed_signatures(world, present())
+        if kind is not Usurper and node in context.committee.members:
+            return kind(context)
+        # Outside the committee, a node can attack nothing but the changes.
+        rival = roster_of(context.committee.epoch + 1, [node], notary(tuple(world.names), world.plan.clients))
+        return Usurper(context, rival, lineage.requested, lineage.handovers, world.names)
+
+    named: type[InEveryEpoch] = type(kind.__name__, (InEveryEpoch,), {"name": kind.name, "every": kind.every})
+    return named(lambda: present().committee.epoch, begin)
+
+
+def _with_borrowed_signatures(world: BaseWorld, own: ByzantineContext) -> ByzantineContext:
+    here, rng = own.committee, own.rng
     keys = notary(tuple(world.names), world.plan.clients)
 
     def elsewhere(member: NodeId, statement: Statement) -> bytes:
         """Returns a signature for another cluster or for the previous committee (epoch), as if the same keys had been used
         there."""
-        other = replace(here, epoch=EPOCH - 1) if rng.random() < 0.5 else replace(here, cluster="elsewhere")
+        other = replace(here, epoch=here.epoch - 1) if rng.random() < 0.5 else replace(here, cluster="elsewhere")
         return keys.signer(member).sign(statement(other))
 
-    return byzantine.strategy_class(NAME, name)(replace(own, committee=here, timing=timing(world.plan), elsewhere=elsewhere))
+    return replace(own, elsewhere=elsewhere)
 
 
 def takes_part(core: Core, since: int) -> bool:

@@ -17,6 +17,7 @@ from node.machine import MachineAbilities
 from node.state.signed_requests import RequestCheck, nonce_batch
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy
 from sim.faults.byzantine.committee import CLUSTER, committee, max_byzantine, notary
+from sim.faults.byzantine.keys import Notary
 from sim.faults.byzantine.naming import strategies_of
 from sim.faults.byzantine_themes import PLUGIN_THEMES
 from sim.virtual import subjects
@@ -45,15 +46,19 @@ def committee_of(members: Sequence[NodeId], plan: Plan) -> Committee:
         raise SubjectError(f"committee: {error}") from None
 
 
+def _notary(members: Sequence[NodeId], plan: Plan) -> Notary:
+    return notary(tuple(plan.node_names if plan.changes_committee else members), plan.clients)
+
+
 def seat_of(node: NodeId, members: Sequence[NodeId], plan: Plan, on_sign: OnSign | None = None) -> Seat:
     """Returns a member's seat, with simulated keys. Raises SubjectError."""
-    keyring = notary(tuple(members), plan.clients).keyring(node)
+    keyring = _notary(members, plan).keyring(node)
     return Seat(node, committee_of(members, plan), keyring, requests(plan).check, on_sign)
 
 
 def new_request(members: Sequence[NodeId], plan: Plan, rng: Random) -> tuple[int, bytes]:
     """Returns the kind and payload of a valid entry that opens a session for a new key."""
-    signer = notary(tuple(members), plan.clients).nonce_signer(rng.randbytes(16))
+    signer = _notary(members, plan).nonce_signer(rng.randbytes(16))
     return nonce_batch(CLUSTER, signer.public, signer.sign)
 
 
@@ -67,13 +72,13 @@ def client(world: BaseWorld, name: str) -> BftClient:
 def leader(world: BaseWorld) -> NodeId | None:
     """Returns the leader of the highest round that an honest node has reached, or None if it is unknown. Each round has one
     leader, like a term in Raft."""
-    best, found = -1, None
+    best, found = (0, -1), None
     for host in world.hosts.values():
         if host.replica is None or host.name in world.byzantine:
             continue
         view = host.replica.core.observe()
-        if view.term > best:
-            best, found = view.term, view.facts.get("leader")
+        if (view.epoch, view.term) > best:
+            best, found = (view.epoch, view.term), view.facts.get("leader")
     return found if found in world.hosts else None
 
 
@@ -87,7 +92,7 @@ def context_of(world: BaseWorld, node: NodeId, rng: Random) -> ByzantineContext:
 
     return ByzantineContext(
         node,
-        committee_of(names, plan),
+        committee_of(names if world.lineage is None else world.founders, plan),
         notary(tuple(names), plan.clients).keyring(node),
         rng,
         new_request=lambda: new_request(names, plan, rng),

@@ -1,0 +1,48 @@
+"""What a run knows of the committees of a BFT cluster whose members can change (`consensus.bft.lineage`)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from consensus.bft.roster import Roster
+
+
+@dataclass(slots=True)
+class ChangeRequest:
+    """An operator has asked the process `life` of a member for a roster. `committed_index`: how far the member had committed the
+    log then. `until`: when the request ends or has ended, by the member's clock."""
+
+    life: int
+    committed_index: int
+    until: int
+
+
+class LineageRecord:
+    """The oracle `sim.virtual.oracles.bft_epochs.Epochs` adds the committees, and simulated operators add the rest."""
+
+    def __init__(self, founders: Roster) -> None:
+        self.rosters = [founders]
+        """The rosters of all epochs that a node has entered."""
+        self.handovers: list[bytes] = []
+        self.requested: dict[bytes, Roster] = {}
+        """Digest -> roster, for all that an operator has ever asked for."""
+        self.requests: dict[tuple[str, bytes], ChangeRequest] = {}
+        """(member, digest of a roster) -> the latest request for it."""
+        self.established_epoch = founders.epoch
+        """The newest epoch whose working members all have its first state on their disks."""
+        self.kept: dict[str, int] = {}
+        """Node -> how many handovers it keeps beside its configuration, where they survive the loss of its disk."""
+        self.turncoats: list[str] = []
+        """The nodes that have become Byzantine after they left. They do not count against the tolerance of any committee."""
+
+    @property
+    def newest(self) -> Roster:
+        return self.rosters[-1]
+
+    def possible(self) -> list[Roster]:
+        """Returns the rosters that may follow the newest one. Consents outlast the withdrawal of a request."""
+        return [roster for roster in self.requested.values() if roster.epoch > self.newest.epoch]
+
+    def needed(self) -> list[Roster]:
+        """Returns the committees on which the cluster depends, or may soon depend."""
+        return [roster for roster in self.rosters if roster.epoch >= self.established_epoch] + self.possible()
