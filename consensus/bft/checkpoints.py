@@ -446,7 +446,7 @@ class StateTransfer:
             sometimes("a state is requested again, from another peer")
             turns = list(dict.fromkeys((*self._members, *self._sources, self._source)))  # a source may have left the committee
             later = turns[turns.index(self._source) + 1 :]
-            self._source = next((peer for peer in later if peer in self._sources), self._sources[0])
+            self._source = next(peer for peer in (*later, *turns) if peer in self._sources)
             self._turn_ends = NEVER
         self._turn_ends = min(self._turn_ends, now + self._resend)
         out.install = (self._source, self._targets[self.target].meta)

@@ -12,7 +12,7 @@ from consensus.bft import records
 from consensus.bft.change import BEHIND, SILENT, WRONG_KEY
 from consensus.bft.messages import Blocks, CheckpointVote, Handover, NewsRequest, Vote
 from node.kv import append, get
-from node.protocol import Answer, Code, CommitteeRequest, Committees, Consistency, Outcome, Query, QueryRefused, Refused
+from node.protocol import Answer, Chunk, Code, CommitteeRequest, Committees, Consistency, Outcome, Query, QueryRefused, Refused
 
 REPLACED = ("n1", "n2", "n3", "n5")
 FEW_CHECKPOINTS = replace(TIMING, snapshot_bytes=1 << 20)
@@ -266,6 +266,21 @@ def test_a_member_fetches_a_later_state_if_the_first_one_of_the_epoch_is_deleted
     cluster.write("n1")
 
     assert cluster.has_each_write_once("n1")
+
+
+def test_a_new_member_asks_others_for_the_first_state_if_one_who_has_left_is_silent(cluster) -> None:
+    cluster.add_node("n5")
+    cluster.run(200)
+    # n5 misses the last block. It asks n1 first, which has signed the handover, and comes after all members in the turns.
+    cluster.drops = lambda source, dest, message: dest == "n5" and type(message) in (Blocks, Chunk)
+    cluster.stop("n4")
+    cluster.request(cluster.roster(2, ("n2", "n3", "n4", "n5")), ("n1", "n2", "n3"))
+    cluster.run_until(lambda: cluster.core("n5").ledger.lacks_state)
+
+    cluster.stop("n1")
+    cluster.drops = lambda source, dest, message: False
+
+    cluster.run_until(lambda: not cluster.core("n5").ledger.lacks_state)
 
 
 def test_a_restarted_member_is_in_the_epoch_of_its_journal(cluster) -> None:
