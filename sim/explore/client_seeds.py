@@ -7,8 +7,9 @@ from random import Random
 from typing import Final
 
 from sim.explore.swarm import CALM_US, SPAN_US, Options, draw
+from sim.faults.byzantine.epochs import USURPER
 from sim.faults.byzantine.general import LiesToClients
-from sim.faults.catalogue import REACHES
+from sim.faults.catalogue import COMMITTEE, REACHES
 from sim.faults.fault import Fault, Params
 from sim.virtual.determinism.streams import Streams
 from sim.virtual.faults.catalogue import KINDS
@@ -21,6 +22,8 @@ DEAF_US: Final = (500_000, 2_500_000, 4_500_000)
 """How long a client receives nothing. These times outlast a connection, a short session, and the deadline of a write."""
 OUT_OF_REACH_SHARE: Final = 0.5
 """Share of such runs of Raft in which the clients cannot reach the leader for a while."""
+COMMITTEE_SHARE: Final = 0.4
+"""Share of such runs of the BFT log in which the committee changes."""
 
 
 def has_project_client(seed: int) -> bool:
@@ -31,6 +34,9 @@ def has_project_client(seed: int) -> bool:
 def draw_for_project_client(seed: int, options: Options) -> Plan:
     """Returns the plan for a seed with the project's client. Unless the options choose the faults, some are added that aim at
     the client, because random ones seldom do. The errors are those of `sim.explore.swarm.draw`."""
+    is_usual = not (options.kinds or options.without or options.themes or options.nodes or options.over_budget)
+    if options.protocol == "bft" and is_usual and Streams(seed).fresh(COMMITTEE).random() < COMMITTEE_SHARE:
+        options = replace(options, members=True)
     plan = with_project_client(draw(seed, replace(options, without=(*options.without, *UNSUITED))))
     if options.kinds or options.without or options.themes:
         return plan
@@ -40,7 +46,10 @@ def draw_for_project_client(seed: int, options: Options) -> Plan:
         at = rng.randrange(CALM_US, plan.duration - lasts_us)
         plan = _with_fault(plan, "deaf client", at, lasts_us, {"client": client})
     if options.protocol == "bft":
-        # The lies begin at once, so that they also meet the requests for sessions.
+        # The lies begin at once, so that they also meet the requests for sessions and for the first roster.
+        if any(fault.kind == USURPER for fault in plan.schedule):
+            schedule = [replace(fault, at=0) if fault.kind == USURPER else fault for fault in plan.schedule]
+            return replace(plan, schedule=tuple(sorted(schedule, key=lambda fault: fault.at)))
         plan = _with_fault(plan, "byzantine", 0, SPAN_US, {"node": _liar(plan, rng), "variant": LiesToClients.name})
     if options.protocol == "raft" and rng.random() < OUT_OF_REACH_SHARE:
         at = rng.randrange(CALM_US, plan.duration - SPAN_US)

@@ -125,17 +125,18 @@ def budget(nodes: int) -> int:
 
 
 def draw(
-    seed: int, options: Options = Options(), mixed_share: float = COMBINED_FEATURES_SHARE, pulses_share: float = PULSES_SHARE
-) -> Plan:
+    seed: int, options: Options = Options(), mixed_share: float = COMBINED_FEATURES_SHARE, pulses_share: float = PULSES_SHARE,
+    committee_share: float = COMMITTEE_SHARE,
+) -> Plan:  # fmt: skip
     """Returns the plan for a seed. Raises FaultError for an unknown kind of fault, and SubjectError for a theme that cannot be
     used."""
-    plan = _draw(seed, options, mixed_share)
+    plan = _draw(seed, options, mixed_share, committee_share)
     if _may_have_pulses(options, plan.nodes):
         plan = _with_pulses(plan, pulses_share)
     return with_machine(plan)
 
 
-def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
+def _draw(seed: int, options: Options, mixed_share: float, committee_share: float) -> Plan:
     for kind in (*options.bare_kinds, *options.without):
         if kind not in KINDS:
             raise FaultError(not_in_plans(kind, KINDS))
@@ -143,7 +144,7 @@ def _draw(seed: int, options: Options, mixed_share: float) -> Plan:
     subject = subjects.protocol(options.protocol)
     nodes = options.nodes or subject.nodes(Streams(seed).fresh("nodes"))
     plan = Plan(seed, options.protocol, options.machine, nodes, options.clients, oracles=options.oracles)
-    if _changes_committee(seed, options, nodes):
+    if _changes_committee(seed, options, nodes, committee_share):
         spare = Streams(seed).fresh("spare nodes").choice(SPARE_NODES)
         plan = replace(plan, nodes=min(nodes + spare, max(nodes + 1, MOST_NODES_WITH_SPARES)), founders=nodes)
     topology = _topology(rng, plan, options)
@@ -450,22 +451,23 @@ def _may_change_committee(options: Options, nodes: int) -> bool:
     return _all_faults(options, nodes) and not (options.nodes or options.over_budget or options.themes)
 
 
-def _changes_committee(seed: int, options: Options, nodes: int) -> bool:
+def _changes_committee(seed: int, options: Options, nodes: int, share: float) -> bool:
     if options.protocol != "bft":
         return False
     if options.members:
         return True
-    is_drawn = Streams(seed).fresh(COMMITTEE).random() < COMMITTEE_SHARE
+    is_drawn = Streams(seed).fresh(COMMITTEE).random() < share
     return is_drawn and _may_change_committee(options, nodes) and not _is_aimed(seed, options, all_faults=True)
 
 
 def _with_changes_of_committee(plan: Plan, topology: Topology, options: Options) -> Plan:
-    """Let operators change the committee all the time. In most runs, the node that may lie attacks the changes or runs twice."""
+    """Let operators change the committee all the time. In half of the runs, the node that may lie attacks the changes or runs twice."""
     rng = Streams(plan.seed).fresh("changes of the committee")
     wanted = [COMMITTEE]
-    if topology.liars and not options.kinds:
-        wanted += rng.choice(([], [USURPER], [USURPER], [twins.KIND]))
     liars = [fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].lies]
+    # These faults would leave no time for the strategies that the plan has already.
+    if topology.liars and not options.kinds and rng.random() < (0.3 if liars else 0.7):
+        wanted.append(rng.choice((USURPER, USURPER, USURPER, twins.KIND)))
     topology = replace(topology, liars=liars or topology.liars)
     faults = [
         Fault(number, kind, CALM_US, plan.duration, KINDS[kind].draw(rng, topology))

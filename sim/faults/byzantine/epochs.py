@@ -84,7 +84,9 @@ class InEveryEpoch(ByzantineStrategy):
         return self._inner.take_ready()
 
 
-def _forged_handover(committee: Committee, successor: Roster, signers: Sequence[tuple[NodeId, Callable[[bytes], bytes]]]) -> bytes:
+def _forged_handover(
+    committee: Committee, successor: Roster, signers: Sequence[tuple[NodeId, Callable[[bytes], bytes]]]
+) -> bytes:
     """Returns a handover to `successor` at an invented block. `signers`: the names, each with the key that signs for it."""
     consented = change_statement(committee, successor.digest(), MAX_INT, MAX_INT)
     consents = tuple(SignedConsent(name, MAX_INT, MAX_INT, sign(consented)) for name, sign in signers)
@@ -178,7 +180,9 @@ class Usurper(Strategy):
         if how == 1:  # the same one many times
             return Ending(self._rival, (self._consent(self._rival),) * quorum)
         if how == 2:  # its own has just expired
-            expired = rng.choice((self._consent(roster, last_index=parent.index), self._consent(roster, last_height=parent.height)))
+            expired = rng.choice(
+                (self._consent(roster, last_index=parent.index), self._consent(roster, last_height=parent.height))
+            )
             return Ending(roster, (expired, *real[: quorum - 1]))
         if how == 3:  # to another roster, which may differ in nothing but the tolerance or the addresses
             moved = tuple(replace(member, address="elsewhere:1") for member in roster.members)
@@ -186,7 +190,9 @@ class Usurper(Strategy):
             return Ending(other, (self._consent(other), *real))
         if how == 4 and own.elsewhere is not None:  # of another epoch or cluster
             wanted = self._rival.digest()
-            signatures = [own.elsewhere(peer, lambda there: change_statement(there, wanted, MAX_INT, MAX_INT)) for peer in own.peers]
+            signatures = [
+                own.elsewhere(peer, lambda there: change_statement(there, wanted, MAX_INT, MAX_INT)) for peer in own.peers
+            ]
             borrowed = [SignedConsent(peer, MAX_INT, MAX_INT, one) for peer, one in zip(own.peers, signatures, strict=True)]
             return Ending(self._rival, (self._consent(self._rival), *borrowed))
         if how == 5:  # prolonged

@@ -284,7 +284,7 @@ def plan_of(focus: dict[str, Any], seed: int, protocol: str = "raft") -> Plan:
     restricts = bool(focus.keys() - {"title", "machine", "project_client"})
     request = Request(options, project_client=focus.get("project_client", False))
     if restricts and not request.project_client and not request.has_only_slow_worlds:
-        plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0)
+        plan = draw(seed, options, mixed_share=0.0, pulses_share=0.0, committee_share=0.0)
     else:
         plan = request.plan(seed)
     if restricts:  # it names the unusual quorums that it wants; its faults might leave no others

@@ -88,6 +88,7 @@ class BftClient(Client):
         self.signer = notary.client(name)
         self.enough = enough
         self.members = world.members
+        self._has_quit = False
         self._roster = None if world.lineage is None else world.lineage.newest
         """The newest committee that this client knows, if the committee can change."""
         if self._roster is not None:
@@ -279,6 +280,7 @@ class BftClient(Client):
 
     def quit(self) -> None:
         super().quit()
+        self._has_quit = True
         self._queries.clear()
 
     # ------------------------------------------------------------------------------------ changes of the committee
@@ -289,8 +291,9 @@ class BftClient(Client):
         return EPOCH if self._roster is None else self._roster.epoch
 
     def _ask_for_committees(self, _nothing: None) -> None:
-        if self.active or self.connections:
-            self._connection(pick(self.rng, self.members)).to_node(CommitteeRequest(1, self.epoch, []))
+        if self._has_quit:
+            return
+        self._connection(pick(self.rng, self.members)).to_node(CommitteeRequest(1, self.epoch, []))
         self.world.timeline.after(FOLLOW_US, self._ask_for_committees, None)
 
     def _follow_committees(self, message: Committees) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from typing import Any, Final
 
 import trio
@@ -138,15 +139,22 @@ class Dialler:
         self.active = True
         self.done = 0
         """Number of acknowledged writes, if the user of this class counts them."""
+        self.client: ProjectClient | None = None
+        """The client that uses this endpoint, if the user of this class has set it."""
         self._open: dict[SimulatedConnection, Frames] = {}
         for host in hosts.values():
             link = host.network.links[host.name, name]
             link.deliver, link.deliver_part = self._hear, self._hear_part
 
+    @property
+    def epoch(self) -> int:
+        """The epoch of the newest committee that `client` knows, or 0."""
+        return 0 if self.client is None or self.client.roster is None else self.client.roster.epoch
+
     def members(self) -> list[Member]:
         """Returns the nodes in the form of a client's configuration."""
-        paths = self.world.power.paths
-        return [Member(node, path.split("/")[1], ADDRESS) for node, path in paths.items()]
+        paths, listed = self.world.power.paths, self.world.members
+        return [Member(node, path.split("/")[1], ADDRESS) for node, path in paths.items() if node in listed]
 
     def open_client(
         self, name: str, seed: int, events: EventHook | None = None, settings: Settings | None = None
@@ -158,6 +166,10 @@ class Dialler:
             # The client only signs with its key, so a simulated signer is enough.
             key: Any = notary(tuple(world.names), world.plan.clients).client(name)
             signing = Signing(world.may_lie, key, lambda: world.timeline.now * 1000, world.settings.hash, verify=None)
+            if world.lineage is not None:
+                # Half of the clients have only a configuration, and must get their first roster from the nodes.
+                roster = world.lineage.newest if world.streams.of(f"roster/{name}").random() < 0.5 else None
+                signing = replace(signing, roster=roster, verify=notary(tuple(world.names), world.plan.clients).verify_key)
         return open_client(
             self.members(),
             cluster=CLUSTER,

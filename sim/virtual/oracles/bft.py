@@ -27,8 +27,9 @@ from sim.virtual.oracles.bft_slow_members import SlowMembers
 from sim.virtual.oracles.byzantine import SignedLog, TrueAges
 from sim.virtual.oracles.oracle import Oracle
 
-_OF_OTHER_EPOCHS: Final = ("a proposal of another epoch",)
-"""Why a node may reject the message of an honest member that is in another epoch."""
+_OF_OTHER_EPOCHS: Final = ("a proposal of another epoch", "invalid certificate")
+"""Why a node may reject the message of an honest member that is in another epoch. The answer to a read barrier names no
+epoch, so its certificate only looks invalid."""
 
 
 class BftLog(SignedLog):

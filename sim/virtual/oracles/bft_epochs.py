@@ -23,6 +23,8 @@ from consensus.bft.messages import (
 )
 from consensus.bft.roster import Roster, decode_roster
 from consensus.core import CoreView, Record, entry_position
+from sim.check.history import Operation
+from sim.faults.byzantine.committee import EPOCH
 from sim.faults.byzantine.epochs import epoch_of
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
@@ -68,7 +70,10 @@ class Endings(Oracle):
         block = self._blocks.get(message.block) if type(message) is Vote else None
         if block is None:
             return
-        what, parent = f"{host.name} votes in round {block.round} of epoch {block.epoch} for a block", self._blocks.get(block.parent)
+        what, parent = (
+            f"{host.name} votes in round {block.round} of epoch {block.epoch} for a block",
+            self._blocks.get(block.parent),
+        )
         if parent is not None and parent.is_ending and (block.index != parent.index or not block.is_ending):
             self.violated(f"{what} that goes on after the end of the epoch", host.name, block.author)
         if block.is_ending and block.payload:
@@ -152,6 +157,29 @@ class Consents(Oracle):
                 f"their keys and entry {due_index}: {', '.join(unready)}",
                 name,
             )
+
+
+class ClientsFollow(Oracle):
+    """The project's client uses only true rosters, never returns to an earlier one, and talks only to the members of its own."""
+
+    name = "clients follow"
+
+    def __init__(self, world: BaseWorld) -> None:
+        super().__init__(world)
+        self._epochs: dict[str, int] = {}
+
+    def returned(self, operation: Operation) -> None:
+        assert self.world.lineage is not None
+        for endpoint in self.world.any_clients():
+            client = getattr(endpoint, "client", None)
+            if client is None or client.roster is None:
+                continue
+            roster, before = client.roster, self._epochs.get(endpoint.name, 0)
+            if roster not in self.world.lineage.rosters or roster.epoch < before:
+                self.violated(f"{endpoint.name} takes {', '.join(roster.names)} for the committee of epoch {roster.epoch}")
+            if not set(client.members) <= set(roster.names) and roster.epoch > EPOCH:
+                self.violated(f"{endpoint.name} listens to {', '.join(client.members)} in epoch {roster.epoch}")
+            self._epochs[endpoint.name] = roster.epoch
 
 
 PER_EPOCH: Final = (OneMessagePerRound, DurableMessages, VoteRules, Chain, Rejoins)
@@ -340,4 +368,4 @@ def _call(hooks: list[Any], *arguments: Any) -> None:
 def across_epochs(oracles: Sequence[type[Observer]]) -> list[type[Observer]]:
     """Returns what takes the place of these oracles if the committee can change. `Epochs` comes first, because the others look up
     the rosters that it has found."""
-    return [Epochs, Consents, *[kind for kind in oracles if kind not in PER_EPOCH]]
+    return [Epochs, Consents, ClientsFollow, *[kind for kind in oracles if kind not in PER_EPOCH]]

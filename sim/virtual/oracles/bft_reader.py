@@ -96,7 +96,9 @@ def u64(number: int) -> bytes:
 class Reader:
     """Reads data of one simulated cluster. Caches blocks and valid certificates by their bytes."""
 
-    def __init__(self, members: list[str], clients: int, lie: int | None = None, epoch: int = EPOCH, nodes: Sequence[str] = ()) -> None:
+    def __init__(
+        self, members: list[str], clients: int, lie: int | None = None, epoch: int = EPOCH, nodes: Sequence[str] = ()
+    ) -> None:
         """`clients`: how many clients have keys. `lie`: how many members may be Byzantine. None: as many as a cluster of this
         size tolerates. `nodes`: all nodes of the run, if not all are members."""
         self.epoch = epoch

@@ -65,6 +65,8 @@ def play(world: BaseWorld, result: RunResult) -> bool:
     if healing.divergence_has_spread() and healing.heal_and_await_divergence_alarm():
         return False
     if world.members_change():
+        if world.lineage is not None:
+            healing.wait_for_rejoins()
         healing.make_all_members()
     return healing.check_full_recovery()
 
@@ -139,6 +141,7 @@ class _Clients:
         workload: Workload = self._world.machine.workload(dialler.name, rng)
         seq = 0
         async with dialler.open_client(dialler.name, self._world.plan.seed) as client:
+            dialler.client = client
             while dialler.active:
                 async with trio.open_nursery() as nursery:
                     for _ in range(rng.randint(1, load.batch)):
