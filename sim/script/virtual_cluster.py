@@ -51,6 +51,7 @@ from sim.script.verification import Evidence, Verification
 from sim.script.virtual_client import VirtualClient
 from sim.script.virtual_members import MemberChange
 from sim.script.virtual_world import FIRST_PID, Blueprint, VirtualScriptWorld
+from sim.values import plain
 from sim.virtual.hosts.host import CLUSTER
 from sim.virtual.records.result import trace_hash
 
@@ -588,22 +589,28 @@ class VirtualCluster(ScriptedCluster):
         return results.Members(**self._act(virtual_members.show))
 
     def add(
-        self, domain: str | None = None, *, learner: bool = False, witness: bool = False, votes: int = 1,
+        self, domain: str | None = None, *, learner: bool = False, witness: bool = False, votes: int = 1, count: int = 1,
         wait: float = CHANGE_SECONDS, progress: Progress = quiet,
     ) -> results.MemberAdded:  # fmt: skip
-        """Add a node, by default to the domain with the fewest."""
-        change, votes = self._change(wait, progress), require_votes(votes)
-        return results.MemberAdded(**self._act(lambda _: change.add(domain, learner=learner, witness=witness, votes=votes)))
+        """Add a node, by default to the domain with the fewest. BFT adds `count` nodes in one change."""
+        change, votes, count = self._change(wait, progress), require_votes(votes), plain(count)
+        if type(count) is not int or count < 1:
+            raise ClusterError(f"count={count!r}: give an integer, at least 1")
+        added = self._act(lambda _: change.add(domain, learner=learner, witness=witness, votes=votes, count=count))
+        return results.MemberAdded(**added)
 
-    def remove(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.MemberRemoved:
-        """Remove a node, which may have failed already."""
-        return results.MemberRemoved(**self._act(lambda _: self._change(wait, progress).remove(self._known(node))))
+    def remove(self, node: str, *more: str, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.MemberRemoved:
+        """Remove nodes, which may have failed already. BFT removes them in one change."""
+        change = self._change(wait, progress)
+        return results.MemberRemoved(**self._act(lambda _: change.remove(self._known(node), [self._known(one) for one in more])))
 
     def replace(
-        self, node: str, domain: str | None = None, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet
-    ) -> results.MemberReplaced:
-        """Replace a node by a new one. A BFT member sets its files aside and rejoins instead."""
-        return results.MemberReplaced(**self._act(lambda _: self._change(wait, progress).replace(self._known(node), domain)))
+        self, node: str, domain: str | None = None, *, new_key: bool = False, wait: float = CHANGE_SECONDS,
+        progress: Progress = quiet,
+    ) -> results.MemberReplaced:  # fmt: skip
+        """Replace a node by a new one. Without `new_key`, a BFT member sets its files aside and rejoins instead."""
+        change = self._change(wait, progress)
+        return results.MemberReplaced(**self._act(lambda _: change.replace(self._known(node), domain, new_key)))
 
     def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
         """Make a node the leader of a Raft cluster."""

@@ -8,9 +8,11 @@ from typing import Any
 
 import trio
 
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import RosterMember
 from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
-from node.admin.members import member_changes, rejoining
+from node.admin.members import committee_change, member_changes, rejoining
 from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io.client.types import NodeUnavailable
 from node.io.config import config
@@ -18,6 +20,7 @@ from node.io.config.abilities import abilities_of
 from node.io.config.addresses import contact
 from node.io.config.plugins import is_plugin
 from node.replica.status import is_rejoining
+from sim.faults.byzantine.committee import CLUSTER, notary
 from sim.scenario.scenario import ScenarioError, read_as
 from sim.script.virtual_world import VirtualScriptWorld
 from sim.virtual.clients.dialling import ADDRESS
@@ -43,9 +46,15 @@ class MemberChange:
         self._wait = wait
         self._progress = progress
 
-    async def add(self, domain: str | None, *, learner: bool, witness: bool, votes: int) -> dict[str, Any]:
-        self._require_raft()
+    async def add(self, domain: str | None, *, learner: bool, witness: bool, votes: int, count: int = 1) -> dict[str, Any]:
         world = self._world
+        if world.simulation.lineage is not None:
+            if learner or witness or votes != 1:
+                raise ClusterError("a BFT cluster has no learners and no witnesses, and each member has one vote")
+            return await self._change_committee([domain] * count, [])
+        self._require_raft()
+        if count != 1:
+            raise ClusterError("a Raft cluster adds one node at a time; leave out count")
         domain = self._domain_for_new_node(domain)
         name = world.add_node(domain, witness)
         self._progress(f"{name} starts in domain {domain}")
@@ -58,8 +67,12 @@ class MemberChange:
         await self._catch_up(name)
         return result | {"node": name}
 
-    async def remove(self, node: str) -> dict[str, Any]:
+    async def remove(self, node: str, more: Sequence[str]) -> dict[str, Any]:
+        if self._world.simulation.lineage is not None:
+            return await self._change_committee([], [node, *more])
         self._require_raft()
+        if more:
+            raise ClusterError("a Raft cluster removes one node at a time")
         result = await self._change(lambda members: _without(members, node))
         await self._world.drop_node(node)
         return result | {"removed": node}
@@ -70,11 +83,15 @@ class MemberChange:
         await self._catch_up(node)
         return result
 
-    async def replace(self, node: str, domain: str | None) -> dict[str, Any]:
+    async def replace(self, node: str, domain: str | None, new_key: bool) -> dict[str, Any]:
         world = self._world
+        if new_key and world.simulation.lineage is not None:
+            return await self._change_committee([domain or world.state().nodes[node].domain], [node])
         if abilities_of(world.shape.protocol).rejoins:
             if domain is not None:
-                raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out the domain")
+                raise ClusterError(
+                    "a BFT member rejoins under its own name, in its own domain; leave out the domain, or add new_key=True"
+                )
             return await self._rejoin(node)
         self._require_raft()
         membership = read_texts((await show(world))["members"])
@@ -89,6 +106,43 @@ class MemberChange:
         result = await self._change(lambda members: [*_without(members, node, name), new])
         await world.drop_node(node)
         return result | {"node": name, "removed": node}
+
+    async def _change_committee(self, domains: Sequence[str | None], leaving: Sequence[str]) -> dict[str, Any]:
+        """Add a BFT member in each of these domains, and remove the `leaving` ones, all in one change."""
+        world, simulation = self._world, self._world.simulation
+        assert simulation.lineage is not None
+        keys = notary(tuple(simulation.names), simulation.plan.clients)
+        lineage = Lineage(CLUSTER, simulation.lineage.rosters[0], keys.verify_key)
+        for handover in simulation.lineage.handovers:
+            lineage.extend(handover)
+        present, added = lineage.newest, list[str]()
+        staying = [name for name in present.names if name not in leaving]
+        async with world.open_operator() as client:
+            try:
+                for wanted in domains:
+                    domain = self._domain_for_new_node(wanted)
+                    added.append(world.add_node(domain, witness=False))
+                    self._progress(f"{added[-1]} starts in domain {domain}")
+                domain_of = {node.id: node.domain for node in world.nodes}
+                members = [
+                    RosterMember(name, keys.signer(name).public, domain_of[name], str(ADDRESS)) for name in staying + added
+                ]
+                roster = committee_change.next_roster(present, members)
+                await committee_change.check(client, lineage, staying, len(added), roster.quorum)
+                await committee_change.change(client, lineage, roster, self._wait, self._progress)
+            except ChangeRefused:
+                for name in added:
+                    await world.drop_node(name)
+                raise
+            await committee_change.settle(client, lineage, self._wait, self._progress)
+        for name in dict.fromkeys(leaving):
+            await world.drop_node(name)
+        result = await show(world)
+        if added:
+            result["node"] = added[-1]
+        if leaving:
+            result["removed"] = leaving[-1]
+        return result
 
     async def _rejoin(self, node: str) -> dict[str, Any]:
         world, quorum = self._world, self._world.simulation.quorum
@@ -112,7 +166,10 @@ class MemberChange:
     def _require_raft(self) -> None:
         protocol = self._world.shape.protocol
         if not abilities_of(protocol).changes_members:
-            raise ClusterError(f"only the members of a Raft cluster can change; the protocol here is {protocol}")
+            able = (
+                "only a Raft cluster has learners" if not is_plugin(protocol) else "only the members of raft and bft can change"
+            )
+            raise ClusterError(f"{able}; the protocol here is {protocol}")
 
     def _domain_for_new_node(self, domain: str | None) -> str:
         """Return the domain for a new node: the given one, or else one with the fewest nodes."""

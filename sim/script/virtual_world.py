@@ -18,8 +18,7 @@ from node.admin.folder import with_hash, with_model
 from node.io.client.client import Client
 from node.io.client.types import Settings
 from node.io.config import config
-from node.io.config.abilities import abilities_of
-from node.io.config.plugins import PluginError
+from node.io.config.plugins import PluginError, is_plugin
 from node.io.server import applied_log
 from node.ranking import switching
 from node.state.state import ReplicatedState
@@ -112,7 +111,7 @@ def _plan(options: ClusterOptions, scenario: Scenario, tables: NodeTables, seed:
         del plan.timing["switch_height"]
     # These paths begin with the domain, so that a node's status has the same name for it as on real processes.
     power_paths = [f"{domain}/{node}" for node, domain in shape.domain_of.items()]
-    if not abilities_of(shape.protocol).changes_members:
+    if is_plugin(shape.protocol):
         return replace(plan, domains=tuple(power_paths))
     # Links and oracles must know all hosts from the start. So those that `add` may need exist already, but do not run.
     power_paths += [f"unused/n{number}" for number in range(shape.nodes + 1, MAX_NODES + 1)]
@@ -134,7 +133,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         world.power.paths = {node: f"site/{domain}/{node}" for node, domain in self._domains.items()}
         world.witnesses = self.shape.node_names[self.shape.nodes - self.shape.witnesses :]
         self._unused = world.names[self.shape.nodes :]
-        if self._unused and (planned := world.protocol.planned) is not None:
+        if world.lineage is None and self._unused and (planned := world.protocol.planned) is not None:
             # A core knows only the founders' domains. It learns those of later members from the log, as on a real node.
             founders = replace(world.plan, nodes=self.shape.nodes)
             world.protocol = replace(world.protocol, planned=lambda node, members, rng, _: planned(node, members, rng, founders))

@@ -15,7 +15,6 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Certificates, CheckpointVote, Handover, RollCall
 from consensus.bft.roster import Roster
 from node.protocol import ChangeCommittee, Consistency, Query
-from node.replica.replica import Replica
 from sim.faults.byzantine.committee import CLUSTER, max_byzantine, notary, roster_of
 from sim.faults.byzantine.epochs import USURPER, Turncoat
 from sim.faults.catalogue import COMMITTEE, IN_PLANS, MISHAPS
@@ -26,7 +25,6 @@ from sim.virtual.faults.byzantine import be_byzantine
 from sim.virtual.faults.kind import built_in
 from sim.virtual.faults.members import Operator
 from sim.virtual.hosts.host import Host
-from sim.virtual.records.lineage import ChangeRequest, LineageRecord
 
 POLL_US: Final = 20_000
 ASK_AGAIN_US: Final = 300_000
@@ -69,46 +67,15 @@ def _core(host: Host) -> BftCore | None:
     return core if isinstance(core, BftCore) else None
 
 
-class CommitteeOperator(Operator):
-    """The operator of one member. It notes its requests for the oracles at the moment when the member gets them."""
-
-    def request(self, roster: Roster | None, seconds: int = REQUEST_S) -> None:
-        """Ask the member to consent to `roster`. None withdraws the request."""
-        self._roster = roster
-        if roster is not None:
-            _lineage(self._host).requested[roster.digest()] = roster
-        self._host.hear_client((self, ChangeCommittee(1, b"" if roster is None else roster.encode(), seconds)))
-
-    def pass_on(self, message: Any, replica: Replica, local: int) -> None:
-        host, roster = self._host, self._roster
-        if self.life != host.life:
-            return
-        requests = _lineage(host).requests
-        super().pass_on(message, replica, local)
-        core = _core(host)
-        assert core is not None
-        if core.wanted_roster != roster:
-            return  # refused
-        digest = b"" if roster is None else roster.digest()
-        for (name, other), request in requests.items():
-            if name == host.name and other != digest:
-                request.until = min(request.until, local)
-        # A member that gets the same request again keeps the answers to its earlier roll calls.
-        first = requests.setdefault((host.name, digest), ChangeRequest(host.life, core.observe().commit_index, local))
-        if first.life != host.life:
-            first.life, first.committed_index = host.life, core.observe().commit_index
-        first.until = local + message.seconds * 1_000_000
-
-
-def _lineage(host: Host) -> LineageRecord:
-    assert host.world.lineage is not None
-    return host.world.lineage
-
-
 def ask_members(world: BaseWorld, roster: Roster | None, members: Sequence[str], running: ActiveFault | None = None) -> None:
     """Let the operators of these members ask for a roster, or withdraw their requests."""
+    assert world.lineage is not None
+    if roster is not None:
+        world.lineage.requested[roster.digest()] = roster  # at once, so that other faults allow for it
+    message = ChangeCommittee(1, b"" if roster is None else roster.encode(), REQUEST_S)
     for name in members:
-        CommitteeOperator(world.hosts[name], running).request(roster)
+        host = world.hosts[name]
+        host.hear_client((Operator(host, running), message))
 
 
 def _at_risk(world: BaseWorld) -> tuple[set[str], set[str]]:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from consensus import marks
 from node.disk import DiskError
 from node.io.config.plugins import is_plugin
+from node.protocol import ChangeCommittee
 from node.replica.replica import Replica
 from node.storage import forgetting
 from node.storage.journal import Journal, JournalError
@@ -32,6 +33,7 @@ from sim.virtual.hosts.recovery import RESERVE_BYTES, recover
 from sim.virtual.hosts.sender import WatchedSender
 from sim.virtual.hosts.turn_queue import FROM_CLIENT, FROM_PEER, JOB_DONE, PART_FROM_PEER, TurnQueue
 from sim.virtual.net.network import Network
+from sim.virtual.records.lineage import ChangeRequest
 from sim.virtual.records.observers import Forgotten
 from sim.virtual.records.result import describe_exception
 from sim.virtual.records.trace import Trace
@@ -377,12 +379,26 @@ class Host(BaseHost):
                     replica.receiving(source, local)
                 else:  # the source is a client's connection
                     source.pass_on(payload, replica, local)
+                    if type(payload) is ChangeCommittee and source.life == self.life:
+                        self._note_request(payload, replica, local)
         except RunFailed:
             raise  # a violation, found by an oracle
         except Exception as error:
             self.core_failed(error)
             return
         self._turn(now, local, had_input=bool(inputs))
+
+    def _note_request(self, message: ChangeCommittee, replica: Replica, local: int) -> None:
+        """Note for the oracles what an operator has asked for, unless the member has refused it."""
+        wanted = getattr(replica.core, "wanted_roster", None)
+        if self.world.lineage is None:
+            return
+        if not message.roster:
+            wanted = None
+        elif wanted is None or wanted.encode() != message.roster:
+            return
+        request = ChangeRequest(self.life, replica.core.observe().commit_index, local + message.seconds * 1_000_000)
+        self.world.lineage.note_request(self.name, wanted, request, local)
 
     def _turn(self, now: int, local: int, had_input: bool = True) -> None:
         """Let the replica act on the inputs that it has received, and perform what it returns: disk jobs, messages, replies.

@@ -39,6 +39,19 @@ class LineageRecord:
     def newest(self) -> Roster:
         return self.rosters[-1]
 
+    def note_request(self, member: str, roster: Roster | None, request: ChangeRequest, now: int) -> None:
+        """Note that a member has accepted a request, which ends its earlier ones. `now`: by the member's clock."""
+        digest = b"" if roster is None else roster.digest()
+        for (name, other), earlier in self.requests.items():
+            if name == member and other != digest:
+                earlier.until = min(earlier.until, now)
+        if roster is not None:
+            self.requested[digest] = roster
+            first = self.requests.setdefault((member, digest), request)
+            if first.life == request.life:  # the member keeps the answers to its earlier roll calls
+                request.committed_index = first.committed_index
+            self.requests[member, digest] = request
+
     def possible(self) -> list[Roster]:
         """Returns the rosters that may follow the newest one. Consents outlast the withdrawal of a request."""
         return [roster for roster in self.requested.values() if roster.epoch > self.newest.epoch]

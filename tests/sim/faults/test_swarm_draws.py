@@ -13,10 +13,14 @@ import pytest
 from sim.examples.fixed_leader import FixedLeader
 from sim.explore.swarm import Options, budget, draw
 from sim.faults import shapes
+from sim.faults.catalogue import COMMITTEE
 from sim.faults.fault import FaultError, label
 from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.faults.catalogue import KINDS
 from sim.virtual.plan import Plan, dumps, loads
+
+NOT_IN_RAFT_PLANS = (COMMITTEE, SLOWDOWN)
+"""A slowdown has plans of its own."""
 
 
 @cache
@@ -95,7 +99,7 @@ def test_nodes_that_a_protocol_needs_are_not_damaged(over_budget: bool) -> None:
 
 def test_every_kind_shape_direction_and_variant_is_drawn() -> None:
     labels = Counter(label(fault) for plan in many() for fault in plan.schedule)
-    usual = {name: kind for name, kind in KINDS.items() if not kind.lies and name != SLOWDOWN}  # it has plans of its own
+    usual = {name: kind for name, kind in KINDS.items() if not kind.lies and name not in NOT_IN_RAFT_PLANS}
     wanted = [name for name, kind in usual.items() if not kind.variants]
     wanted += [f"{name} {variant}" for name, kind in usual.items() for variant in kind.variants]
     wanted += [f"partition {name}:{way}" for name in shapes.common() if name != "grudge" for way in ("out", "in")]
@@ -111,7 +115,8 @@ def test_every_byzantine_strategy_is_drawn_and_byzantine_nodes_count_as_damaged(
     told: Counter[str] = Counter()
     sizes: Counter[int] = Counter()
     for plan in bft_plans():
-        sizes[plan.nodes] += 1
+        members = plan.founders or plan.nodes
+        sizes[members] += 1
         lying = {fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].lies}
         lost = {
             str(fault.params["node"])
@@ -119,9 +124,9 @@ def test_every_byzantine_strategy_is_drawn_and_byzantine_nodes_count_as_damaged(
             if (KINDS[fault.kind].damages and fault.params["node"] != "leader") or KINDS[fault.kind].lies
             if not fault.params.get("rejoin")  # such a fault waits until the cluster can spare the member
         }
-        assert len(lying) <= (plan.nodes - 1) // 3
-        assert len(lost) <= {4: 1, 6: 2, 7: 2}[plan.nodes]
-        told.update(fault.params["variant"] for fault in plan.schedule if KINDS[fault.kind].lies)
+        assert len(lying) <= (members - 1) // 3
+        assert len(lost) <= {4: 1, 6: 2, 7: 2}[members]
+        told.update(fault.params["variant"] for fault in plan.schedule if fault.kind == "byzantine")
     assert set(told) == set(KINDS["byzantine"].variants)
     assert sizes[4] > 3 * min(sizes[6], sizes[7]) > 0
 
@@ -141,7 +146,7 @@ def test_each_plan_has_a_few_kinds_of_faults_and_nearly_every_pair_of_kinds_occu
     assert all(1 <= len(kinds) <= 11 for kinds in used)
     assert len({frozenset(kinds) for kinds in used}) > 1500
     together = Counter(pair for kinds in used for pair in ((a, b) for a in kinds for b in kinds if a < b))
-    possible = sum(not kind.lies for kind in KINDS.values() if kind.name != SLOWDOWN)  # Raft has no Byzantine nodes
+    possible = sum(not kind.lies for kind in KINDS.values() if kind.name not in NOT_IN_RAFT_PLANS)  # Raft has no Byzantine nodes
     assert len(together) > 0.95 * possible * (possible - 1) / 2
 
 

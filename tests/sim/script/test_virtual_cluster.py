@@ -155,6 +155,24 @@ def test_a_new_member_counts_for_its_domain(cluster):
     assert cluster.status().nodes[cluster.leader()].status.fields["critical_domains"] == ["A"]
 
 
+@pytest.mark.medium
+def test_a_bft_committee_is_replaced_while_one_client_goes_on_writing():
+    with VirtualCluster(protocol="bft", machine="kv") as cluster:
+        client = cluster.client()
+        client.submit(kv.append(b"key", b"a"))
+
+        assert cluster.replace("n1", new_key=True).names == ["n2", "n3", "n4", "n5"]
+        client.submit(kv.append(b"key", b"b"))
+        assert cluster.add(count=3).spare == 2
+        assert cluster.remove("n2", "n3", "n4").names == ["n5", "n6", "n7", "n8"]
+        client.submit(kv.append(b"key", b"c"))
+
+        assert client.query(kv.get(b"key"), "linearizable").result.endswith(b"abc")
+        assert cluster.verify()
+        with pytest.raises(ClusterError, match="unchanged"):
+            cluster.remove("n5")
+
+
 def test_a_bft_member_rejoins():
     with VirtualCluster(protocol="bft", machine="kv") as cluster:
         cluster.client().submit(kv.put(b"key", b"value"))

@@ -39,7 +39,7 @@ def world(*byzantine: str) -> Any:
     """Returns the parts of a simulated cluster that the oracles use."""
     made = SimpleNamespace(
         names=NAMES, plan=SimpleNamespace(clients=2, committee=None), may_lie=1, timeline=Timeline(),
-        byzantine=dict.fromkeys(byzantine, "x"), damage=DamageRecord(), signed={}, count=lambda what: None,
+        byzantine=dict.fromkeys(byzantine, "x"), damage=DamageRecord(), signed={}, count=lambda what: None, lineage=None,
     )  # fmt: skip
     made.hosts = {
         name: SimpleNamespace(name=name, lied=name in byzantine, life=1, replica=None, clock=Clock(), world=made)
