@@ -461,7 +461,7 @@ def _changes_committee(seed: int, options: Options, nodes: int, share: float) ->
 
 
 def _with_changes_of_committee(plan: Plan, topology: Topology, options: Options) -> Plan:
-    """Let operators change the committee all the time. In half of the runs, the node that may lie attacks the changes or runs twice."""
+    """Let operators change the committee all the time. In half of the runs, a Byzantine node attacks that or runs twice."""
     rng = Streams(plan.seed).fresh("changes of the committee")
     wanted = [COMMITTEE]
     liars = [fault.params["node"] for fault in plan.schedule if KINDS[fault.kind].lies]

@@ -90,7 +90,7 @@ class MemberChange:
         if abilities_of(world.shape.protocol).rejoins:
             if domain is not None:
                 raise ClusterError(
-                    "a BFT member rejoins under its own name, in its own domain; leave out the domain, or add new_key=True"
+                    "a BFT member rejoins in its own domain; leave out the domain, or add new_key=True"
                 )
             return await self._rejoin(node)
         self._require_raft()

@@ -226,7 +226,8 @@ class Epochs(Oracle):
 
     def _follow(self, host: Host) -> int:
         """Check the handovers on which a running node relies, and return its epoch."""
-        assert host.replica is not None and host.replica.abilities.committee_changes is not None
+        assert host.replica is not None
+        assert host.replica.abilities.committee_changes is not None
         handovers = host.replica.abilities.committee_changes.lineage.handovers
         for epoch, handover in enumerate(handovers, 1):
             self._check_handover(host.name, epoch, handover)
@@ -259,7 +260,8 @@ class Epochs(Oracle):
     def changed(self, host: Host, view: CoreView) -> None:
         name, epoch = host.name, self._follow(host)
         reader = self._readers[epoch]
-        assert host.replica is not None and host.replica.abilities.attendance is not None
+        assert host.replica is not None
+        assert host.replica.abilities.attendance is not None
         used = (view.epoch, tuple(view.members), host.replica.abilities.attendance.quorum_size)
         if used != (epoch, reader.members, reader.quorum):
             self.violated(f"{name} works with (epoch, members, quorum) = {used}, which is not its roster of epoch {epoch}", name)

@@ -20,7 +20,7 @@ from node.io.config.plugins import ProtocolDescription
 from sim.faults import twins
 from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.bft_themes import BFT_THEMES
-from sim.faults.byzantine.base import ByzantineStrategy, Statement
+from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Statement
 from sim.faults.byzantine.committee import CLUSTER, notary, roster_of
 from sim.faults.byzantine.epochs import USURPER, InEveryEpoch, Usurper
 from sim.faults.catalogue import AMNESIA
