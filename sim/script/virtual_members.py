@@ -165,11 +165,10 @@ class MemberChange:
 
     def _require_raft(self) -> None:
         protocol = self._world.shape.protocol
-        if not abilities_of(protocol).changes_members:
-            able = (
-                "only a Raft cluster has learners" if not is_plugin(protocol) else "only the members of raft and bft can change"
-            )
-            raise ClusterError(f"{able}; the protocol here is {protocol}")
+        if is_plugin(protocol):
+            raise ClusterError(f"only the members of a Raft or BFT cluster can change; the protocol here is {protocol}")
+        if protocol != config.RAFT:
+            raise ClusterError(f"only a Raft cluster has learners; the protocol here is {protocol}")
 
     def _domain_for_new_node(self, domain: str | None) -> str:
         """Return the domain for a new node: the given one, or else one with the fewest nodes."""

@@ -36,7 +36,7 @@ from sim.faults.byzantine.committee import EPOCH
 from sim.faults.byzantine.keys import Notary, Signer
 from sim.virtual.clients.client import CONSISTENCIES, UNKNOWN_SESSION, Client
 from sim.virtual.clients.connection import SimulatedConnection
-from sim.virtual.context import CoreFailed, RunContext
+from sim.virtual.context import RunContext
 from sim.virtual.determinism.streams import pick
 from sim.virtual.hosts.host import CLUSTER, Host
 from sim.virtual.plan import Load
@@ -89,9 +89,9 @@ class BftClient(Client):
         self.enough = enough
         self.members = world.members
         self._has_quit = False
-        self._roster = None if world.lineage is None else world.lineage.newest
+        self.roster = None if world.lineage is None else world.lineage.newest
         """The newest committee that this client knows, if the committee can change."""
-        if self._roster is not None:
+        if self.roster is not None:
             world.timeline.after(FOLLOW_US, self._ask_for_committees, None)
         links = world.plan.weather
         self._query_wait = max(QUERY_WAIT_US, _HOPS * (links.low + links.spread))
@@ -288,7 +288,7 @@ class BftClient(Client):
     @property
     def epoch(self) -> int:
         """The epoch of the newest committee that this client knows."""
-        return EPOCH if self._roster is None else self._roster.epoch
+        return EPOCH if self.roster is None else self.roster.epoch
 
     def _ask_for_committees(self, _nothing: None) -> None:
         if self._has_quit:
@@ -297,17 +297,14 @@ class BftClient(Client):
         self.world.timeline.after(FOLLOW_US, self._ask_for_committees, None)
 
     def _follow_committees(self, message: Committees) -> None:
-        if self._roster is None or message.first_epoch > self.epoch:
+        if self.roster is None or message.first_epoch > self.epoch:
             return
         for handover in message.handovers[self.epoch - message.first_epoch :]:
             try:
-                self._roster = successor(CLUSTER, self._roster, handover, self._notary.verify_key)
+                self.roster = successor(CLUSTER, self.roster, handover, self._notary.verify_key)
             except CertificateError:
                 return
-            assert self.world.lineage is not None
-            if self._roster not in self.world.lineage.rosters:
-                raise CoreFailed(f"{self.name} has accepted a false handover to {', '.join(self._roster.names)}", "FalseHandover")
-            self.members, self.enough = list(self._roster.names), self._roster.lie + 1
+            self.members, self.enough = list(self.roster.names), self.roster.lie + 1
             # The reports of two committees must not be added up.
             self._opened_reports.clear()
             self._outcomes.clear()

@@ -160,7 +160,7 @@ class Consents(Oracle):
 
 
 class ClientsFollow(Oracle):
-    """The project's client uses only true rosters, never returns to an earlier one, and talks only to the members of its own."""
+    """A client uses only true rosters, never returns to an earlier one, and talks only to the members of its own."""
 
     name = "clients follow"
 
@@ -171,7 +171,7 @@ class ClientsFollow(Oracle):
     def returned(self, operation: Operation) -> None:
         assert self.world.lineage is not None
         for endpoint in self.world.any_clients():
-            client = getattr(endpoint, "client", None)
+            client = getattr(endpoint, "client", endpoint)  # the project's client, or a simulated one
             if client is None or client.roster is None:
                 continue
             roster, before = client.roster, self._epochs.get(endpoint.name, 0)
