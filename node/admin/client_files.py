@@ -25,8 +25,12 @@ def of_cluster(cluster: ClusterFolder) -> list[Path]:
     return found
 
 
-def set_members(path: Path, members: Sequence[Member]) -> None:
-    """Write the members into a `client.toml`. Its other keys stay, such as the paths of the client's certificate."""
-    values, tables = config_file.parse(path), member_tables(members)
-    if values.get("members") != tables:
-        replace(path, documents.dump({**values, "members": tables}).encode())
+def set_members(path: Path, members: Sequence[Member], lie: int | None = None) -> None:
+    """Write the members into a `client.toml`, and for a BFT cluster how many of them may `lie`. Its other keys stay, such as the
+    paths of the client's certificate."""
+    values = config_file.parse(path)
+    changed = {**values, "members": member_tables(members)}
+    if lie is not None:
+        changed["lie"] = lie
+    if changed != values:
+        replace(path, documents.dump(changed).encode())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Final
 
 from node.admin.access import Access
@@ -26,12 +27,13 @@ _ONLY_IN_PODS: Final = (
 
 
 @contextlib.asynccontextmanager
-async def connected(where: Access) -> AsyncIterator[Client]:
+async def connected(where: Access, *, follow: bool = True) -> AsyncIterator[Client]:
     """Open a client of a running cluster, local or deployed. Raises ClusterError if it does not run, or if no node can be
-    reached. Errors of the client inside the `async with` block become ClusterError, too."""
+    reached. Errors of the client inside the `async with` block become ClusterError, too. Without `follow`, the client of a BFT
+    cluster keeps to the nodes in `where`, whether they are members or not. It is then only good for asking their status."""
     _require_supervisor(where)
     try:
-        async with connected_to(where.address) as client:
+        async with connected_to(where.address, follow=follow) as client:
             if not where.local:
                 await _await_any_node(client, where)
             yield client
@@ -56,13 +58,14 @@ async def _await_any_node(client: Client, where: Access) -> None:
 
 
 @contextlib.asynccontextmanager
-async def connected_to(where: ClusterAddress) -> AsyncIterator[Client]:
+async def connected_to(where: ClusterAddress, *, follow: bool = True) -> AsyncIterator[Client]:
     """Like `connected`, but does not check that the cluster runs."""
     await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
+    signing = where.signing
+    if signing is not None and not follow:
+        signing = replace(signing, committees=None, verify=None)
     try:
-        async with open_client(
-            where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=where.signing
-        ) as client:
+        async with open_client(where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=signing) as client:
             yield client
     except (BadCommand, BadQuery) as error:
         raise ClusterError(switching.explained(str(error)), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None

@@ -120,12 +120,13 @@ class ClusterFolder:
         except DiskError as error:
             raise ClusterError(f"node {name}: {error}", FAILED) from None
 
-    def write_config(self, name: str, values: Mapping[str, Any]) -> list[str]:
-        """Write a node's config.toml, and return the warnings about it. Raises ClusterError if the node would reject it."""
+    def write_config(self, name: str, values: Mapping[str, Any], *, check_files: bool = True) -> list[str]:
+        """Write a node's config.toml, and return the warnings about it. Raises ClusterError if the node would reject it.
+        `check_files`: whether its certificate and keys must be in order, too."""
         path = self.node_folder(name) / CONFIG
         replace(path, documents.dump(values).encode())
         try:
-            return config_file.load(path)[1]
+            return config_file.load(path, check_files=check_files)[1]
         except ConfigError as error:
             raise ClusterError("; ".join(error.problems)) from None
 

@@ -11,7 +11,7 @@ from consensus.raft.membership import read_texts
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
 from node.io.config.config import RAFT
-from node.replica.status import StatusFields
+from node.replica.status import StatusFields, epoch_of
 
 
 async def ask_statuses(client: Client, names: Callable[[], Collection[str]], timeout_s: float) -> dict[str, StatusFields | str]:
@@ -61,7 +61,11 @@ def leader_among(
 
     if in_turn:
         honest = [answer for name, answer in answers.items() if name not in byzantine]
-        named: str = max(honest, key=lambda answer: answer["term"]).get("facts", {}).get("leader", "") if honest else ""
+        named: str = (
+            max(honest, key=lambda answer: (epoch_of(answer), answer["term"])).get("facts", {}).get("leader", "")
+            if honest
+            else ""
+        )
         return named if named in answers and len(reached_by(named)) >= needed else None
     for name, own in sorted(answers.items(), key=lambda item: -item[1]["term"]):
         if own["role"] != "leader":

@@ -142,6 +142,17 @@ class StatusFields(OptionalFields):
     on_battery: bool
 
 
+def epoch_of(status: Mapping[str, Any]) -> int:
+    """Return the epoch of a BFT node with this status. It is 1 for all other nodes, and for those of releases up to 0.6.0."""
+    epoch = (status.get("facts") or {}).get("epoch")
+    return epoch if type(epoch) is int else 1
+
+
+def is_follower(status: Mapping[str, Any]) -> bool:
+    """Return whether this is the status of a BFT node outside the committee: it is about to join, or has left."""
+    return "epoch" in (status.get("facts") or {}) and status["node"] not in status["members"]
+
+
 def is_rejoining(status: Mapping[str, Any]) -> bool:
     """Return whether this is the status of a BFT member that has lost its disk, and does not sign yet."""
     return bool(status.get("facts", {}).get("rejoining"))

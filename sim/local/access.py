@@ -25,7 +25,7 @@ def of_local(cluster: LocalClusterFolder) -> Access:
     """Like `load`, for a local cluster whose folder has been read."""
     address = ClusterAddress(cluster.cluster, cluster.members(), cluster.client_tls())
     if (signing := cluster.signing) is not None:
-        address = replace(address, lie=cluster.lie, hash=signing.hash)
+        address = replace(address, lie=cluster.lie, hash=signing.hash, committees=signing.committees)
     supervisor = Control(cluster.folder)
     return Access(
         folder=cluster.folder, address=address, protocol=cluster.protocol, machine=cluster.machine, supervisor=supervisor

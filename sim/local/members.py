@@ -1,31 +1,31 @@
 """Adds, removes and replaces the nodes of a running local cluster. Functions that also take the folder of a deployed cluster pass
-it on to `node.admin.members.deployed`."""
+it on to `node.admin.members.deployed`. The steps for Raft are here, and those for BFT in `sim.local.committee`."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from consensus.raft.membership import LEARNER, VOTER, Member
-from node.admin import client_files
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, ClusterError
+from node.admin.folder import node_names
 from node.admin.members import changes, deployed, joining
 from node.admin.members.joining import Joining
 from node.admin.members.member_changes import ChangeRefused, Progress
-from node.io.client.file import CLIENT_FILE
 from node.io.config.abilities import NO_REPLACEMENT, abilities_of
 from node.io.config.addresses import contact
-from node.io.config.plugins import is_plugin
-from sim.local import access, rejoining
+from sim.local import access, committee, rejoining
 from sim.local.folder import layout, renewing
 from sim.local.folder.layout import RELAY, LocalClusterFolder
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
+
+_EQUAL_MEMBERS: Final = "all members of a BFT cluster are equal, with the whole state and one vote each"
 
 
 def show(folder: Path) -> dict[str, Any]:
@@ -35,31 +35,40 @@ def show(folder: Path) -> dict[str, Any]:
 
 def add(
     folder: Path, domain: str | None, wait: float, progress: Progress, *, learner: bool = False, witness: bool = False,
-    votes: int = 1,
+    votes: int = 1, count: int = 1,
 ) -> dict[str, Any]:  # fmt: skip
     """Add a new node. `domain`: its power domain. None: the one with the fewest nodes, if possible one with power and network.
     `learner`: the node gets the log, but does not vote. `witness`: it votes and stores the log, but does not apply it. `votes`:
     how many votes the node has. `wait`: how many seconds the change may take. Returns the members. Raises ClusterError; nothing
     has changed then, unless the message says that the change has begun or may have begun. The same call then finishes it, as it
-    does after a kill."""
+    does after a kill. `count`: how many nodes to add. Raft adds them one by one, BFT in one change."""
     with changes.alone(folder):
-        _load(folder)
+        if _load(folder).has_committee:
+            if learner or witness or votes != 1:
+                raise ClusterError(f"{folder}: {_EQUAL_MEMBERS}; leave out --learner, --witness and --votes")
+            return committee.add(folder, domain, count, wait, progress)
         request = Joining(domain=domain or "", learner=learner, witness=witness, votes=votes)
-        result = _join(folder, _unfinished(folder, request) or request, wait, progress)
-        joining.end(folder, result["node"])
+        for _ in range(count):
+            result = _join(folder, _unfinished(folder, request) or request, wait, progress)
+            joining.end(folder, result["node"])
         return result
 
 
-def replace(folder: Path, name: str, domain: str | None, wait: float, progress: Progress) -> dict[str, Any]:
+def replace(
+    folder: Path, name: str, domain: str | None, wait: float, progress: Progress, *, new_key: bool = False
+) -> dict[str, Any]:
     """Replace a node by a new one in the same domain, or in `domain`. The old node may be lost already. It stays a member
-    until the new one, a learner at first, has applied the log. A BFT member rejoins under its own name instead. Returns the
-    members. Raises ClusterError. The same call finishes a replacement that was interrupted."""
+    until the new one, a learner at first, has applied the log. A BFT member rejoins under its own name instead, unless it
+    needs a `new_key`. Returns the members. Raises ClusterError. The same call finishes a replacement that was interrupted."""
     with changes.alone(folder):
-        if rejoining.can_rejoin(folder):
+        if not new_key and rejoining.can_rejoin(folder):
             if domain is not None:
-                raise ClusterError("a BFT member rejoins under its own name, in its own domain; leave out --domain")
+                raise ClusterError(
+                    "a BFT member rejoins under its own name, in its own domain; leave out --domain, or add --new-key"
+                )
             return rejoining.rejoin(folder, name, wait, progress)
-        _load(folder)
+        if _load(folder).has_committee:
+            return committee.replace(folder, name, domain, wait, progress)
         request = _unfinished(folder, Joining(domain=domain or "", replaces=name))
         if request is None:
             place = _load(folder).node(name)
@@ -71,16 +80,32 @@ def replace(folder: Path, name: str, domain: str | None, wait: float, progress: 
         return _join(folder, request, wait, progress) | _forget(folder, name, progress)
 
 
-def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
-    """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
+def remove(folder: Path, name: str, wait: float, progress: Progress, *, more: Sequence[str] = ()) -> dict[str, Any]:
+    """Remove a node and any `more`, and revoke their certificates. Their folders stay. A local BFT cluster removes them in one
+    change, any other one by one. Returns the members. Raises ClusterError."""
+    names = list(dict.fromkeys([name, *more]))
     if deployment.load(folder) is not None:
-        return deployed.remove(folder, name, wait, progress)
+        return [deployed.remove(folder, one, wait, progress) for one in names][-1]
     with changes.alone(folder):
-        if _runs_although_removed(folder, name):
-            forgotten = _forget(folder, name, progress)
-            return show(folder) | forgotten
-        _load(folder).node(name)
-        return changes.take_out(access.load(folder), name, wait, progress) | _forget(folder, name, progress)
+        cluster = _load(folder)
+        if cluster.has_committee:
+            return committee.remove(folder, names, wait, progress)
+        if more:
+            # Those that an interrupted command has removed have only their folders left. Any other unknown name is a mistake,
+            # which must not show only after the first change.
+            present = {place.id for place in cluster.nodes} | set(Control(cluster.folder).ask(Supervisor.status).nodes)
+            for unknown in sorted(set(names) - present - set(node_names(folder))):
+                cluster.node(unknown)
+            names = [one for one in names if one in present] or names
+        return [_remove_from_raft(folder, one, wait, progress) for one in names][-1]
+
+
+def _remove_from_raft(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
+    if _runs_although_removed(folder, name):
+        forgotten = _forget(folder, name, progress)
+        return show(folder) | forgotten
+    _load(folder).node(name)
+    return changes.take_out(access.load(folder), name, wait, progress) | _forget(folder, name, progress)
 
 
 def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
@@ -88,7 +113,10 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
     if deployment.load(folder) is not None:
         return deployed.promote(folder, name, wait, progress)
     with changes.alone(folder):
-        _load(folder).node(name)
+        cluster = _load(folder)
+        if cluster.has_committee:
+            raise ClusterError(f"{folder}: {_EQUAL_MEMBERS}, so there is no learner to promote")
+        cluster.node(name)
         return changes.promote(access.load(folder), name, wait, progress)
 
 
@@ -98,6 +126,8 @@ def warnings(folder: Path, members: Sequence[str]) -> list[str]:
     if (elsewhere := deployment.load(folder)) is not None:
         return deployed.warnings(elsewhere, members)
     cluster = layout.load(folder)
+    if cluster.has_committee:
+        return layout.warnings(cluster)
     return [*dict.fromkeys(layout.voter_warnings(cluster, members) + layout.warnings(cluster))]
 
 
@@ -105,17 +135,17 @@ def hand_out_again(folder: Path) -> str:
     """Return the advice to give the clients their files again, after the members have changed."""
     if (elsewhere := deployment.load(folder)) is not None:
         return deployed.hand_out_again(elsewhere)
-    paths = client_files.of_cluster(layout.load(folder))
-    return changes.advice_to_copy([CLIENT_FILE, *(str(path.relative_to(folder.resolve())) for path in paths)])
+    return changes.advice_to_copy(layout.client_file_names(layout.load(folder)))
 
 
 def _load(folder: Path) -> LocalClusterFolder:
     if deployment.load(folder) is not None:
         raise ClusterError(f"{folder}: the nodes of this cluster run on other machines; say where with --host ADDRESS=DOMAIN")
     cluster = layout.load(folder)
-    if not abilities_of(cluster.protocol).changes_members:
-        problem = f"{folder}: only the members of a Raft cluster can change; the protocol here is {cluster.protocol}"
-        raise ClusterError(f"{problem}. {NO_REPLACEMENT}" if is_plugin(cluster.protocol) else problem)
+    abilities = abilities_of(cluster.protocol)
+    if not (abilities.changes_members or abilities.changes_committee):
+        problem = f"{folder}: only the members of a Raft or BFT cluster can change; the protocol here is {cluster.protocol}"
+        raise ClusterError(f"{problem}. {NO_REPLACEMENT}")
     if cluster.network != RELAY:
         raise ClusterError(f"{folder}: nodes in network namespaces cannot be added or removed while the cluster runs")
     if not Control(cluster.folder).running:

@@ -31,7 +31,7 @@ from node.io.monitoring.alarms import raised_by
 from node.protocol import Consistency
 from node.ranking import queries
 from node.replica.finality import ProofResult
-from node.replica.status import StatusFields
+from node.replica.status import StatusFields, is_follower
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.faults.catalogue import cuts_links
@@ -91,7 +91,7 @@ def up(
     if wait > 0:
         try:
             ended, late = blocking.run(_await_leader, cluster, wait)
-            if cluster.founders:
+            if cluster.founders and not cluster.has_committee:
                 warnings = [*dict.fromkeys(warnings + blocking.run(_voter_warnings, cluster))]
         except BaseException:
             with contextlib.suppress(ClusterError):
@@ -125,7 +125,7 @@ def _may_elect(cluster: LocalClusterFolder, gone: Collection[str]) -> bool:
     """Return whether a leader can be elected while the nodes `gone` do not run. True if that is not certain."""
     names = [place.id for place in cluster.nodes]
     if cluster.has_committee:
-        return len(gone) <= cluster.stop
+        return sum(place.id in gone for place in cluster.seated) <= cluster.stop
     if plugins.is_plugin(cluster.protocol):
         return not plugins.protocol(cluster.protocol).stopped_without(names, gone)
     if cluster.founders:  # the members have changed: some nodes may be learners, and only the log says which
@@ -197,7 +197,8 @@ def status(folder: Path, links: bool = False) -> ClusterStatus:
     running = [name for name, node in processes.items() if node.pid is not None]
 
     async def ask() -> dict[str, StatusFields | str]:
-        async with connected(_around_faults(cluster, state)) as client:
+        where = access.of_local(_around_faults(cluster, state))
+        async with connection.connected(where, follow=False) as client:
             return await ask_statuses(client, lambda: running, STATUS_SECONDS)
 
     answers = blocking.run(ask)
@@ -243,12 +244,13 @@ def leader_in(status: ClusterStatus, protocol: str, stop: int = 0, *, in_turn: b
     """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
     nodes."""
     nodes = status.nodes
+    followers = [name for name, node in nodes.items() if node.reported is not None and is_follower(node.reported)]
     partitions = [fault for fault in status.faults.values() if cuts_links(fault.kind)]
     return leader_among(
-        {name: node.reported for name, node in nodes.items() if node.reported is not None},
+        {name: node.reported for name, node in nodes.items() if node.reported is not None and name not in followers},
         protocol,
         in_turn=in_turn,
-        needed=len(nodes) - stop,
+        needed=len(nodes) - len(followers) - stop,
         blocked={frozenset(pair) for fault in partitions for pair in fault.pairs},
         byzantine=[name for name, node in nodes.items() if node.lies],
     )

@@ -46,6 +46,10 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
         raise ClusterError(f"{folder}: {name} runs on another machine; the command `replace {name}` says what to do there")
     cluster = layout.load(folder)
     domain = cluster.node(name).domain
+    if cluster.node(name).follower:
+        raise ClusterError(
+            f"{name} is not in the committee. Repeat the command that was adding or removing it, or `remove {name}`"
+        )
     require_key(cluster, name, cluster.public_keys()[name])
     control = Control(cluster.folder)
     if not control.running:
@@ -70,7 +74,7 @@ def rejoin(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
 
 async def _check_others(cluster: LocalClusterFolder, name: str) -> None:
     async with operate.connected(cluster) as client:
-        others = await ask_members(client, [place.id for place in cluster.nodes if place.id != name])
+        others = await ask_members(client, [place.id for place in cluster.seated if place.id != name])
     require_quorum(name, others, cluster.committee().quorum)
 
 
@@ -98,5 +102,5 @@ async def _await_rejoined(cluster: LocalClusterFolder, name: str, wait: float, p
                 f"after {wait:g} s, {name} {state}. It goes on by itself while a quorum of the others runs; `status` shows it",
                 FAILED,
             )
-        members = await ask_members(client, [place.id for place in cluster.nodes])
+        members = await ask_members(client, [place.id for place in cluster.seated])
     return rejoined(status, members, cluster.committee().quorum)

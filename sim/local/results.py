@@ -232,7 +232,7 @@ class NodeStarted(JsonResult):
 
 @dataclass(frozen=True)
 class Members(JsonResult):
-    """The members of a Raft cluster."""
+    """The members of a cluster."""
 
     leader: str | None
     members: list[str]
@@ -248,21 +248,21 @@ class Members(JsonResult):
 
 @dataclass(frozen=True)
 class MemberAdded(Members):
-    """The members after `add`. `node` is the new one."""
+    """The members after `add`. `node` is the new one, or the last of several."""
 
     node: str
 
 
 @dataclass(frozen=True)
 class MemberRemoved(Members):
-    """The members after `remove`."""
+    """The members after `remove`. `removed` is the last node that it was given."""
 
     removed: str
 
 
 @dataclass(frozen=True)
 class MemberReplaced(MemberAdded):
-    """The members after `replace`. In a BFT cluster, `node` is the member that has rejoined, and `removed` is empty."""
+    """The members after `replace`. If a BFT member has rejoined with its key, that is `node`, and `removed` is empty."""
 
     removed: str
 

@@ -500,7 +500,7 @@ class LocalCluster(ScriptedCluster):
             )
             return verification.verify(evidence)
 
-    # Members. These need Raft. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
+    # Members. These need a built-in protocol. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
 
     def backup(self, target: str | os.PathLike[str]) -> dict[str, Any]:
         """Write the cluster's state to a new folder, with every write that was acknowledged before. Returns the contents of its
@@ -536,27 +536,33 @@ class LocalCluster(ScriptedCluster):
         return results.Members(**members.show(self.folder))
 
     def add(
-        self, domain: str | None = None, *, learner: bool = False, witness: bool = False, votes: int = 1,
+        self, domain: str | None = None, *, learner: bool = False, witness: bool = False, votes: int = 1, count: int = 1,
         wait: float = CHANGE_SECONDS, progress: Progress = quiet,
     ) -> results.MemberAdded:  # fmt: skip
         """Add a node, by default to the domain with the fewest. A `learner` does not vote until `promote`. A `witness` votes and
-        stores the log, but never leads and answers no queries."""
+        stores the log, but never leads and answers no queries. BFT has neither, and adds `count` nodes in one change."""
         require_seconds("wait", wait)
-        found = members.add(self.folder, domain, wait, progress, learner=learner, witness=witness, votes=require_votes(votes))
+        if type(plain(count)) is not int or count < 1:
+            raise ClusterError(f"count={count!r}: give an integer, at least 1")
+        found = members.add(
+            self.folder, domain, wait, progress, learner=learner, witness=witness, votes=require_votes(votes), count=plain(count)
+        )
         return results.MemberAdded(**found)
 
-    def remove(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.MemberRemoved:
-        """Remove a node, which may have failed already, and revoke its certificate."""
+    def remove(self, node: str, *more: str, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.MemberRemoved:
+        """Remove nodes, which may have failed already, and revoke their certificates. BFT removes them in one change."""
         require_seconds("wait", wait)
-        return results.MemberRemoved(**members.remove(self.folder, node, wait, progress))
+        return results.MemberRemoved(**members.remove(self.folder, node, wait, progress, more=more))
 
     def replace(
-        self, node: str, domain: str | None = None, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet
-    ) -> results.MemberReplaced:
-        """Replace a node by a new one with another name, by default in the same domain. A BFT member keeps its name and
-        key instead: it sets its files aside and fetches the state. The call returns when it signs again."""
+        self, node: str, domain: str | None = None, *, new_key: bool = False, wait: float = CHANGE_SECONDS,
+        progress: Progress = quiet,
+    ) -> results.MemberReplaced:  # fmt: skip
+        """Replace a node by a new one with another name, by default in the same domain. With BFT, that needs `new_key`.
+        Otherwise the member keeps its name and key: it sets its files aside and fetches the state, and the call returns when it
+        signs again."""
         require_seconds("wait", wait)
-        return results.MemberReplaced(**members.replace(self.folder, node, domain, wait, progress))
+        return results.MemberReplaced(**members.replace(self.folder, node, domain, wait, progress, new_key=new_key))
 
     def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
         """Make a node the leader of a Raft cluster. It stays so whatever the priorities, until it fails, is slow, or runs on

@@ -16,11 +16,12 @@ from consensus.raft.membership import LEAVING, OLD, VOTER, Member, read_texts
 from node.admin import blocking, connection
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
-from node.admin.members import joining, member_changes
+from node.admin.members import committee_change, joining, member_changes
 from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io import fork
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
+from node.io.config.abilities import abilities_of
 from node.io.config.plugins import is_plugin
 
 WAIT_SECONDS: Final = 60.0
@@ -48,7 +49,14 @@ def show(where: Access) -> dict[str, Any]:
         raise ClusterError(
             f"{where.folder}: this command is for the built-in protocols, and the protocol here is {where.protocol}; use `status`"
         )
+    if abilities_of(where.protocol).changes_committee:
+        return blocking.run(_show_committee, where)
     return blocking.run(member_changes.show, connection.connected(where))
+
+
+async def _show_committee(where: Access) -> dict[str, Any]:
+    async with connection.connected(where) as client:
+        return await committee_change.show(client, where.address.lie or 0)
 
 
 def change(

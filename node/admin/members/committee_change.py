@@ -19,14 +19,18 @@ from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.admin.errors import FAILED, ClusterError
 from node.admin.members.member_changes import ChangeRefused, Progress
+from node.admin.members.rejoining import count_signing
+from node.admin.statuses import ask_statuses, leader_among
 from node.io.client.client import Client
 from node.io.client.types import BadCommand, ClientError, NodeUnavailable
+from node.io.config.config import BFT, EPOCH
 from node.replica.status import StatusFields
 
 REQUEST_SECONDS: Final = 5
 """`change` repeats its request, and each one holds for this long. So the request ends soon after a command that was killed."""
 CHECK_SECONDS: Final = 3.0
 """How long `check` waits for members that do not answer, or are not in the newest epoch."""
+_STATUS_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.2
 _UNREADY: Final = {
     SILENT: "does not answer the members",
@@ -51,6 +55,21 @@ def next_roster(present: Roster, members: Sequence[RosterMember]) -> Roster:
         ) from None
 
 
+async def show(client: Client, lie: int) -> dict[str, Any]:
+    """Return `leader`, `members` and `spare`, as `node.admin.members.changes.show` describes them. The members are those that the
+    client has verified. `lie`: that of its configuration, which counts while it has no roster. Raises NodeUnavailable."""
+    await client.wait_connected(1, timeout_s=CHECK_SECONDS)
+    # A node tells of later committees before it answers, so the client knows them when all have answered.
+    answers = await ask_statuses(client, lambda: client.members, _STATUS_SECONDS)
+    roster, names = client.roster, sorted(client.members)
+    epoch = EPOCH if roster is None else roster.epoch
+    quorum = (len(names) + lie) // 2 + 1 if roster is None else roster.quorum
+    answered = {name: status for name in names if isinstance(status := answers.get(name), dict)}
+    present = {name: status for name, status in answered.items() if _facts(status).get("epoch", EPOCH) == epoch}
+    leader = leader_among(present, BFT, in_turn=True, needed=quorum)
+    return {"leader": leader, "members": names, "spare": count_signing(present.values()) - quorum}
+
+
 async def check(client: Client, lineage: Lineage, staying: Collection[str], added: int, quorum: int) -> None:
     """Refuse a change that cannot succeed, before any node is made for it. The next committee has the `staying` members and
     `added` new ones, and needs `quorum` of them. Brings `lineage` up to date. Raises ChangeRefused."""
@@ -70,6 +89,11 @@ async def check(client: Client, lineage: Lineage, staying: Collection[str], adde
     else:
         problem = f"only {will_work} members of the new committee would work, and a write needs {quorum}"
     raise ChangeRefused(f"the members are unchanged: {problem}. {_sentences(failed)}", FAILED)
+
+
+async def upgraded(client: Client) -> list[str]:
+    """Return the connected members that answer, and run a release with epochs."""
+    return [name for name, status in (await _statuses(client, client.members)).items() if "epoch" in _facts(status)]
 
 
 async def request(client: Client, roster: Roster | None, members: Sequence[str], seconds: int) -> list[str]:

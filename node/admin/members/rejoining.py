@@ -1,10 +1,10 @@
-"""`replace` for a BFT cluster. Its committee is fixed, so a member whose disk is lost, damaged or restored from a copy keeps its
-name and key. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.rejoining`)."""
+"""Plain `replace` for a BFT cluster. A member whose disk is lost, damaged or restored from a copy keeps its name and key, so the
+committee need not change. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.rejoining`)."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypedDict
 
 import trio
@@ -67,8 +67,7 @@ def require_key(cluster: ClusterFolder, name: str, public: bytes) -> None:
         problem = str(error)
     raise ClusterError(
         f"{name} is unchanged: {problem}. A member can rejoin only with its own key, so restore that file from a backup, or"
-        " from the member's host or Secret. If there is no copy, make a new cluster with `backup` and `recover`, as"
-        " docs/how-to/replace-a-node.md describes",
+        f" from the member's host or Secret. If there is no copy, `replace {name} --new-key` puts a new member in its place",
         FAILED,
     )
 
@@ -85,6 +84,11 @@ def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum:
             " good, only `recover` helps",
             FAILED,
         )
+
+
+def count_signing(statuses: Iterable[StatusFields | None]) -> int:
+    """Return how many of the members with these statuses can sign. None stands for a member that is down."""
+    return sum(not _why_not_signing(status) for status in statuses)
 
 
 def _why_not_signing(status: StatusFields | None) -> str:
@@ -113,5 +117,5 @@ async def ask_members(client: Client, names: list[str]) -> dict[str, StatusField
 
 def rejoined(own: StatusFields, members: Mapping[str, StatusFields | None], quorum: int) -> dict[str, Any]:
     """Return the result of a replacement. `own`: the status of the member that has rejoined. `members`: those of all."""
-    spare = sum(not _why_not_signing(one) for one in members.values()) - quorum
+    spare = count_signing(members.values()) - quorum
     return {"node": own["node"], "removed": "", "leader": own["facts"]["leader"], "members": list(members), "spare": spare}

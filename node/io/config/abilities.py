@@ -21,7 +21,9 @@ class ProtocolAbilities:
 
     name: str
     changes_members: bool = False
-    """Nodes can be added, removed and replaced."""
+    """Nodes can be added, removed and replaced, as with Raft."""
+    changes_committee: bool = False
+    """Nodes can be added, removed and replaced by ending an epoch (`consensus.bft.lineage`)."""
     moves_leadership: bool = False
     """The operator can choose the leader."""
     rejoins: bool = False
@@ -55,6 +57,7 @@ _BUILT_IN: Final = {
     ),
     BFT: ProtocolAbilities(
         name=BFT,
+        changes_committee=True,
         rejoins=True,
         repairs_damage=True,
         has_backups=True,

@@ -45,6 +45,7 @@ def members(folder: Path) -> results.Members:
 
 
 @click.command()
+@click.option("--count", type=click.IntRange(1), default=1, show_default=True, help="How many nodes to add.")
 @_DOMAIN
 @click.option("--learner", is_flag=True, help="Add a learner, which receives the log but does not vote until you `promote` it.")
 @click.option(
@@ -55,28 +56,36 @@ def members(folder: Path) -> results.Members:
 @_WAIT
 @common
 def add(
-    folder: Path, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
+    folder: Path, count: int, domain: str | None, learner: bool, witness: bool, votes: int, host: str | None, wait: float
 ) -> results.MemberAdded | Invitation:
     """Add a new node to the running cluster. It votes once it has caught up.
 
+    A BFT cluster adds all --count nodes in one change, by default in domains of which it can lose any one.
+
     If the command was interrupted, repeating it finishes it, and adds no second node."""
     if host is not None:
+        if count > 1:
+            raise ClusterError("--count does not work with --host; run the command once for each host")
         if witness:
             raise ClusterError("--witness does not work with --host; write `witness = true` in the node's config.toml instead")
         return _invite(folder, host, None, learner, votes)
-    result = LocalCluster(folder).add(domain, learner=learner, witness=witness, votes=votes, wait=wait, progress=hint)
-    say(f"{result.node} is a member.")
+    result = LocalCluster(folder).add(
+        domain, learner=learner, witness=witness, votes=votes, count=count, wait=wait, progress=hint
+    )
+    say(f"{result.node} is a member." if count == 1 else f"The members are {', '.join(result.names)}.")
     warn(changes.warnings(folder, result.members))
     return result
 
 
 @click.command()
-@click.argument("node", help="The name of a node, such as n1.")
+@click.argument("nodes", metavar="NODE...", nargs=-1, required=True, help="The names of nodes, such as n1.")
 @_WAIT
 @common
-def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
-    """Remove NODE from the running cluster. The node may have failed already. Its folder stays."""
-    result = LocalCluster(folder).remove(node, wait=wait, progress=hint)
+def remove(folder: Path, nodes: tuple[str, ...], wait: float) -> results.MemberRemoved:
+    """Remove each NODE from the running cluster. The nodes may have failed already. Their folders stay.
+
+    A local BFT cluster removes them all in one change."""
+    result = LocalCluster(folder).remove(*nodes, wait=wait, progress=hint)
     warn(changes.warnings(folder, result.members))
     return result
 
@@ -84,21 +93,22 @@ def remove(folder: Path, node: str, wait: float) -> results.MemberRemoved:
 @click.command()
 @click.argument("node", help="The name of a node, such as n1.")
 @click.option("--domain", help="Power domain of the new node.  [default: that of NODE]")
+@click.option("--new-key", is_flag=True, help="With BFT: the key of NODE is lost or stolen, so a new member takes its place.")
 @_HOST
 @_WAIT
 @common
 def replace(
-    folder: Path, node: str, domain: str | None, host: str | None, wait: float
+    folder: Path, node: str, domain: str | None, new_key: bool, host: str | None, wait: float
 ) -> results.MemberReplaced | Invitation | Instructions:
     """Replace NODE, whose disk or machine is lost, by a new node with another name.
 
-    In a BFT cluster, NODE keeps its name and key instead. It sets its old files aside, and fetches the state from the other
-    members. If its disk was restored from a copy, you must also run this command before NODE starts."""
-    if rejoining.can_rejoin(folder):
+    In a BFT cluster, NODE keeps its name and key, unless you give --new-key. It sets its old files aside, and fetches the state
+    from the other members. If its disk was restored from a copy, you must also run this command before NODE starts."""
+    if not new_key and rejoining.can_rejoin(folder):
         return _rejoin(folder, node, domain, host, wait)
     if host is not None:
         return _invite(folder, host, node)
-    result = LocalCluster(folder).replace(node, domain, wait=wait, progress=hint)
+    result = LocalCluster(folder).replace(node, domain, new_key=new_key, wait=wait, progress=hint)
     say(f"{result.node} has taken the place of {node}.")
     warn(changes.warnings(folder, result.members))
     return result
@@ -118,7 +128,9 @@ def promote(folder: Path, node: str, wait: float) -> results.Members:
 
 def _rejoin(folder: Path, node: str, domain: str | None, host: str | None, wait: float) -> results.MemberReplaced | Instructions:
     if host is not None or domain is not None:
-        raise ClusterError("a BFT member rejoins under its own name, at its own address; leave out --host and --domain")
+        raise ClusterError(
+            "a BFT member rejoins under its own name, at its own address; leave out --host and --domain, or add --new-key"
+        )
     deployed = deployment.load(folder)
     if deployed is None:
         result = LocalCluster(folder).replace(node, wait=wait, progress=hint)

@@ -13,10 +13,11 @@ from node.admin import deployed_status
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.renewing import end_of_client
+from node.io.config.config import EPOCH
 from node.io.monitoring.alarms import BY_NAME, FULL, NEARLY_FULL
 from node.io.terminal import echo
 from node.replica.distance import advice_text, slowness_text
-from node.replica.status import LIMIT_NAMES, UsageFields, is_rejoining
+from node.replica.status import LIMIT_NAMES, UsageFields, epoch_of, is_follower, is_rejoining
 from sim.cli.cluster.network import describe_partition
 from sim.cli.cluster.options import common, hint, show, wants_json
 from sim.cli.tables import Grid
@@ -46,7 +47,7 @@ def status(links: bool, folder: Path) -> None:
         echo(json.dumps(result))
     else:
         show(status_table(result))
-        notes = (partitions, unanswered, other_members, tolerance, model, evidence, alarms, distance, versions)
+        notes = (partitions, unanswered, epochs, other_members, tolerance, model, evidence, alarms, distance, versions)
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
         if links:
@@ -189,6 +190,8 @@ def _power(result: dict[str, Any], node: dict[str, Any]) -> str:
 def _role(status: dict[str, Any]) -> str:
     if is_rejoining(status):
         return "rejoining"
+    if is_follower(status):
+        return "follower"
     return "witness" if status.get("witness") else str(status["role"])
 
 
@@ -207,6 +210,19 @@ def unanswered(result: dict[str, Any]) -> list[str]:
             error = error.removeprefix(f"{name} is not connected: {name} ")
             found.setdefault(error.removeprefix(f"{name} "), []).append(name)
     return [f"{', '.join(names)}{':' if len(names) > 1 else ''} {reason}" for reason, names in found.items()]
+
+
+def epochs(result: dict[str, Any]) -> list[str]:
+    """Return a line for each epoch that nodes of a BFT cluster are in, once its committee has changed, and one for each node that
+    cannot keep its committee."""
+    statuses = {name: node["status"] for name, node in result["nodes"].items() if node["status"]}
+    found: dict[int, list[str]] = {}
+    for name, status in statuses.items():
+        found.setdefault(epoch_of(status), []).append(name)
+    lines = [f"{name}: {status['committee_unsaved']}" for name, status in statuses.items() if status.get("committee_unsaved")]
+    if max(found, default=EPOCH) == EPOCH:
+        return lines
+    return [f"epoch {epoch}: {', '.join(names)}" for epoch, names in sorted(found.items(), reverse=True)] + lines
 
 
 def other_members(result: dict[str, Any]) -> list[str]:

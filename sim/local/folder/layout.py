@@ -4,6 +4,7 @@
 - `ca/`: the certificate authority, and `revoked.txt` if a certificate is revoked
 - `clients/default/`: a client's `cert.pem` and `key.pem`
 - `client.toml`: what a client needs to reach the cluster
+- `committees/`: the committees of a BFT cluster whose members have changed (`node.io.config.committees`). Its nodes have a copy.
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
@@ -30,6 +31,8 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError, committee_counts
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import Roster, RosterMember
 from consensus.hashing import SHA256
 from consensus.quorum import max_witnesses
 from consensus.raft.membership import MAX_VOTES, read_texts
@@ -53,7 +56,7 @@ from node.admin.folder import (
 from node.io import documents
 from node.io.client.file import CLIENT_FILE
 from node.io.client.types import Signing
-from node.io.config import config, plugins, voters
+from node.io.config import committees, config, plugins, voters
 from node.io.config import file as config_file
 from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
 from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
@@ -61,7 +64,7 @@ from node.io.disk.file_system import data_warnings
 from node.io.documents import MissingFile, read_toml
 from node.io.durable_file import exclusive, move, new_folder, remove_folder, replace
 from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_form
-from node.io.security import certificates
+from node.io.security import certificates, keys
 from node.io.security.names import Name
 from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import ByzantineSetupError
@@ -108,6 +111,8 @@ class LocalNode:
     witness: bool = False
     """Raft only: whether the node votes and stores the log, but does not apply it."""
     votes: Annotated[int, Whole(1, MAX_VOTES)] = 1
+    follower: bool = False
+    """BFT only: whether the node is outside the committee, because it is about to join, or has left and still runs."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -147,6 +152,18 @@ class LocalClusterFolder(ClusterFolder):
     """The nodes with which the cluster began. Empty: all `nodes`."""
     probation: bool = False
     """BFT only: `committee.probation` of every node."""
+    epoch: Annotated[int, Whole(0, 1 << 30)] = 0
+    """BFT only: the epoch whose committee `nodes`, `stop` and `lie` describe. 0 until the first change begins."""
+
+    @property
+    def committees(self) -> Path:
+        """The folder with the committees of a BFT cluster."""
+        return self.folder / committees.FOLDER
+
+    @property
+    def seated(self) -> tuple[LocalNode, ...]:
+        """The nodes without the followers of a BFT cluster."""
+        return tuple(place for place in self.nodes if not place.follower)
 
     @property
     def has_committee(self) -> bool:
@@ -160,7 +177,7 @@ class LocalClusterFolder(ClusterFolder):
         """The settings with which a client signs its requests to a BFT cluster. Each access makes a new key. None with other
         protocols."""
         hash = self.settings.get("storage", {}).get("hash", SHA256)
-        return Signing(self.lie, hash=hash) if self.has_committee else None
+        return Signing(self.lie, hash=hash, committees=self.committees) if self.has_committee else None
 
     @property
     def byzantine(self) -> dict[str, str]:
@@ -197,9 +214,23 @@ class LocalClusterFolder(ClusterFolder):
         for other protocols."""
         if not self.has_committee:
             raise ClusterError(f"{self.folder}: the protocol of this cluster is {self.protocol}, not {BFT}")
-        names = tuple(sorted(place.id for place in self.nodes))
+        names = tuple(sorted(place.id for place in self.seated))
         domains = tuple(self.node(name).domain for name in names) if self.leaders == config.BY_DOMAINS else ()
-        return Committee(self.cluster, config.EPOCH, names, self.stop, self.lie, domains)
+        return Committee(self.cluster, self.epoch or config.EPOCH, names, self.stop, self.lie, domains)
+
+    def lineage(self) -> Lineage:
+        """Return the committees of a BFT cluster, as far as its folder knows them. Raises ClusterError."""
+        if not self.epoch:
+            key_of = self.public_keys()
+            founders = tuple(RosterMember(name, key_of[name]) for name in self.committee().members)
+            return Lineage(self.cluster, Roster(config.EPOCH, founders, self.stop, self.lie), keys.verify)
+        try:
+            found = committees.load_lineage(self.committees, self.cluster)
+        except config.ConfigError as error:
+            raise ClusterError(str(error)) from None
+        if found is None or found.epoch < self.epoch:
+            raise ClusterError(f"{self.committees}: epoch {self.epoch} is missing; copy this folder from the folder of a member")
+        return found
 
     def public_keys(self) -> dict[str, bytes]:
         """Return the nodes' public signing keys."""
@@ -323,7 +354,8 @@ def _contradictions(cluster: LocalClusterFolder) -> list[str]:
         found.append(f"nodes: the key of {', '.join(wrong_keys)} must be {needed}")
     try:
         known = None if plugins.is_plugin(cluster.protocol) else cluster.protocol  # reading a folder loads no plugin
-        naming.check(cluster.byzantine, names, cluster.lie if bft else None, known)
+        liars = {place.id: place.lies for place in cluster.seated if place.lies}
+        naming.check(liars, names, cluster.lie if bft else None, known)
         if bft:
             cluster.committee()
         elif cluster.stop or cluster.lie:
@@ -462,13 +494,14 @@ def _create_journal(cluster: LocalClusterFolder, node: str, home: Path) -> None:
 
 
 def add_node(
-    cluster: LocalClusterFolder, domain: str, witness: bool = False, votes: int = 1
+    cluster: LocalClusterFolder, domain: str, witness: bool = False, votes: int = 1, name: str = ""
 ) -> tuple[LocalClusterFolder, LocalNode]:
     """Add a node to the folder of a cluster, before it joins the running cluster. Returns the changed cluster and the node.
-    Raises ClusterError. `witness`: the node votes and stores the log, but does not apply it. `votes`: how many votes it has."""
+    Raises ClusterError. `witness`: the node votes and stores the log, but does not apply it. `votes`: how many votes it has.
+    `name`: one that no node has had; by default the next one. A BFT cluster must have begun to `keep_committees`."""
     if len(cluster.nodes) >= MAX_NODES:
         raise ClusterError(f"a local cluster has at most {MAX_NODES} nodes; remove one first")
-    name = cluster.unused_name(place.id for place in cluster.nodes)
+    name = name or cluster.unused_name(place.id for place in cluster.nodes)
     count = len(cluster.nodes)
     # The ports of a node that is down look free, but it needs them again.
     first = find_ports(4 + 2 * count, reserved=set(_ports_of(cluster)))
@@ -483,6 +516,9 @@ def add_node(
         witness=witness,
         votes=votes,
     )
+    signing_key = keys.SigningKey() if cluster.has_committee else None
+    if signing_key is not None:
+        place = dataclasses.replace(place, key=signing_key.public.hex(), follower=True)
     links = [(place.id, other.id, port) for other, port in zip(cluster.nodes, between[:count], strict=True)]
     links += [(other.id, place.id, port) for other, port in zip(cluster.nodes, between[count:], strict=True)]
     founders = cluster.founders or tuple(other.id for other in cluster.nodes)
@@ -490,6 +526,9 @@ def add_node(
     with new_folder(cluster.node_folder(name)) as home:
         certificates.issue_node(cluster.authority, home, cluster.cluster, name, LOOPBACK)
         _create_journal(cluster, name, home)
+        if signing_key is not None:
+            signing_key.save(home / SIGNING_KEY)
+            committees.save_lineage(home / committees.FOLDER, cluster.lineage())
     try:
         write_configs(changed)
     except BaseException:
@@ -522,15 +561,62 @@ def drop_node(cluster: LocalClusterFolder, name: str) -> LocalClusterFolder:
     return load(cluster.folder)
 
 
+def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Iterable[str] = ()) -> LocalClusterFolder:
+    """Write `lineage` into the folder of a BFT cluster, and make all files describe its newest committee. Returns the changed
+    cluster. `upgraded`: nodes that are known to run a release with epochs; see `_keeps_committees`."""
+    roster, known = lineage.newest, set(upgraded)
+    committees.save_lineage(cluster.committees, lineage)
+    for place in cluster.nodes:
+        if place.id in known or _keeps_committees(cluster, place.id):
+            committees.save_lineage(cluster.node_folder(place.id) / committees.FOLDER, lineage)
+    nodes = tuple(dataclasses.replace(place, follower=place.id not in roster.names) for place in cluster.nodes)
+    founders = lineage.roster(config.EPOCH).names
+    write_configs(
+        dataclasses.replace(cluster, nodes=nodes, epoch=roster.epoch, stop=roster.stop, lie=roster.lie, founders=founders)
+    )
+    return load(cluster.folder)
+
+
+def forget_committees(cluster: LocalClusterFolder) -> None:
+    """Undo `keep_committees` if the cluster still has its first committee and no other node, so that releases up to 0.6.0 can use
+    the folder again."""
+    if cluster.epoch != config.EPOCH or cluster.seated != cluster.nodes:
+        return
+    write_configs(dataclasses.replace(cluster, epoch=0, founders=()))
+    for home in (cluster.folder, *(cluster.node_folder(place.id) for place in cluster.nodes)):
+        if (home / committees.FOLDER).exists():
+            remove_folder(home / committees.FOLDER)
+
+
+def _keeps_committees(cluster: LocalClusterFolder, node: str) -> bool:
+    """Return whether the config.toml of a BFT node may list other nodes than the founders. Releases up to 0.6.0 would refuse such
+    a file. So a node that may run one keeps its first file, and does not get the folder of the committees."""
+    return (cluster.node_folder(node) / committees.FOLDER).is_dir()
+
+
+def upgrade_config(cluster: LocalClusterFolder, node: str) -> None:
+    """Give a BFT node that was silent or not upgraded during a change the addresses of the present members. Call this before the
+    node starts with this release. Raises ClusterError."""
+    if not cluster.epoch or _keeps_committees(cluster, node) or not cluster.node_folder(node).is_dir():
+        return
+    with exclusive(cluster.folder / "nodes"):
+        committees.save_lineage(cluster.node_folder(node) / committees.FOLDER, cluster.lineage())
+        cluster.write_config(node, _node_config(cluster, cluster.node(node)), check_files=False)
+
+
 def move_ports(folder: Path, base_port: int | None = None) -> LocalClusterFolder:
     """Assign new ports to a stopped cluster and return it. Its data is kept. Raises ClusterError."""
     old = load(folder)
     base = _choose_ports(len(old.nodes), base_port)
     places, links = _assign({place.id: place.domain for place in old.nodes}, base)
     places = tuple(
-        dataclasses.replace(place, key=before.key, lies=before.lies, witness=before.witness, votes=before.votes)
+        dataclasses.replace(
+            before, listen=place.listen, http=place.http, client_port=place.client_port, http_port=place.http_port
+        )
         for place, before in zip(places, old.nodes, strict=True)
     )
+    for place in old.nodes:
+        upgrade_config(old, place.id)  # its first file would keep the old ports
     write_configs(dataclasses.replace(old, folder=folder, base_port=base, nodes=places, links=links))
     return load(folder)
 
@@ -599,7 +685,13 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
     changed = cluster.folder / CHANGED_FILE
     replace(changed, documents.dump(top).encode())
     for place in cluster.nodes:
-        cluster.write_config(place.id, _node_config(cluster, place))
+        if cluster.epoch and not _keeps_committees(cluster, place.id):
+            continue
+        if not cluster.has_committee:
+            cluster.write_config(place.id, _node_config(cluster, place))
+        elif cluster.node_folder(place.id).is_dir():
+            # A member whose key or whole folder is lost must not stand in the way of its replacement.
+            cluster.write_config(place.id, _node_config(cluster, place), check_files=False)
     write_client_file(cluster)
     move(changed, cluster.folder / CLUSTER_FILE)
 
@@ -607,8 +699,9 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
 def write_client_file(cluster: LocalClusterFolder) -> None:
     """Write client.toml, for clients that know nothing of local clusters (`node.io.client.file`). Also updates those that
     a user has put into `clients/`."""
+    members = [member for member in cluster.members() if not cluster.node(member.id).follower]
     for path in client_files.of_cluster(cluster):
-        client_files.set_members(path, cluster.members())
+        client_files.set_members(path, members, cluster.lie if cluster.has_committee else None)
     tls = cluster.client_tls()
     values: dict[str, Any] = {
         "cluster": cluster.cluster,
@@ -619,17 +712,25 @@ def write_client_file(cluster: LocalClusterFolder) -> None:
             "certificate": str(tls.certificate.relative_to(cluster.folder)),
             "key": str(tls.key.relative_to(cluster.folder)),
         },
-        "members": member_tables(cluster.members()),
+        "members": member_tables(members),
     }
     replace(cluster.folder / CLIENT_FILE, documents.dump(values).encode())
+
+
+def client_file_names(cluster: LocalClusterFolder) -> list[str]:
+    """Return the paths of the files that `write_client_file` writes, from the cluster's folder."""
+    return [CLIENT_FILE, *(str(path.relative_to(cluster.folder)) for path in client_files.of_cluster(cluster))]
 
 
 def warnings(cluster: LocalClusterFolder) -> list[str]:
     """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
     or data that is kept in memory only. Once the members have changed, those about voters come from `voter_warnings`
     instead. Raises ClusterError if the configuration is invalid."""
+    # A BFT cluster must be able to start without a member whose key is lost, or that member could not be replaced.
+    with_key = (place for place in cluster.nodes if (cluster.node_folder(place.id) / SIGNING_KEY).exists())
+    with_present_members = (place for place in with_key if not cluster.epoch or _keeps_committees(cluster, place.id))
     try:
-        found = config_file.load(cluster.node_folder(cluster.nodes[0].id) / CONFIG)[1]
+        found = config_file.load(cluster.node_folder(next(with_present_members, cluster.nodes[0]).id) / CONFIG)[1]
     except config.ConfigError as error:
         raise ClusterError(str(error)) from None
     in_memory = [warning for data in cluster.data_folders().values() for warning in data_warnings(data)]
@@ -669,6 +770,7 @@ def _protocol_table(cluster: LocalClusterFolder) -> dict[str, Any]:
         "stop": cluster.stop,
         "lie": cluster.lie,
         **config.schedule_keys(cluster.leaders, cluster.probation),
+        **({"epoch": cluster.epoch} if cluster.epoch else {}),
     }
 
 
@@ -685,6 +787,7 @@ def _node_config(cluster: LocalClusterFolder, place: LocalNode) -> dict[str, Any
             "lie": cluster.lie,
             "key": SIGNING_KEY,
             **config.schedule_keys(cluster.leaders, cluster.probation),
+            **({"epoch": cluster.epoch} if cluster.epoch else {}),
         }
     return {
         "cluster": cluster.cluster,
@@ -693,7 +796,7 @@ def _node_config(cluster: LocalClusterFolder, place: LocalNode) -> dict[str, Any
         "http": f"{HOST}:{place.http}",
         "data": "data",
         "battery": BATTERY,
-        **({"founders": list(cluster.founders)} if cluster.founders else {}),
+        **({"founders": list(cluster.founders)} if cluster.founders and not cluster.has_committee else {}),
         **({"witness": True} if place.witness else {}),
         "protocol": cluster.protocol,
         "machine": cluster.machine,
