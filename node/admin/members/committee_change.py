@@ -30,6 +30,10 @@ REQUEST_SECONDS: Final = 5
 """`change` repeats its request, and each one holds for this long. So the request ends soon after a command that was killed."""
 CHECK_SECONDS: Final = 3.0
 """How long `check` waits for members that do not answer, or are not in the newest epoch."""
+_BLOCKS_UNDER_WAY: Final = 4
+"""More than the blocks that are proposed and not yet committed while rounds succeed."""
+_GOES_ON_SECONDS: Final = 10.0
+"""Enough time to commit these blocks, even if some of their leaders have failed."""
 _STATUS_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.2
 _UNREADY: Final = {
@@ -155,13 +159,32 @@ async def _give_up(client: Client, lineage: Lineage, roster: Roster, statuses: M
     except ChangeRefused:
         if (await client.lineage(lineage)).epoch < roster.epoch:
             raise
-    if (await client.lineage(lineage)).epoch >= roster.epoch:
-        return
     # A consent that was sent holds for a while. Without a quorum of answers, some may have been sent unseen.
     changes = [_change_in(status, roster) for status in statuses.values()]
-    if sum(found is not None and not found["consents"] for found in changes) >= present.quorum:
+    had_no_consents = sum(found is not None and not found["consents"] for found in changes) >= present.quorum
+    is_unchanged = had_no_consents and await _goes_on(client, present)
+    if (await client.lineage(lineage)).epoch >= roster.epoch:
+        return
+    if is_unchanged:
         raise ChangeRefused(f"the members are unchanged: the new committee was not ready in time. {reasons}", FAILED)
     raise ClusterError(f"the change may have begun, but is not finished. {reasons} Run the command again to finish it", FAILED)
+
+
+async def _goes_on(client: Client, present: Roster) -> bool:
+    """Return whether a quorum commits further blocks of this epoch. The members may have consented between their last status and
+    the withdrawal, and a block that ends the epoch would then be among the next ones."""
+    first_heights: dict[str, int] = {}
+    advanced: set[str] = set()
+    with trio.move_on_after(_GOES_ON_SECONDS):
+        while len(advanced) < present.quorum:
+            for name, status in (await _statuses(client, present.names)).items():
+                height = _facts(status).get("committed_height")
+                if type(height) is not int or _facts(status).get("epoch") != present.epoch or not status.get("members_settled"):
+                    continue
+                if height >= first_heights.setdefault(name, height) + _BLOCKS_UNDER_WAY:
+                    advanced.add(name)
+            await trio.sleep(_POLL_SECONDS)
+    return len(advanced) >= present.quorum
 
 
 async def settle(client: Client, lineage: Lineage, wait: float, progress: Progress) -> None:
