@@ -177,7 +177,8 @@ def _revoke(cluster: Certified, name: str) -> Revocation:
     path = _revocation_list(cluster)
     try:
         revoked = _revoked(cluster)
-        begins, _ = certificates.life_of(holders[holder])
+        # The certificate of a node may be lost together with its key.
+        begins = certificates.life_of(holders[holder])[0] if holders[holder].exists() else 0
         # Certificates are backdated by `BACKDATED`. So all that were issued until now normally begin at `latest` or earlier. If
         # this machine's clock was ahead when it issued the current one or a former one, these may begin later.
         latest = (certificates.clock() - BACKDATED).timestamp()

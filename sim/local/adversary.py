@@ -26,6 +26,7 @@ import structlog
 import trio
 
 from consensus.bft.core import BftCore
+from consensus.bft.roster import RosterKeyring
 from consensus.core import Core
 from node.effects import Effects
 from node.io.config.config import NodeConfig
@@ -55,6 +56,8 @@ def make_strategy(config: NodeConfig, core: Core, name: str, seed: int) -> Byzan
     own.new_request = functools.partial(draw_nonce, config.cluster)
     if isinstance(core, BftCore):
         own.committee, own.timing = core.committee, core.timing
+        if core.lineage is not None:  # the configuration may have been read before the last change of the committee
+            own.keyring = RosterKeyring(core.lineage.newest, core.lineage.verify, own.keyring)
     return strategies_of(config.protocol)[name](own)
 
 
@@ -78,6 +81,7 @@ class LyingNode(Node):
         except SigningKeyError as error:
             raise NodeFailed(str(error), code=2) from None
         self._peer_names = frozenset(member.id for member in config.peers)
+        self._seed = seed
         self._lies = Lies(lies, strategy, seed)
 
     async def _start(self, nursery: trio.Nursery, listeners: list[trio.SocketListener], http: list[trio.SocketListener]) -> None:
@@ -96,6 +100,7 @@ class LyingNode(Node):
         """Every answer must pass through the strategy, in `_carry_out`."""
 
     def _carry_out(self, effects: Effects) -> None:
+        self._follow_committee()
         now = now_us()
         effects.peers = self._altered(effects.peers, now)
         effects.bulk = self._altered(effects.bulk, now)
@@ -103,6 +108,17 @@ class LyingNode(Node):
             (connection, altered) for connection, message in effects.clients for altered in self._told(connection, message, now)
         ]
         super()._carry_out(effects)
+
+    def _follow_committee(self) -> None:
+        """Begin the strategy anew in each epoch in which this node is a member, because a strategy knows only one committee."""
+        core = self.replica.core
+        if not isinstance(core, BftCore):
+            return
+        if core.wanted_roster is not None:
+            self._peer_names |= set(core.wanted_roster.names) - {core.node}
+        if core.committee.epoch != self._strategy.own.committee.epoch and core.node in core.committee.members:
+            self._peer_names |= set(core.committee.members) - {core.node}
+            self._strategy = make_strategy(self.config, core, self._strategy.name, self._seed)
 
     def _told(self, connection: object, message: Any, now: int) -> list[Any]:
         """Return what a client gets in place of a reply. The node's own HTTP server would crash on a lie about popular items."""

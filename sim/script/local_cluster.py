@@ -500,7 +500,7 @@ class LocalCluster(ScriptedCluster):
             )
             return verification.verify(evidence)
 
-    # Members. These need a built-in protocol. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
+    # Members, with Raft or BFT. `wait`: seconds that a change may take. `progress` gets a line of text for each step.
 
     def backup(self, target: str | os.PathLike[str]) -> dict[str, Any]:
         """Write the cluster's state to a new folder, with every write that was acknowledged before. Returns the contents of its

@@ -198,6 +198,9 @@ class ClusterOptions:
         """Raises ClusterError if a cluster was made with other options. Its members and ports may have changed since."""
         found: dict[str, object] = {name: getattr(cluster, name) for name in ("protocol", "machine", "stop", "lie", "leaders")}
         found["nodes"] = len(cluster.founders or cluster.nodes)
+        if cluster.epoch:
+            first = cluster.lineage().rosters[0]
+            found |= {"stop": first.stop, "lie": first.lie}
         if not cluster.founders:  # otherwise the members have changed, and their first domains and roles are not known
             found |= {"domains": len(cluster.domains), "witnesses": sum(node.witness for node in cluster.nodes)}
         comparisons = [(name, getattr(self, name), value) for name, value in found.items()]

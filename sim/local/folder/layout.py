@@ -567,8 +567,9 @@ def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Ite
     roster, known = lineage.newest, set(upgraded)
     committees.save_lineage(cluster.committees, lineage)
     for place in cluster.nodes:
-        if place.id in known or _keeps_committees(cluster, place.id):
-            committees.save_lineage(cluster.node_folder(place.id) / committees.FOLDER, lineage)
+        home = cluster.node_folder(place.id)
+        if _keeps_committees(cluster, place.id) or (place.id in known and home.is_dir()):
+            committees.save_lineage(home / committees.FOLDER, lineage)
     nodes = tuple(dataclasses.replace(place, follower=place.id not in roster.names) for place in cluster.nodes)
     founders = lineage.roster(config.EPOCH).names
     write_configs(
@@ -600,8 +601,10 @@ def upgrade_config(cluster: LocalClusterFolder, node: str) -> None:
     if not cluster.epoch or _keeps_committees(cluster, node) or not cluster.node_folder(node).is_dir():
         return
     with exclusive(cluster.folder / "nodes"):
-        committees.save_lineage(cluster.node_folder(node) / committees.FOLDER, cluster.lineage())
-        cluster.write_config(node, _node_config(cluster, cluster.node(node)), check_files=False)
+        present = load(cluster.folder)  # a command may have changed it since the caller has read it
+        if present.epoch:
+            committees.save_lineage(present.node_folder(node) / committees.FOLDER, present.lineage())
+            present.write_config(node, _node_config(present, present.node(node)), check_files=False)
 
 
 def move_ports(folder: Path, base_port: int | None = None) -> LocalClusterFolder:

@@ -443,10 +443,10 @@ def main() -> None:
             if args.die_with_parent is not None and not is_alive(args.die_with_parent):
                 raise ClusterError(_parent_ended(args.die_with_parent), FAILED)
             (cluster.folder / MARKER).unlink(missing_ok=True)  # left by a drill that was killed
-            newest = _usual_command(cluster)
-            template = json.loads(args.node_command) if args.node_command is not None else newest
-            commands = node_command(template, cluster.folder), node_command(newest, cluster.folder)
-            trio.run(run, cluster, *commands, report, args.die_with_parent)
+            command = newest = node_command(_usual_command(cluster), cluster.folder)
+            if args.node_command is not None:
+                command = node_command(json.loads(args.node_command), cluster.folder)
+            trio.run(run, cluster, command, newest, report, args.die_with_parent)
     except Exception as error:
         failure = first(error)
         reason = str(failure)

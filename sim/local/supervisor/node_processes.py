@@ -17,7 +17,7 @@ import trio
 
 from node.admin.errors import FAILED, ClusterError
 from sim.faults.throttle import Throttle
-from sim.local.folder.layout import LocalClusterFolder, LocalNode
+from sim.local.folder.layout import LocalClusterFolder, LocalNode, upgrade_config
 from sim.local.network.links import Links
 from sim.local.process import NodeProcess, now_us
 from sim.local.results import Phase, ProcessExit
@@ -175,8 +175,10 @@ class NodeProcesses:
     def start(self, node: Node) -> NodeProcess:
         """Start the process of a node, without waiting until it serves. Raises ClusterError if the operating system refuses."""
         log = self._cluster.node_folder(node.place.id) / "log.jsonl"
+        command = self._newest if node.place.id in self.upgraded else self._command
         try:
-            command = self._newest if node.place.id in self.upgraded else self._command
+            if command is self._newest:
+                upgrade_config(self._cluster, node.place.id)
             process = NodeProcess([*self._links.prefix(node.place.id), *command(node.place)], log)
         except OSError as error:
             raise ClusterError(f"node {node.place.id} cannot be started: {error}", FAILED) from None
