@@ -11,10 +11,13 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from background_load import PATIENCE_S, Repeated
 from real_node import wait_until
 
 from node.admin.errors import ClusterError
 from node.io.client import BadCommand
+from node.ranking import commands
+from node.replica.status import epoch_of
 from sim.local import LocalCluster
 from sim.local.drill_world import create_journals
 from sim.script.leaders import switch_leaders
@@ -258,3 +261,38 @@ def test_a_cluster_of_0_6_0_forgets_only_when_all_nodes_can(tmp_path, tmp_path_f
         assert after == [after[0]] * 3
         assert feed.stats()["settings"]["forgetting"] == 1
         assert not any("diverged" in cluster.log(name) for name in cluster.names)
+
+
+@pytest.mark.slow
+def test_a_bft_cluster_of_0_6_0_changes_its_members_when_all_but_one_are_upgraded(tmp_path, tmp_path_factory):
+    options = {"model": 3, "rules": 3, "nodes": 4, "protocol": "bft"}
+    with Mixed(tmp_path, checkout("0bc71828", tmp_path_factory), **options) as cluster, cluster.feed() as feed:
+        for name in ("n5", "n6"):
+            (tmp_path / name).symlink_to(ROOT)
+        feed.observe_many(ROWS)
+        client = cluster.client()
+        writes = Repeated(lambda number: client.submit(commands.observe([(1, number)]), deadline_s=PATIENCE_S))
+        cluster.upgrade("n1")
+        cluster.upgrade("n2")
+        with pytest.raises(ClusterError, match=r"unchanged.*n3 runs a release before 0\.7\.0.*n4 runs a release before"):
+            cluster.add()
+        assert cluster.nodes == cluster.names
+
+        cluster.upgrade("n3")
+        assert cluster.replace("n1", new_key=True, wait=180).names == ["n2", "n3", "n4", "n5"]
+        writes.await_more()
+        cluster.stop("n4")
+        cluster.start("n4", wait=60)  # the old release can still read its configuration
+
+        cluster.upgrade("n4")
+        cluster.wait_for(lambda status: epoch_of(status.nodes["n4"].reported or {}) == 2, timeout=60)
+        # With n2 down, this needs n4.
+        cluster.kill("n2")
+        assert cluster.replace("n2", new_key=True, wait=180).names == ["n3", "n4", "n5", "n6"]
+        writes.await_more()
+        writes.stop()
+
+        assert writes.errors == []
+        assert feed.stats()["recorded"] == len(ROWS) + len(writes.done)
+        answers = rankings(cluster, feed, cluster.nodes)
+        assert answers == [answers[0]] * 4

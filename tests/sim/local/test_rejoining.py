@@ -120,13 +120,13 @@ def test_a_member_without_its_key_is_refused_before_its_disk_is_touched(tmp_path
     if content is not None:
         key.write_bytes(content if isinstance(content, bytes) else (cluster.folder / "nodes/n3/signing.pem").read_bytes())
 
-    with pytest.raises(ClusterError, match=r"n2 is unchanged: .*signing.pem.*`recover`"):
+    with pytest.raises(ClusterError, match=r"n2 is unchanged: .*signing.pem.*--new-key"):
         cluster.replace("n2")
 
 
 @pytest.mark.medium
 @pytest.mark.process
-def test_the_guides_way_after_a_lost_key_keeps_the_writes(tmp_path: Path) -> None:
+def test_a_backup_without_a_member_whose_key_is_lost_keeps_the_writes(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "old", protocol="bft", machine="kv") as old:
         old.kill("n2")
         (old.folder / "nodes/n2/signing.pem").unlink()

@@ -1,0 +1,209 @@
+"""What `add`, `remove` and `replace --new-key` do to the folder of a local BFT cluster. The nodes are invented."""
+
+from __future__ import annotations
+
+import shutil
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import handovers
+import pytest
+from kills import killed_at_each_step
+
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import Roster
+from node.admin.errors import ClusterError
+from node.admin.folder import node_names
+from node.admin.members import changes, joining
+from node.admin.members.member_changes import ChangeRefused
+from node.io.client import file as client_file
+from node.io.config import committees
+from node.io.config import file as config_file
+from node.io.security import keys
+from node.io.security.revocation import read_revoked
+from sim.local import LocalCluster, committee, members
+from sim.local.folder import layout
+from sim.local.folder.layout import LocalClusterFolder
+
+AGREED = "agreed"
+"""The folder in which the invented nodes keep their committees, so that these outlive a killed command."""
+
+
+@pytest.fixture(autouse=True)
+def nodes(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """A test may set `outdated`, the nodes that run 0.6.0, and `refuse`, which makes the members refuse at the last moment."""
+    state = SimpleNamespace(outdated=[], refuse=False)
+
+    async def learn(cluster: LocalClusterFolder, lineage: Lineage) -> None:
+        agreed = committees.load_lineage(cluster.folder / AGREED, cluster.cluster)
+        for handover in agreed.handovers_from(lineage.epoch) if agreed else []:
+            lineage.extend(handover)
+
+    async def check(cluster: LocalClusterFolder, lineage: Lineage, *_: object) -> list[str]:
+        return [name for name in lineage.newest.names if name not in state.outdated]
+
+    async def consent(cluster: LocalClusterFolder, lineage: Lineage, roster: Roster, *_: object) -> None:
+        if state.refuse:
+            raise ChangeRefused("the members are unchanged")
+        monkeypatch.setattr(handovers, "key_of", lambda name: keys.load_key(cluster.node_folder(name) / "signing.pem"))
+        present = lineage.newest
+        signers = present.names[-present.quorum :]  # tests take the key of n1 away
+        lineage.extend(handovers.handover_of(cluster.cluster, present, roster, signers, start_index=present.epoch - 1))
+        committees.save_lineage(cluster.folder / AGREED, lineage)
+
+    async def settle(*_: object) -> None:
+        pass
+
+    def control(folder: Path) -> SimpleNamespace:
+        domains = {name: SimpleNamespace(power="lit", silenced=False) for name in layout.load(folder).domains}
+        return SimpleNamespace(running=True, ask=lambda *_, **__: SimpleNamespace(ended={}, domains=domains, nodes={}))
+
+    for name, invented in {"_learn": learn, "_check": check, "_consent": consent, "_settle": settle, "Control": control}.items():
+        monkeypatch.setattr(committee, name, invented)
+    monkeypatch.setattr(members, "Control", control)
+    monkeypatch.setattr(changes, "show", lambda where: {"leader": None, "members": seated(where.folder), "spare": 0})
+    return state
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> LocalCluster:
+    made = LocalCluster(tmp_path / "start", protocol="bft", machine="kv", settings={"storage": {"reserve_bytes": 0}})
+    made.init()
+    return made
+
+
+def seated(folder: Path) -> list[str]:
+    return list(layout.load(folder).lineage().newest.names)
+
+
+def toml_files(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*.toml")}
+
+
+def assert_files_describe(folder: Path, names: list[str], epoch: int) -> None:
+    found, lie = layout.load(folder), (len(names) - 1) // 3
+    assert [place.id for place in found.nodes] == list(found.committee().members) == seated(folder) == names
+    assert (found.epoch, found.stop, found.lie) == (epoch, lie, lie)
+    for path in folder.rglob("client.toml"):
+        address = client_file.load(path)
+        assert ([member.id for member in address.members], address.lie) == (names, lie)
+    for name in names:
+        config = config_file.load(found.node_folder(name) / "config.toml")[0]
+        assert [member.id for member in config.members] == names
+        assert committees.lineage_of(config).epoch == config.committee.epoch == epoch
+    assert not (folder / joining.FILE).exists()
+
+
+def test_several_nodes_join_in_one_change_and_no_domain_gets_more_than_may_fail(cluster: LocalCluster) -> None:
+    (cluster.folder / "clients/shop").mkdir()
+    shutil.copy(cluster.folder / "client.toml", cluster.folder / "clients/shop")
+
+    cluster.add(count=3)
+
+    assert_files_describe(cluster.folder, [f"n{number}" for number in range(1, 8)], epoch=2)
+    assert Counter(map(len, cluster.domains.values())) == {2: 3, 1: 1}
+    LocalCluster(cluster.folder, protocol="bft", nodes=4, stop=1, lie=1)  # a script that has made the cluster can run again
+
+
+def test_a_fifth_member_gets_a_domain_of_its_own_because_only_one_may_fail(cluster: LocalCluster) -> None:
+    cluster.add()
+
+    assert cluster.domains["E"] == ["n5"]
+
+
+def test_a_member_whose_whole_folder_is_lost_is_replaced_and_its_certificate_revoked(cluster: LocalCluster) -> None:
+    shutil.rmtree(cluster.folder / "nodes/n1")
+
+    result = cluster.replace("n1", new_key=True)
+
+    assert (result.node, result.removed, cluster.domain_of("n5")) == ("n5", "n1", "A")
+    assert_files_describe(cluster.folder, ["n2", "n3", "n4", "n5"], epoch=2)
+    assert list(read_revoked(cluster.folder / "ca/revoked.txt")[0]) == ["node/n1"]
+
+
+def test_a_node_that_may_run_0_6_0_keeps_its_configuration_until_it_starts_upgraded(cluster: LocalCluster, nodes: Any) -> None:
+    nodes.outdated = ["n4"]
+    before = toml_files(cluster.folder / "nodes/n4")
+
+    cluster.replace("n1", new_key=True)
+
+    assert toml_files(cluster.folder / "nodes/n4") == before
+    layout.upgrade_config(layout.load(cluster.folder), "n4")
+    assert_files_describe(cluster.folder, ["n2", "n3", "n4", "n5"], epoch=2)
+
+
+def test_a_late_refusal_leaves_the_files_as_they_were_and_its_name_is_not_used_again(cluster: LocalCluster, nodes: Any) -> None:
+    before = toml_files(cluster.folder)
+    nodes.refuse = True
+
+    with pytest.raises(ChangeRefused):
+        cluster.add()
+
+    assert toml_files(cluster.folder) == before
+    assert node_names(cluster.folder) == ["n1", "n2", "n3", "n4"]
+    nodes.refuse = False
+    assert cluster.add().node == "n6"
+
+
+def test_to_give_up_a_new_node_ends_the_epoch_in_which_members_may_have_consented_to_it(cluster: LocalCluster) -> None:
+    def interrupt(line: str) -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        cluster.add(progress=interrupt)
+    assert [member.id for member in client_file.load(cluster.folder).members] == ["n1", "n2", "n3", "n4"]
+
+    cluster.remove("n5")
+
+    assert_files_describe(cluster.folder, ["n1", "n2", "n3", "n4"], epoch=2)
+
+
+@pytest.mark.parametrize(
+    ("command", "mentioned"),
+    [
+        (lambda cluster: cluster.add(learner=True), "--learner"),
+        (lambda cluster: cluster.add(witness=True), "--witness"),
+        (lambda cluster: cluster.add(votes=2), "--votes"),
+        (lambda cluster: cluster.add(count=0), "count=0"),
+        (lambda cluster: cluster.add(count=22), "at most 25"),
+        (lambda cluster: cluster.promote("n1"), "learner"),
+        (lambda cluster: cluster.remove("n1"), "too few members"),
+        (lambda cluster: cluster.remove("n1", "n9"), "no node 'n9'"),
+    ],
+)
+def test_what_bft_cannot_do_is_refused_before_anything_is_written(
+    cluster: LocalCluster, command: Callable[[LocalCluster], object], mentioned: str
+) -> None:
+    before = toml_files(cluster.folder)
+
+    with pytest.raises(ClusterError, match=mentioned):
+        command(cluster)
+
+    assert toml_files(cluster.folder) == before
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("command", "names"),
+    [
+        (lambda cluster: cluster.add(count=2), "n1 n2 n3 n4 n5 n6 n7"),
+        (lambda cluster: cluster.replace("n1", new_key=True), "n2 n3 n4 n5 n6"),
+        (lambda cluster: cluster.remove("n1"), "n2 n3 n4 n5"),
+    ],
+    ids=["add", "replace", "remove"],
+)
+def test_a_command_that_is_killed_at_any_step_finishes_the_same_change_when_it_is_repeated(
+    tmp_path: Path, command: Callable[[LocalCluster], object], names: str
+) -> None:
+    start = layout.create(tmp_path / "start", 5, 5, "kv", protocol="bft", settings={"storage": {"reserve_bytes": 0}}).folder
+
+    for folder in killed_at_each_step(lambda folder: command(LocalCluster(folder)), tmp_path, start):
+        has_ended = [place.id for place in layout.load(folder).nodes] == names.split() and not (folder / joining.FILE).exists()
+        if not has_ended:
+            command(LocalCluster(folder))
+
+        assert_files_describe(folder, names.split(), epoch=2)
