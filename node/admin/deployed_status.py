@@ -95,7 +95,7 @@ def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | 
         raise ClusterError(f"no node answers: {'; '.join(errors.values())}", NOT_RUNNING)
     if access.address.lie is not None:
         # The leader changes with every round, and is a member that is down in some of them. So it says nothing about writes.
-        quorum = _bft_quorum(access)
+        quorum = _bft_quorum(access) if client.roster is None else client.roster.quorum
         leader = leader_among(statuses, access.protocol, in_turn=True, needed=quorum)
         has_quorum = sum(_signs(one) for one in statuses.values()) >= quorum
     else:
@@ -141,6 +141,7 @@ def is_readable(status: StatusFields) -> bool:
         texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
         texts += [*(status.get("failed") or ()), *(status.get("critical_domains") or ())]
         texts += [*(status.get("silent") or ()), *(status.get("slow") or ()), *(status.get("missed") or ())]
+        texts.append(status.get("committee_unsaved", ""))
         if advice := status.get("timing_advice"):
             numbers += [cast(int, status["round_trip_us"]), *advice.values()]
         for usage in known_usage(status).values():

@@ -16,9 +16,9 @@ def run(*words: object, code: int = 0) -> str:
     return " ".join(done.stderr.split()) if code else done.stdout
 
 
-def make_committee(folder: Path, port: int = 7101) -> Path:
-    """Make NAME/keys for each operator, and return the committee's file. The members are at 127.0.0.1 to 127.0.0.4."""
-    for number, name in enumerate(NAMES, 1):
+def make_committee(folder: Path, port: int = 7101, first_host: int = 1) -> Path:
+    """Make NAME/keys for each operator, and return the committee's file. The first member is at 127.0.0.`first_host`."""
+    for number, name in enumerate(NAMES, first_host):
         run("keys", folder / name / "keys", "--name", name, "--host", f"127.0.0.{number}=D{number}", "--port", port)
     run("committee", folder / "committee.toml", *public_files(folder), "--machine", "kv")
     return folder / "committee.toml"

@@ -7,6 +7,8 @@ The folder has these parts:
   with an empty journal; with BFT also `signing.pem`
 - `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
+- `committees/`: with BFT, once the members have changed: all committees so far (`node.io.config.committees`). The folders of
+  nodes and clients have copies. The newest one decides who the members are, because a node's `config.toml` is never rewritten.
 - `README.txt`, and the files of the platform (`node.admin.deployment.systemd`, `node.admin.deployment.kubernetes`)
 
 If a BFT cluster has several operators (`node.admin.deployment.operators`), each has such a folder with only their own authority,
@@ -26,6 +28,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from consensus.bft.committee import Committee
+from consensus.bft.lineage import Lineage
 from consensus.quorum import majority
 from node.admin import client_files
 from node.admin.deployment.install import CHECKSUMS
@@ -42,9 +45,11 @@ from node.admin.folder import (
     with_hash,
     with_model,
 )
+from node.admin.members import joining
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
+from node.io.config import committees
 from node.io.config import file as config_file
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, EPOCH, EVERY_HOST, RAFT, Address, ConfigError, Member, parse_address, schedule_keys
@@ -53,6 +58,7 @@ from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
 from node.io.security.revocation import REVOKED, write_revoked
+from node.storage import first_state
 from node.version import VERSION
 
 OPERATOR: Final = "operator"
@@ -97,6 +103,10 @@ class Deployment(ClusterFolder):
     """If the cluster has several operators: the only member whose files are in this folder."""
     probation: bool = True
     """BFT only: `committee.probation` of every node."""
+    lineage: Lineage | None = dataclasses.field(default=None, compare=False)
+    """BFT only: the committees that the folder knows. None while the folder of a new cluster is being made."""
+    outsiders: tuple[Member, ...] = ()
+    """BFT only: the nodes outside the committee whose files are kept up to date. They are about to join, or are `own`."""
 
     @property
     def has_committee(self) -> bool:
@@ -105,12 +115,14 @@ class Deployment(ClusterFolder):
 
     @property
     def own_members(self) -> tuple[Member, ...]:
-        """The members whose files are in this folder."""
-        return tuple(member for member in self.members if not self.own or member.id == self.own)
+        """The nodes whose files are in this folder, without those that were removed."""
+        return tuple(member for member in (*self.members, *self.outsiders) if not self.own or member.id == self.own)
 
     @property
     def quorum(self) -> int:
         """How many members a write needs."""
+        if self.lineage is not None:
+            return self.lineage.newest.quorum
         names = tuple(member.id for member in self.members)
         if self.has_committee:
             return Committee(self.cluster, EPOCH, names, self.stop, self.lie).quorum
@@ -238,11 +250,14 @@ def load(folder: Path) -> Deployment | None:
         path = next((path for path in configs if path.parent.name in members), configs[0])
         config, _ = config_file.load(path, check_files=False)
         settings = {name: table for name, table in config_file.parse(path).items() if name in SETTINGS}
+        lineage = None
+        if config.protocol == BFT:
+            lineage = committees.load_lineage(folder / committees.FOLDER, where.cluster) or committees.lineage_of(config)
     except ConfigError as error:
         raise ClusterError(str(error)) from None
     assert config.http is not None
     committee = config.committee
-    return Deployment(
+    made = Deployment(
         folder=folder,
         cluster=where.cluster,
         members=where.members if committee is None else config.members,  # a client's file has no keys
@@ -256,6 +271,47 @@ def load(folder: Path) -> Deployment | None:
         own=config.node if config.tls.ca.name == AUTHORITIES else "",
         probation=committee is not None and committee.probation,
     )
+    return made if lineage is None else _with_lineage(made, lineage)
+
+
+def _with_lineage(made: Deployment, lineage: Lineage) -> Deployment:
+    """Return a BFT cluster with the members of its newest committee. Raises ClusterError."""
+    newest = lineage.newest
+    # A configured address has priority, as it has for a node.
+    known = {member.id: member for member in made.members}
+    found = [known.get(listed.name) or committees.member_of(listed) for listed in newest.members]
+    members = tuple(member for member in found if member is not None)
+    if made.own:
+        outside = [] if made.own in newest.names else [made.own]
+    else:
+        ever = {name for roster in lineage.rosters for name in roster.names}
+        outside = [one.node for one in joining.load(made.folder) if one.node not in ever]
+    outsiders = tuple(_own_entry(made, name) for name in outside if made.node_folder(name).exists())
+    return dataclasses.replace(made, members=members, stop=newest.stop, lie=newest.lie, lineage=lineage, outsiders=outsiders)
+
+
+def adopt(made: Deployment, lineage: Lineage, platform: Platform) -> Deployment:
+    """Write the committees of a BFT cluster into the folders of its nodes and clients, and return the cluster with the newest
+    members. If this is interrupted, call it again. Raises ClusterError, OSError."""
+    changed = _with_lineage(made, lineage)
+    clients = [path.parent for path in client_files.of_cluster(made)]
+    homes = [*(made.node_folder(member.id) for member in changed.own_members), *clients]
+    for home in (made.authority, *homes):
+        _add_authorities(home / AUTHORITIES, [member.authority for member in lineage.newest.members])
+    for home in (*homes, made.folder):
+        committees.save_lineage(home / committees.FOLDER, lineage)
+    _describe(changed, platform)
+    return changed
+
+
+def _add_authorities(path: Path, pems: Sequence[str]) -> None:
+    """Add to a file of authorities, if it exists. Those who have left stay in it, because a node that is behind may need their
+    state. The committee decides whom a node refuses."""
+    if not path.exists():
+        return
+    trusted = path.read_text(encoding="ascii")
+    if missing := [pem for pem in pems if pem not in trusted]:
+        replace(path, "".join((trusted, *missing)).encode(), 0o644)
 
 
 def add_node(
@@ -267,11 +323,7 @@ def add_node(
     `replaced`: the member whose place the new node will take. If both have the same host, the files list only the new node from
     now on. Otherwise, they also list the old member until `drop_node`, because it votes until then.
     `former`: nodes that the files list, but that are no members. The new node may take their host."""
-    [new] = read_hosts([host], made.members[0].address.port)
-    for member in made.members:
-        if member.address == new.address and member.id != replaced and member.id not in former:
-            raise ClusterError(f"--host {host}: that host has a node already, whose files are in {made.node_folder(member.id)}")
-    new = dataclasses.replace(new, id=made.unused_name())
+    new = dataclasses.replace(free_place(made, host, [replaced, *former]), id=made.unused_name())
     changed = dataclasses.replace(made, members=(*(one for one in made.members if one.address != new.address), new))
     try:
         # The lock: a revocation must come before the list is copied, or find the node's folder.
@@ -286,6 +338,49 @@ def add_node(
             raise ClusterError(str(error), FAILED) from None
         raise
     return new
+
+
+def free_place(made: Deployment, host: str, leaving: Collection[str | None]) -> Member:
+    """Return the address and the domain in `host`. Raises ClusterError if a node is there that is not `leaving`."""
+    [new] = read_hosts([host], made.members[0].address.port)
+    for member in made.members:
+        if member.address == new.address and member.id not in leaving:
+            raise ClusterError(f"--host {host}: that host has a node already, whose files are in {made.node_folder(member.id)}")
+    return new
+
+
+def add_candidate(made: Deployment, new: Member, platform: Platform) -> Member:
+    """Write the files of a node that is to join a BFT committee, completely or not at all. Returns the node with its new public
+    key. The files that list all nodes get it only when it has joined (`adopt`). Raises ClusterError."""
+    try:
+        with exclusive(made.authority), new_folder(made.node_folder(new.id)) as home:
+            making = dataclasses.replace(made, unfinished={new.id: home})
+            new = dataclasses.replace(new, key=bytes.fromhex(making.create_signing_key(new.id)))
+            making.certify_node(new.id, platform.hosts(new))
+            _complete_node(dataclasses.replace(making, members=joined(made.members, [new])), new, platform)
+            copy_first_state(made, made.node_folder(made.members[0].id), home)
+    except CertificateError as error:
+        raise ClusterError(str(error), FAILED) from None
+    return new
+
+
+def joined(present: Sequence[Member], coming: Sequence[Member]) -> tuple[Member, ...]:
+    """Return the nodes that a new node's configuration lists: the `coming` ones, and the members whose hosts they do not take."""
+    taken = {member.address for member in coming}
+    return (*(member for member in present if member.address not in taken), *coming)
+
+
+def copy_first_state(made: Deployment, source: Path, home: Path) -> None:
+    """Give a new node of a recovered BFT cluster the state with which the log began. Raises ClusterError."""
+    if "first_state" not in made.settings:
+        return
+    try:
+        first_state.read(source, made.settings["first_state"]["root"])
+    except ValueError as error:
+        raise ClusterError(
+            f"{source}: {error}. This cluster was recovered, so a new node needs that file; copy it there from a member's node"
+        ) from None
+    shutil.copy(source / first_state.FILE, home)
 
 
 def list_node(made: Deployment, name: str, platform: Platform) -> Member:
@@ -308,9 +403,14 @@ def _own_entry(made: Deployment, name: str) -> Member:
 def undo_add(before: Deployment, name: str, platform: Platform) -> None:
     """Undo `add_node`. `before`: the cluster as it was."""
     _describe(before, platform)
-    with exclusive(before.authority):
-        if before.node_folder(name).exists():
-            remove_folder(before.node_folder(name))
+    discard_node(before, name)
+
+
+def discard_node(made: Deployment, name: str) -> None:
+    """Delete the folder of a node that no member has heard of."""
+    with exclusive(made.authority):
+        if made.node_folder(name).exists():
+            remove_folder(made.node_folder(name))
 
 
 def drop_node(made: Deployment, name: str, platform: Platform, remaining: Collection[str] = ()) -> None:
@@ -337,6 +437,8 @@ def _complete_node(made: Deployment, member: Member, platform: Platform) -> list
     """Write all files of a node that has its certificate. Returns warnings about its configuration."""
     for name in dict.fromkeys((AUTHORITY, made.trusted, REVOKED)):
         shutil.copy(made.authority / name, made.node_folder(member.id))
+    if made.lineage is not None:
+        committees.save_lineage(made.node_folder(member.id) / committees.FOLDER, made.lineage)
     warnings = made.write_config(member.id, {**_node_config(made, member), **platform.settings(member)})
     # Reserve no disk space yet, so that the journal is small to copy. The node reserves space when it starts.
     made.create_journal(member.id, reserve_bytes=0)
@@ -349,6 +451,8 @@ def _node_config(made: Deployment, member: Member) -> dict[str, Any]:
     of_protocol: dict[str, Any]
     if made.has_committee:
         committee = {"stop": made.stop, "lie": made.lie, "key": SIGNING_KEY, **schedule_keys(probation=made.probation)}
+        if made.lineage is not None:
+            committee["epoch"] = made.lineage.epoch
         of_protocol = {"protocol": BFT, "committee": committee}
     else:
         # Needed once the members have changed. It must then be the same at all nodes, so it is there from the beginning.
@@ -379,7 +483,7 @@ def _describe(made: Deployment, platform: Platform) -> None:
     usual = [made.client_folder(client) / CLIENT_FILE for client in _CLIENTS]
     further = [path for path in client_files.of_cluster(made) if path not in usual]
     for path in further:
-        client_files.set_members(path, made.members)
+        client_files.set_members(path, made.members, made.lie if made.has_committee else None)
     # A client follows a node that it finds at a member's address, so it must know which nodes have been removed.
     with exclusive(made.authority):
         if (made.authority / REVOKED).exists():
@@ -466,7 +570,7 @@ def introduction(deployment: Deployment) -> str:
         lines.append(f"`ridethrough cluster committee {COMMITTEE_FILE}` shows it, with the members and the warnings.")
         lines.append("Every member must have an operator of its own, and all of you must accept each warning.")
     if deployment.has_committee:
-        lines.append(f"Back up this folder, without nodes/*/data, and keep it secret. A lost {SIGNING_KEY} cannot be replaced.")
+        lines.append("Back up this folder, without nodes/*/data, and keep it secret.")
     return "\n".join(lines)
 
 

@@ -47,6 +47,9 @@ PRIVATE_HOME = Path("/var/lib/private/ridethrough")
 """Where systemd keeps the node's files. `HOME` is a link to it."""
 CONFIG = "config.toml"
 DATA = "data"
+COMMITTEES = "committees"
+"""The folder in which a BFT node keeps the committees that it knows. The node adds files there, so it may have newer ones than
+the operator. Each file has the id of its cluster in its name, and never changes."""
 CHECKSUMS = "SHA256SUMS"
 """The list of the program's files. `scp` into an earlier copy leaves other files there, which must not be installed."""
 NOT_COPIED = (CONFIG, UNIT, "install.py", "README.txt")
@@ -244,6 +247,9 @@ def fill_trial_folder(trial: Path, config: bytes, source: Path, home: Path | Non
     write(trial / CONFIG, config.replace(f"/credentials/{UNIT}/".encode(), f"/credentials/{REHEARSAL.name}/".encode()), 0o600)
     for path in node_files(source):
         write(trial / path.name, path.read_bytes(), 0o600)
+    if (source / COMMITTEES).is_dir():
+        for origin in (source,) if home is None else (home, source):
+            add_committees(origin, trial)
     for path in staying:
         if not (trial / path.name).exists():
             (trial / path.name).symlink_to(path)
@@ -390,7 +396,8 @@ def set_aside(home: Path, old: Identity) -> None:
     """Move the files of a stopped node into a folder within its home, which may be a volume of its own."""
     aside = unused_name(home / f"{FORMER}{old.cluster}-{old.node}")
     aside.mkdir(0o700)
-    moved = [path for path in home.iterdir() if not path.name.startswith((FORMER, "lost+found"))]
+    # The committees stay, because a new node of the same cluster must not know less than the old one.
+    moved = [path for path in home.iterdir() if not path.name.startswith((FORMER, COMMITTEES, "lost+found"))]
     # The configuration goes last. Until then, a repeated installation still sees whose files these are.
     for path in sorted(moved, key=lambda path: path.name == CONFIG):
         path.rename(aside / path.name)
@@ -402,9 +409,21 @@ def place_node_files(source: Path, home: Path, config: bytes) -> None:
     """Copy the configuration, the keys and the certificates. A running node reads new certificates within seconds."""
     home.parent.mkdir(0o700, exist_ok=True)
     home.mkdir(0o700, exist_ok=True)
+    add_committees(source, home)  # first, because the configuration may require them
     write(home / CONFIG, config, 0o600)
     for path in node_files(source):
         write(home / path.name, path.read_bytes(), 0o600)
+
+
+def add_committees(source: Path, home: Path) -> None:
+    """Copy the committees that `home` lacks. They belong to the owner of `home`, so that the node can add further ones."""
+    target = home / COMMITTEES
+    # Oldest first, because a node does not start if one is missing before the newest.
+    for path in sorted((source / COMMITTEES).glob("[!.]*.toml"), key=lambda path: (len(path.name), path.name)):
+        if not target.exists():
+            make_folder(target)
+        if not (target / path.name).exists():
+            write(target / path.name, path.read_bytes(), 0o600)
 
 
 def node_files(source: Path) -> list[Path]:

@@ -8,6 +8,10 @@ Whoever joins the files need not be trusted. Each operator checks their own entr
 of the cluster is the beginning of the fingerprint, so nodes that were made from different files refuse each other. What the
 author can still choose is shown to each operator, with warnings (`node.admin.deployment.review`).
 
+To change the members, anybody makes the file of the next committee (`succeed`). The operators consent to it
+(`node.admin.members.consenting`), and a newcomer gives it to `deploy`. That file also has the first committee and the handovers
+since then. So the cluster's id and the present members follow from it, and its fingerprint covers all that a newcomer trusts.
+
 There is no common certificate authority. Each operator has one, which can issue only their own node and clients
 (`node.io.security.certificates`).
 """
@@ -26,14 +30,17 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Annotated, Any, Final
 
+from consensus.bft.certificates import decode_checkpoint
 from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
+from consensus.bft.lineage import Lineage
+from consensus.bft.roster import Roster, RosterMember
 from node.admin.deployment import files as deployment
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment, Platform
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import PRIVATE, SETTINGS, SIGNING_KEY, require_empty, with_model
 from node.formats import check_version, take_version
 from node.io import documents
-from node.io.config import config
+from node.io.config import committees, config
 from node.io.config.config import BFT, EPOCH, MACHINES, Address, Member, WrittenAddress
 from node.io.durable_file import exclusive, new_folder, replace, write_new
 from node.io.schema import ParsedText, Reader, Whole, one_of, shown, text_of_form
@@ -88,9 +95,23 @@ class PublicMember:
         """The member as a node's configuration has it."""
         return Member(self.id, self.domain, self.address, self.key)
 
+    @property
+    def listed(self) -> RosterMember:
+        """The member as a roster has it."""
+        return RosterMember(self.id, self.key, self.domain, str(self.address), self.authority)
+
     def table(self) -> dict[str, str]:
         """Return the values as they are written."""
         return {**dataclasses.asdict(self), "address": str(self.address), "key": self.key.hex()}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class History:
+    """What came before a later committee: `stop` and `lie` of the first one, and the handovers since then."""
+
+    stop: Annotated[int, Whole(0, MAX_MEMBERS)]
+    lie: Annotated[int, Whole(0, MAX_MEMBERS)]
+    handovers: tuple[Annotated[bytes, ParsedText(bytes.fromhex)], ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,10 +129,13 @@ class CommitteeFile:
     """The tables of config.toml that all nodes share."""
     probation: bool = False
     """`committee.probation` of every node. Files of releases before 0.6.0 lack the key, and keep their fingerprints."""
+    founders: tuple[PublicMember, ...] = ()
+    history: History | None = None
+    """Only a later committee has these two."""
 
     def values(self) -> dict[str, Any]:
         """Return the contents of the file."""
-        return {
+        values = {
             "version": FORMAT,
             "nonce": self.nonce,
             "machine": self.machine,
@@ -119,23 +143,60 @@ class CommitteeFile:
             "lie": self.lie,
             **({"probation": True} if self.probation else {}),
             **{name: dict(table) for name, table in self.settings.items()},
-            "members": [member.table() for member in sorted(self.members, key=lambda member: member.id)],
+            "members": [member.table() for member in _by_name(self.members)],
         }
+        if self.history is not None:
+            handovers = [handover.hex() for handover in self.history.handovers]
+            values["history"] = {"stop": self.history.stop, "lie": self.history.lie, "handovers": handovers}
+            values["founders"] = [member.table() for member in _by_name(self.founders)]
+        return values
 
     @property
     def fingerprint(self) -> str:
         """SHA-256 of all values, in hexadecimal. Comments, spacing and the order in the file do not count."""
-        return sha256(json.dumps(self.values(), sort_keys=True, default=str).encode()).hexdigest()
+        values = self.values()
+        if self.history is not None:
+            # What was signed counts, and not who signed it: two operators may know a handover from different quorums.
+            values["history"]["handovers"] = [decode_checkpoint(one).checkpoint.body().hex() for one in self.history.handovers]
+        return sha256(json.dumps(values, sort_keys=True, default=str).encode()).hexdigest()
 
     @property
     def cluster(self) -> str:
         """The id of the cluster."""
-        return self.fingerprint[:_CLUSTER_DIGITS]
+        return self.first.fingerprint[:_CLUSTER_DIGITS]
+
+    @property
+    def first(self) -> CommitteeFile:
+        """The file with which the cluster began."""
+        if self.history is None:
+            return self
+        stop, lie = self.history.stop, self.history.lie
+        return dataclasses.replace(self, members=self.founders, stop=stop, lie=lie, founders=(), history=None)
+
+    @property
+    def roster(self) -> Roster:
+        """The committee as the nodes know it. Raises CommitteeError."""
+        members = _by_name(self.members)
+        if self.history is None:
+            return Roster(EPOCH, tuple(RosterMember(one.id, one.key) for one in members), self.stop, self.lie)
+        return Roster(EPOCH + len(self.history.handovers) + 1, tuple(one.listed for one in members), self.stop, self.lie)
+
+    def lineage(self) -> Lineage:
+        """Return the committees before a later one. Raises ValueError if a handover is invalid."""
+        assert self.history is not None
+        lineage = Lineage(self.cluster, self.first.roster, keys.verify)
+        for handover in self.history.handovers:
+            lineage.extend(handover)
+        return lineage
 
     @property
     def quorum(self) -> int:
         """How many members a write needs."""
         return Committee(self.cluster, EPOCH, tuple(member.id for member in self.members), self.stop, self.lie).quorum
+
+
+def _by_name(members: Sequence[PublicMember]) -> tuple[PublicMember, ...]:
+    return tuple(sorted(members, key=lambda member: member.id))
 
 
 # An operator's keys
@@ -202,6 +263,37 @@ def assemble(members: Sequence[PublicMember], *, machine: str, stop: int, lie: i
     return _from_values(committee.values() | {"members": [member.table() for member in members]})
 
 
+def succeed(earlier: CommitteeFile, lineage: Lineage, members: Sequence[PublicMember], stop: int, lie: int) -> CommitteeFile:
+    """Return the committee that is to follow the newest one of `lineage`. `earlier`: any committee of that cluster. Raises
+    ClusterError."""
+    first = earlier.first
+    history = History(stop=first.stop, lie=first.lie, handovers=tuple(lineage.handovers))
+    later = dataclasses.replace(first, members=tuple(members), stop=stop, lie=lie, founders=first.members, history=history)
+    return _from_values(later.values())
+
+
+def newest(earlier: CommitteeFile, lineage: Lineage) -> CommitteeFile:
+    """Return the newest committee of `lineage`. `earlier`: any committee of that cluster. Raises ClusterError."""
+    first, roster = earlier.first, lineage.newest
+    if roster.epoch == EPOCH:
+        return first
+    tables = [
+        {"id": one.name, "domain": one.domain, "address": one.address, "key": one.key.hex(), "authority": one.authority}
+        for one in roster.members
+    ]
+    reader = Reader()
+    members = reader.value(tuple[PublicMember, ...], tables, "members")
+    if reader.problems:
+        raise ClusterError(f"the committee of epoch {roster.epoch} is not one of several operators: {reader.summary()}")
+    history = History(stop=first.stop, lie=first.lie, handovers=tuple(lineage.handovers[:-1]))
+    return dataclasses.replace(first, members=members, stop=roster.stop, lie=roster.lie, founders=first.members, history=history)
+
+
+def predecessor(later: CommitteeFile) -> CommitteeFile:
+    """Return the committee that a later one is to follow."""
+    return newest(later, later.lineage())
+
+
 def without_paths(settings: Tables) -> Tables:
     """Return the settings without those that each operator chooses alone."""
     return {
@@ -238,16 +330,50 @@ def _from_values(values: Mapping[str, Any]) -> CommitteeFile:
     if reader.problems:
         raise ClusterError("; ".join(reader.problems))
     _check_settings(committee)
-    for member in committee.members:
+    _check_members(committee.members)
+    check_tolerance([member.member for member in committee.members], committee.stop, committee.lie)
+    if committee.history is not None or committee.founders:
+        _check_succession(committee)
+    # The fingerprint does not cover the order, so it must not reach the files of nodes and clients.
+    return dataclasses.replace(committee, members=_by_name(committee.members), founders=_by_name(committee.founders))
+
+
+def _check_succession(later: CommitteeFile) -> None:
+    """Raises ClusterError unless the history is valid, and each member is either unchanged or has a name that was never used."""
+    if later.history is None:
+        raise ClusterError("`founders` needs the table `history`; make the file with `committee --follows`")
+    _check_members(later.founders)
+    try:
+        lineage = later.lineage()
+    except ValueError as error:
+        raise ClusterError(f"history: {error}; make the file with `committee --follows`") from None
+    present = newest(later, lineage)
+    _check_members(present.members)
+    staying = {member.id: member.table() for member in present.members}
+    used = {name for roster in lineage.rosters for name in roster.names}
+    advice = "It can join only with new keys under a new name, which `keys` makes"
+    for member in later.members:
+        if member.id in staying:
+            if changed := [key for key, value in member.table().items() if staying[member.id][key] != value]:
+                raise ClusterError(f"{member.id} is a member with another {' and '.join(changed)}. {advice}")
+        elif member.id in used:
+            raise ClusterError(f"{member.id} has left the cluster. {advice}")
+    if (_by_name(later.members), later.stop, later.lie) == (_by_name(present.members), present.stop, present.lie):
+        raise ClusterError(f"these are the present members; give the {MEMBER_FILE} of each member of the next committee")
+    try:
+        lineage.check_successor(later.roster)
+    except CommitteeError as error:
+        raise ClusterError(str(error)) from None
+
+
+def _check_members(members: Sequence[PublicMember]) -> None:
+    for member in members:
         if not _HOST.fullmatch(member.address.host):
             raise ClusterError(
                 f"the `address` of {member.id} has the host {shown(member.address.host)}; it must be an IP address, or a host"
                 " name in ASCII"
             )
-    _check_distinct(committee.members)
-    check_tolerance([member.member for member in committee.members], committee.stop, committee.lie)
-    # The fingerprint does not cover the order, so it must not reach the files of nodes and clients.
-    return dataclasses.replace(committee, members=tuple(sorted(committee.members, key=lambda member: member.id)))
+    _check_distinct(members)
 
 
 def _check_settings(committee: CommitteeFile) -> None:
@@ -315,10 +441,13 @@ def deploy(
     if "first_state" in committee.settings and add_state is None:
         raise ClusterError("this committee was made for a backup; give the same options to `recover BACKUP NEW_FOLDER`")
     own = _own_member(committee, keys_folder)
+    # Until a later committee begins, its new node follows the present one, and its clients trust only that.
+    lineage = None if committee.history is None else committee.lineage()
+    present = committee if lineage is None else newest(committee, lineage)
     plan = Deployment(
         folder=folder,
         cluster=committee.cluster,
-        members=tuple(member.member for member in committee.members),
+        members=deployment.joined([one.member for one in present.members], [one.member for one in committee.members]),
         machine=committee.machine,
         http_port=http_port,
         founders=(),
@@ -328,6 +457,7 @@ def deploy(
         lie=committee.lie,
         own=own.id,
         probation=committee.probation,
+        lineage=lineage,
     )
 
     def add_keys(made: Deployment) -> Deployment:
@@ -335,7 +465,8 @@ def deploy(
             _copy_private(keys_folder / name, made.authority)
         _copy_private(keys_folder / SIGNING_KEY, made.node_folder(own.id))
         (made.authority / AUTHORITY).chmod(0o644)
-        (made.authority / AUTHORITIES).write_text("".join(one.authority for one in committee.members), encoding="ascii")
+        trusted = dict.fromkeys(one.authority for one in (*present.members, *committee.members))
+        (made.authority / AUTHORITIES).write_text("".join(trusted), encoding="ascii")
         write_committee(made.folder / COMMITTEE_FILE, committee)
         return made
 
@@ -352,10 +483,25 @@ def deploy(
         def finish(made: Deployment) -> None:
             if add_state is not None:
                 add_state(made)
+            if lineage is not None:
+                for home in (made.folder, *(made.folder / "clients").iterdir()):
+                    committees.save_lineage(home / committees.FOLDER, lineage)
             # Before the folder gets its name: no node may exist that the record lacks.
             replace(record, f"{before.rstrip()}\n{committee.cluster}\n".lstrip().encode())
 
         return deployment.write_folder(plan, platform, add_keys, finish)
+
+
+def join(
+    folder: Path, later: CommitteeFile, keys_folder: Path, platform: Platform, *, http_port: int, beside: Path
+) -> tuple[Deployment, list[str]]:
+    """Like `deploy`, for an operator who joins a running cluster. `beside`: the folder of the committee's file. If the cluster
+    was recovered, its first state must be there."""
+
+    def add_state(made: Deployment) -> None:
+        deployment.copy_first_state(made, beside, made.node_folder(made.own))
+
+    return deploy(folder, later, keys_folder, platform, http_port=http_port, add_state=add_state)
 
 
 def _own_member(committee: CommitteeFile, folder: Path) -> PublicMember:

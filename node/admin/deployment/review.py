@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from consensus.bft.committee import Committee
 from node.admin.deployment.files import new_settings
-from node.admin.deployment.operators import SETTING_TYPES, CommitteeFile, PublicMember, Tables
+from node.admin.deployment.operators import SETTING_TYPES, CommitteeFile, PublicMember, Tables, predecessor
 from node.io.config.config import BFT, Member
 from node.io.security import certificates
 from node.ranking.settings import MODEL, ModelSettings
@@ -78,6 +78,8 @@ def warnings(committee: CommitteeFile, old: OldCluster | None = None) -> list[st
     """Return one sentence for each way in which the committee is weaker than its members allow, or differs from the old cluster.
     The settings of a new cluster are compared with the defaults."""
     found = [*_unused_tolerance(committee), *_shared_fates(committee.members)]
+    if committee.history is not None:
+        found += lost_tolerance(predecessor(committee).roster.committee(""), committee.stop, committee.lie)
     if old is None:
         defaults = new_settings({}, committee.machine, BFT)
         return found + _changed_settings(committee, defaults, "{key} is {now}, and the default is {before}")
@@ -113,7 +115,7 @@ def _unused_tolerance(committee: CommitteeFile) -> list[str]:
 
 
 def lost_tolerance(old: Committee, stop: int, lie: int) -> list[str]:
-    """Return warnings if a recovered cluster with these tolerances survives fewer faults than the old one."""
+    """Return warnings if a recovered or changed cluster with these tolerances survives fewer faults than the old one."""
     found = []
     if lie < old.lie:
         found.append(f"lie was {old.lie} and is now {lie}: the new cluster tolerates fewer Byzantine members than the old one")

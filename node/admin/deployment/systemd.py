@@ -84,13 +84,30 @@ forgotten its votes. {_after_loss(deployment, member)}
 def _after_loss(deployment: Deployment, member: Member) -> str:
     if deployment.has_committee:
         return f"""Run {INSTALLER} with --declare-lost. The node then signs nothing until it has rejoined. Do
-the same after you have restored an older copy of its disk. Let only one member rejoin at a time."""
+the same after you have restored an older copy of its disk. Let only one member rejoin at a time. First run
+`ridethrough cluster replace {member.id}` on the operator's folder, which also brings the newest committee into this one."""
     return f"Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`."
+
+
+def _changing(deployment: Deployment) -> str:
+    """Return the item of the operator's README.txt that says how a BFT committee changes."""
+    if deployment.own:
+        return """\
+- `ridethrough cluster consent NEW.toml --folder .` consents to other members. Any operator makes that file with
+  `ridethrough cluster committee NEW.toml MEMBER_FILE... --follows .`. Run `consent` again after the change. An operator whose key
+  is lost or stolen makes new keys under a new name.
+"""
+    if deployment.has_committee:
+        return """\
+- `ridethrough cluster add --host ADDRESS=DOMAIN --folder .` and `remove NODE` change the members. If a member's key is lost or
+  stolen, use `replace NODE --new-key --host ADDRESS=DOMAIN`.
+"""
+    return ""
 
 
 def _readme(deployment: Deployment) -> str:
     copies = "".join(f"    {copy_command(member)}\n" for member in deployment.own_members)
-    privilege = "download backups" if deployment.has_committee else "change the members"
+    privilege = "change the members and download backups" if deployment.has_committee else "change the members"
     return f"""\
 {introduction(deployment)}
 
@@ -107,7 +124,7 @@ Whenever a node's folder has changed, copy it to its host and run install.py aga
   use new certificates and revocations without a restart.
 - `ridethrough cluster deploy . --update` puts the program of a newer release into the folders. That restarts each node, so wait
   between two hosts until `ridethrough cluster status --folder .` shows that the node has caught up.
-
+{_changing(deployment)}
 clients/default/   for programs that use the cluster
 clients/operator/  for you: this client may also {privilege}
 ca/                makes certificates for this cluster. Keep ca-key.pem secret, and never copy it to a host.

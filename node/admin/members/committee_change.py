@@ -160,7 +160,7 @@ async def _give_up(client: Client, lineage: Lineage, roster: Roster, statuses: M
         if (await client.lineage(lineage)).epoch < roster.epoch:
             raise
     # A consent that was sent holds for a while. Without a quorum of answers, some may have been sent unseen.
-    changes = [_change_in(status, roster) for status in statuses.values()]
+    changes = [change_in(status, roster) for status in statuses.values()]
     had_no_consents = sum(found is not None and not found["consents"] for found in changes) >= present.quorum
     is_unchanged = had_no_consents and await _goes_on(client, present)
     if (await client.lineage(lineage)).epoch >= roster.epoch:
@@ -212,11 +212,11 @@ async def settle(client: Client, lineage: Lineage, wait: float, progress: Progre
 
 def describe(present: Roster, roster: Roster, statuses: Mapping[str, StatusFields]) -> str:
     """Return a line that says what the change to `roster` is waiting for, according to these members. Empty if none knows."""
-    if any(status.get("members_settled") is False and _change_in(status, roster) for status in statuses.values()):
+    if any(status.get("members_settled") is False and change_in(status, roster) for status in statuses.values()):
         return "the old committee has ended, and signs its last state"
     if obstacles := _obstacles(present, roster, statuses):
         return f"waiting: {_sentences(obstacles)}"
-    changes = [found for status in statuses.values() if (found := _change_in(status, roster)) is not None]
+    changes = [found for status in statuses.values() if (found := change_in(status, roster)) is not None]
     if not changes:
         return ""
     consents = {name for found in changes for name in _names_in(found.get("consents")) if name in present.names}
@@ -250,7 +250,8 @@ def _names_in(value: object) -> list[str]:
     return [name for name in value if isinstance(name, str)] if isinstance(value, list) else []
 
 
-def _change_in(status: StatusFields, roster: Roster) -> dict[str, Any] | None:
+def change_in(status: StatusFields, roster: Roster) -> dict[str, Any] | None:
+    """Return how far a member is with the change to `roster`, or None if it has no such request."""
     found = _facts(status).get("change")
     return {"consents": [], **found} if isinstance(found, dict) and found.get("roster") == roster.digest().hex() else None
 
@@ -279,7 +280,7 @@ def _failed(roster: Roster, statuses: Mapping[str, StatusFields]) -> dict[str, s
 def _obstacles(present: Roster, roster: Roster, statuses: Mapping[str, StatusFields]) -> dict[str, str]:
     """Return the nodes for which the members wait, each with the reason. A reason counts if an honest member must be among those
     that give it, or if all that were asked give it."""
-    changes = [found for status in statuses.values() if (found := _change_in(status, roster)) is not None]
+    changes = [found for status in statuses.values() if (found := change_in(status, roster)) is not None]
     given: Counter[tuple[str, str]] = Counter()
     for found in changes:
         unready = found.get("unready")

@@ -1,4 +1,5 @@
-"""Adds, replaces and removes the nodes of a running Raft cluster on several machines (`node.admin.deployment.files`)."""
+"""Adds, replaces and removes the nodes of a running cluster on several machines (`node.admin.deployment.files`). The steps for
+Raft are here, and those for BFT in `node.admin.members.deployed_committee`."""
 
 from __future__ import annotations
 
@@ -16,11 +17,10 @@ from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
-from node.admin.members import changes, joining, member_changes
+from node.admin.members import changes, deployed_committee, joining, member_changes
 from node.admin.members.joining import Joining
 from node.admin.members.member_changes import ChangeRefused, Connection, Progress
 from node.io.config import voters
-from node.io.config.abilities import abilities_of
 from node.io.config.addresses import contact
 from node.io.config.config import Member as Node
 
@@ -49,13 +49,18 @@ def invite(
 ) -> Invitation:  # fmt: skip
     """Prepare a new node that will run on another machine: write its files here, and begin to add it to the members. The change
     goes on by itself once the node runs. `host`: ADDRESS=DOMAIN. `replaced`: the member whose place and votes the node takes.
-    `announce` tells the operator the result. Until it has returned, the same call again finishes this one.
+    `announce` tells the operator the result. Until it has returned, the same call again finishes this one. With BFT, the same
+    call again renews the request until the node has joined, and then brings the folder up to date.
 
     Raises ClusterError. Nothing has changed then, unless the message says that the change may have begun."""
     if deployment.load(folder) is None:
         raise ClusterError(f"{folder}: --host is only for clusters that `deploy` has made; without it, the new node runs here")
     with changes.alone(folder):
         deployed = _load_changeable(folder, replaced)  # another command may have changed it before we had the lock
+        if deployed.has_committee:
+            if learner or votes != 1:
+                raise ClusterError("each member of a BFT cluster has one vote; leave out --learner and --votes")
+            return _invite_to_committee(deployed, host, replaced, announce)
         [place] = deployment.read_hosts([host], deployed.members[0].address.port)
         request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "", learner=learner, votes=votes)
         joining.save(folder, [one for one in joining.load(folder) if deployed.node_folder(one.node).exists()])
@@ -85,10 +90,13 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     """Remove a node, and revoke its certificate. Its folder stays. Returns the members. Raises ClusterError."""
     with changes.alone(folder):
         deployed = _load_changeable(folder, name)
-        result = changes.take_out(of_deployed(folder), name, wait, progress)
-        renewing.revoke(renewing.Certified.of_deployed(deployed), f"node/{name}")
-        deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
-        changes.end_changes_of(folder, name)
+        if deployed.has_committee:
+            result = deployed_committee.remove(deployed, name, wait, progress)
+        else:
+            result = changes.take_out(of_deployed(folder), name, wait, progress)
+            renewing.revoke(renewing.Certified.of_deployed(deployed), f"node/{name}")
+            deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
+            changes.end_changes_of(folder, name)
     progress(f"{name} is removed, and its certificate is revoked. Install the other nodes again, so that they refuse it")
     progress(hand_out_again(deployed))
     return result | {"removed": name}
@@ -97,13 +105,24 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
 def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[str, Any]:
     """Let a learner vote. Returns the members. Raises ClusterError."""
     with changes.alone(folder):
-        _load_changeable(folder, name)
+        if _load_changeable(folder, name).has_committee:
+            raise ClusterError(f"{folder}: a BFT cluster has no learners; a new node votes as soon as it has joined")
         return changes.promote(of_deployed(folder), name, wait, progress)
+
+
+def refreshed(deployed: deployment.Deployment) -> deployment.Deployment:
+    """Return a BFT cluster with its present members, which the folders of its nodes then have, too. Raises ClusterError."""
+    if (deployed.folder / kubernetes.SECRETS).exists():
+        return deployed
+    with changes.alone(deployed.folder):
+        return deployed_committee.catch_up(deployed)
 
 
 def warnings(deployed: deployment.Deployment, members: Sequence[str]) -> list[str]:
     """Return the warnings about the cluster with these members, for example about a domain that has a majority of the votes.
     `members`: as in the result of a change."""
+    if deployed.has_committee:
+        return deployed_committee.warnings(deployed, [member for member in deployed.members if member.id in members])
     domains = {member.id: member.domain for member in deployed.members}
     commit_domains = deployed.settings.get("storage", {}).get("commit_domains", 1)
     return voters.raft_warnings(read_texts(members).members, domains, commit_domains)
@@ -113,6 +132,24 @@ def hand_out_again(deployed: deployment.Deployment) -> str:
     """Return the advice to give the clients their folders again, after the members have changed."""
     clients = [path.parent.name for path in client_files.of_cluster(deployed)]
     return changes.advice_to_copy([f"clients/{client}" for client in clients if client != deployment.OPERATOR])
+
+
+def _invite_to_committee(
+    deployed: deployment.Deployment, host: str, replaced: str | None, announce: Callable[[Invitation], None]
+) -> Invitation:
+    node, members, joined = deployed_committee.invite(deployed, host, replaced)
+    result: Invitation = {
+        "node": node.id,
+        "folder": str(deployed.node_folder(node.id)),
+        "copy": systemd.copy_command(node),
+        "replaces_witness": False,
+        "joined": joined,
+        "warnings": deployed_committee.warnings(deployment.load(deployed.folder) or deployed, members),
+    }
+    announce(result)
+    if joined:
+        joining.end(deployed.folder, node.id)
+    return result
 
 
 def _invite_new(deployed: deployment.Deployment, host: str, request: Joining) -> tuple[Node, Sequence[Member]]:
@@ -177,12 +214,13 @@ def _load_changeable(folder: Path, name: str | None) -> deployment.Deployment:
     deployed = deployment.load(folder)
     if deployed is None:
         raise ClusterError(f"{folder}: not a folder that `deploy` has made")
-    if not abilities_of(deployed.protocol).changes_members:
-        raise ClusterError(
-            f"{folder}: the members of a BFT cluster cannot change. After a lost disk, a member rejoins: see README.txt"
-        )
     if (folder / kubernetes.SECRETS).exists():
         raise ClusterError(f"{folder}: the members of a cluster in Kubernetes cannot change yet")
+    if deployed.own:
+        raise ClusterError(
+            f"{folder}: this cluster has several operators, so you cannot change its members alone. Make the next committee with"
+            " `committee --follows`, and let a quorum of the operators run `consent`; see README.txt"
+        )
     if name is not None and name not in (names := node_names(folder)):
         raise ClusterError(f"there is no node {name!r}; there are: {', '.join(names)}")
     return deployed

@@ -154,7 +154,13 @@ def deploy(
         committee, own_keys = _committee_and_keys(
             committee_file, keys_folder, "hosts", "nodes", "machine", "assignments", "port", "stop", "lie"
         )
-        made, warnings = operators.deploy(target, committee, own_keys, runs, http_port=http_port)
+        if committee.history is None:
+            made, warnings = operators.deploy(target, committee, own_keys, runs, http_port=http_port)
+        elif platform == KUBERNETES:
+            raise ClusterError("a node in Kubernetes cannot join a running cluster yet; use --to systemd")
+        else:
+            assert committee_file is not None
+            made, warnings = operators.join(target, committee, own_keys, runs, http_port=http_port, beside=committee_file.parent)
         return _report_deployment(made, [*review.warnings(committee), *warnings], platform, committee)
     members = _members(platform, hosts, nodes or (BFT_NODES if abilities.byzantine else NODES), port)
     if abilities.byzantine:
@@ -238,7 +244,7 @@ def _report_committee(committee: operators.CommitteeFile) -> dict[str, Any]:
 def _report_deployment(
     made: Deployment, warnings: list[str], platform: str, committee: operators.CommitteeFile | None = None
 ) -> dict[str, Any]:
-    members = made.members
+    members = made.members if committee is None else [one.member for one in committee.members]
     say(f"{made.folder}: cluster {made.cluster} with {counted(len(members), 'node')}")
     for member in made.own_members if platform == SYSTEMD else ():
         say(f"  {made.node_folder(member.id)} is for the host {member.address.host} in domain {member.domain}")

@@ -51,6 +51,7 @@ SECTIONS: Final = {
         Entry("deploy", "sim.cli.cluster.admin", "Create the files of a cluster for systemd or Kubernetes."),
         Entry("keys", "sim.cli.cluster.operators", "Create your keys for a BFT cluster with several operators."),
         Entry("committee", "sim.cli.cluster.operators", "Make or show the list of members of such a cluster."),
+        Entry("consent", "sim.cli.cluster.operators", "Consent to the next members of such a cluster."),
         Entry("certificates", "sim.cli.cluster.admin", "List, renew or revoke certificates."),
         Entry("move-leader", "sim.cli.cluster.leaders", "Make a node the leader of a Raft cluster."),
         Entry("switch-leaders", "sim.cli.cluster.leaders", "Switch an older BFT cluster to the new order of leaders."),

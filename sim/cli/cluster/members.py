@@ -11,7 +11,7 @@ from consensus.raft.membership import MAX_VOTES
 from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
 from node.admin.members.changes import WAIT_SECONDS
-from node.admin.members.deployed import Invitation, invite
+from node.admin.members.deployed import Invitation, invite, refreshed
 from node.admin.members.rejoining import Instructions, instructions
 from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import TimeLimit
@@ -136,7 +136,7 @@ def _rejoin(folder: Path, node: str, domain: str | None, host: str | None, wait:
         result = LocalCluster(folder).replace(node, wait=wait, progress=hint)
         say(f"{node} has rejoined, and signs again.")
         return result
-    steps = instructions(deployed, node)
+    steps = instructions(refreshed(deployed), node)
     say(f"The other members can let {node} rejoin. Nothing has changed yet. Run {steps['where']}:")
     for command in steps["commands"]:
         say(f"  {command}")
@@ -160,5 +160,9 @@ def _announce(folder: Path, replaced: str | None, result: Invitation) -> None:
     say(f"When it runs, delete {result['folder']}/data here, so that no node ever starts with this empty journal again.")
     if replaced is not None:
         hint(f"Then it takes the place of {replaced}; `members` shows when. Then `remove {replaced}` revokes its certificate.")
-    hint(f"{changes.hand_out_again(folder)}.")
+    if result["joined"] or not rejoining.can_rejoin(folder):
+        hint(f"{changes.hand_out_again(folder)}.")
+    else:
+        say("The members wait for a day, or until they restart. Repeat this command to renew the request.")
+        say(f"Also repeat it when {node} has joined, which updates this folder and those of the clients.")
     warn(result["warnings"])

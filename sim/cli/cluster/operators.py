@@ -1,4 +1,4 @@
-"""Commands with which several operators prepare a BFT cluster: `keys` and `committee`. `deploy` takes what they make."""
+"""Commands with which several operators prepare and change a BFT cluster: `keys`, `committee` and `consent`."""
 
 from __future__ import annotations
 
@@ -15,9 +15,11 @@ from node.admin.deployment import operators, review
 from node.admin.deployment.files import PORT
 from node.admin.deployment.operators import MEMBER_FILE, CommitteeFile, PublicMember
 from node.admin.errors import ClusterError
+from node.admin.members import consenting
 from node.io.config.config import BY_DOMAINS, MACHINES
+from node.storage import first_state
 from sim.cli.cluster.model_settings import parse, set_option
-from sim.cli.cluster.options import given_options, hint, say, show, warn, without_cluster
+from sim.cli.cluster.options import common, given_options, hint, say, show, warn, without_cluster
 from sim.cli.tables import Grid
 from sim.local import disaster
 
@@ -84,7 +86,7 @@ def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
     Give the other operators only member.toml, which is public. Keep the other files secret, and back them up."""
     [place] = deployment.read_hosts([host], port)
     member = operators.create_keys(target, name, place.domain, place.address)
-    say(f"{target}: the keys of {name}. Keep this folder secret, and back it up: a lost key cannot be replaced.")
+    say(f"{target}: the keys of {name}. Keep this folder secret, and back it up.")
     say(f"Hand over only {target / MEMBER_FILE}")
     return {"folder": str(target), "public": str(target / MEMBER_FILE), "member": member.table()}
 
@@ -119,23 +121,38 @@ def keys(target: Path, name: str, host: str, port: int) -> dict[str, Any]:
     "option for each copy.",
 )
 @trust_option
+@click.option(
+    "--follows",
+    type=click.Path(path_type=Path),
+    metavar="FOLDER",
+    help="Make the next committee of a running cluster. FOLDER is the one that `deploy` has made for you.",
+)
 @without_cluster
 def committee(
     file: Path, members: tuple[Path, ...], stop: int | None, lie: int | None, machine: str, assignments: tuple[str, ...],
-    backup: Path | None, disks: tuple[str, ...], trust: str | None,
+    backup: Path | None, disks: tuple[str, ...], trust: str | None, follows: Path | None,
 ) -> dict[str, Any]:  # fmt: skip
     """Write FILE, which lists the members and settings of a new BFT cluster with several operators. Give the member.toml of
-    each operator after it. Without these files, the command shows an existing FILE.
+    each operator after it. Without these files, the command shows an existing FILE. With --follows, FILE lists the members
+    that a running cluster is to have next, and the operators give it to `consent`.
 
     FILE has no secrets, so you can send it to all operators. The command warns of settings that weaken the cluster. Before
     they start their nodes, all operators must compare the fingerprint that `deploy` or `recover` prints."""
     if not members:
-        if given := given_options("stop", "lie", "machine", "assignments", "backup", "disks", "trust"):
+        if given := given_options("stop", "lie", "machine", "assignments", "backup", "disks", "trust", "follows"):
             raise ClusterError(f"{given} is for a new committee; name the {MEMBER_FILE} of each operator after {file}")
         read = operators.read_committee(file)
         return _report(read, review.warnings(read))
     public = [operators.read_member(path) for path in members]
-    if backup is None and not disks and trust is None:
+    if follows is not None:
+        if given := given_options("machine", "assignments", "backup", "disks", "trust"):
+            raise ClusterError(f"{given}: with --follows, only the members, --stop and --lie can change, so leave it out")
+        chosen = None if stop is None and lie is None else tolerance(len(public), stop, lie)
+        made = consenting.propose(follows, public, chosen)
+        warnings = review.warnings(made)
+        if "first_state" in made.settings:
+            say(f"This cluster was recovered, so a newcomer needs your node's {first_state.FILE} beside {file.name}.")
+    elif backup is None and not disks and trust is None:
         stop, lie = tolerance(len(public), stop, lie)
         made = operators.assemble(public, machine=machine, stop=stop, lie=lie, settings={"ranking": parse(assignments)})
         warnings = review.warnings(made)
@@ -145,6 +162,22 @@ def committee(
         warnings = recovery.review_committee(found, made)
     operators.write_committee(file, made)
     return _report(made, warnings)
+
+
+@click.command()
+@click.argument("file", type=click.Path(path_type=Path), help="The file that `committee --follows` has made.")
+@click.option("--withdraw", is_flag=True, help="Take your consent back, unless the change has begun.")
+@common
+def consent(file: Path, withdraw: bool, folder: Path) -> dict[str, Any]:
+    """Let your member of a BFT cluster with several operators consent to the next committee, which FILE describes. First look
+    at it with `committee FILE`, and compare the fingerprint with the other operators and with each newcomer.
+
+    The members change when a quorum has consented and the new nodes have caught up. Your consent holds for a day, or until your
+    node restarts. Run the command again to renew it or to see the progress, and after the change to update your folder."""
+    later = operators.read_committee(file)
+    consenting.check(folder, later)
+    shown = _report(later, review.warnings(later))
+    return {**shown, **consenting.consent(folder, later, hint, withdraw=withdraw)}
 
 
 def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> surveying.Survey:
@@ -200,6 +233,16 @@ def _report(committee: CommitteeFile, warnings: list[str]) -> dict[str, Any]:
     return {**decided, "warnings": warnings}
 
 
+def _show_change(later: CommitteeFile) -> dict[str, Any]:
+    """Print how a later committee differs from the one before it, and return that for --json."""
+    before, after = operators.predecessor(later).roster, later.roster
+    joining = [name for name in after.names if name not in before.names]
+    leaving = [name for name in before.names if name not in after.names]
+    say(f"This is committee {after.epoch} of the cluster {later.cluster}.")
+    say(f"Joining: {', '.join(joining) or 'nobody'}. Leaving: {', '.join(leaving) or 'nobody'}.")
+    return {"epoch": after.epoch, "joining": joining, "leaving": leaving}
+
+
 def show_committee(committee: CommitteeFile) -> dict[str, Any]:
     """Print what a committee's file decides, and return it for --json."""
     rows = [(one.id, one.domain, str(one.address), one.key.hex()[:16]) for one in committee.members]
@@ -215,6 +258,7 @@ def show_committee(committee: CommitteeFile) -> dict[str, Any]:
     say(f"Settings: {', '.join(sorted(settings)) or 'the defaults'}")
     return {
         **committee.values(),
+        **({} if committee.history is None else _show_change(committee)),
         "quorum": committee.quorum,
         "leaders": BY_DOMAINS,
         "cluster": committee.cluster,

@@ -154,6 +154,22 @@ def test_a_node_that_has_lost_its_data_does_not_start_from_an_empty_journal(host
         host.install(node, declare_lost=True)
 
 
+def test_an_installation_adds_committees_and_never_takes_away_or_changes_those_of_the_host(host, node, tmp_path):
+    known, kept = node / "committees", host.home / "committees"
+    known.mkdir()
+    (known / "c-1.toml").write_text("first")
+    assert not host.install(node), "the node needs no restart"
+    (kept / "c-2.toml").write_text("written by the node")
+    (kept / "c-3.toml").write_text("newest")
+    (known / "c-2.toml").write_text("from the operator")
+
+    host.install(node)
+    host.install(deployed(tmp_path / "other"), replace=True)
+
+    assert [path.read_text() for path in sorted(kept.iterdir())] == ["first", "written by the node", "newest"]
+    assert kept.stat().st_uid == host.home.stat().st_uid
+
+
 def test_a_bft_member_that_has_lost_its_data_is_declared_lost_and_gets_no_journal(host, tmp_path):
     hosts = [word for number in (2, 3, 4) for word in ("--host", f"10.0.0.{number}=D{number}")]
     node = deployed(tmp_path / "c", "--protocol", "bft", *hosts)

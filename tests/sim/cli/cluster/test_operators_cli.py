@@ -70,7 +70,7 @@ def test_each_operator_gets_only_their_own_node_of_the_same_cluster(folder: Path
     renewed = json.loads(run("certificates", "renew", "--folder", cluster, "--json"))["renewed"]
     assert [one["name"] for one in renewed] == ["node/bob", "client/bob.default", "client/bob.operator"]
     config_file.load(cluster / "nodes" / "bob" / "config.toml")
-    assert "cannot change" in run("add", "--host", "127.0.0.9=E", "--folder", cluster, code=2)
+    assert "consent" in run("add", "--host", "127.0.0.9=E", "--folder", cluster, code=2)
 
 
 def test_the_fingerprint_covers_every_value_but_not_the_form(folder: Path) -> None:
