@@ -89,9 +89,7 @@ class MemberChange:
             return await self._change_committee([domain or world.state().nodes[node].domain], [node])
         if abilities_of(world.shape.protocol).rejoins:
             if domain is not None:
-                raise ClusterError(
-                    "a BFT member rejoins in its own domain; leave out the domain, or add new_key=True"
-                )
+                raise ClusterError("a BFT member rejoins in its own domain; leave out the domain, or add new_key=True")
             return await self._rejoin(node)
         self._require_raft()
         membership = read_texts((await show(world))["members"])

@@ -191,6 +191,7 @@ def test_the_reference_page_has_the_present_versions():
         "backup": surveying.VERSION, "node and client configuration": config_file.FORMAT, "scenario": scenario.FORMAT,
         "plan": plan.FORMAT, "run folder": run_folder.FORMAT, "benchmark result": results.FORMAT,
         "recording of a crash test": recorded_run.FORMAT, "exported model, campaign summary": 1, "BFT block": ENDING_VERSION,
-        "an operator's `member.toml`, and the committee's file": operators.FORMAT, "a file in the folder `committees`": committees.VERSION,
+        "an operator's `member.toml`, and the committee's file": operators.FORMAT,
+        "a file in the folder `committees`": committees.VERSION,
         "folder of `drill explore`": explored_runs.FORMAT, "call, result and snapshot of a `StateMachine`": method_values.VERSION,
     }  # fmt: skip

@@ -52,9 +52,8 @@ class Mixed(LocalCluster):
         self.names = [place.id for place in made.nodes]
         for name in self.names:
             (folder / name).symlink_to(released)
-        self.up(
-            node_command=["env", f"PYTHONPATH={folder}/{{node}}", sys.executable, "-P", "-m", "node.io", "--config", "{config}"]
-        )
+        command = ["env", f"PYTHONPATH={folder}/{{node}}", sys.executable, "-P", "-m", "node.io", "--config", "{config}"]
+        self.up(node_command=command, wait=240)  # the release may compile its model first
 
     def install(self, name, program):
         (self.programs / name).unlink()

@@ -65,7 +65,8 @@ def consent(folder: Path, later: CommitteeFile, progress: Progress, *, withdraw:
     """Ask the operator's own node to consent to `later`, or to withdraw its consent, and report how far the change is. If the
     change has happened, only update the folder."""
     check(folder, later)
-    roster, consenting = later.roster, []
+    roster = later.roster
+    consenting: list[str] = []
     with changes.alone(folder):
         deployed = catch_up(_load(folder))
         _check_history(deployed, later)

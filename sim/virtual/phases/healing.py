@@ -143,7 +143,7 @@ class Healing:
             if lineage.newest == wanted:
                 views = [world.hosts[name].view for name in world.able_to_serve()]
                 epochs = [0 if view is None else view.epoch for view in views] + [one.epoch for one in world.any_clients()]
-                return min(epochs) == lineage.newest.epoch
+                return all(epoch == lineage.newest.epoch for epoch in epochs)
             if wanted is None or wanted.epoch <= lineage.newest.epoch:  # an earlier change may have been under way
                 wanted = draw_roster(world, rng)
             if world.timeline.now - asked >= MEMBERS_AGAIN_US:
