@@ -320,7 +320,8 @@ class BftCore:
 
     def _ignore(self, sender: NodeId, now: int) -> None:
         """Count an invalid message of `sender`, and ignore the sender for a while if there were too many. Otherwise a Byzantine
-        member could make this node spend all its time on detecting invalid messages. Honest members send none."""
+        member could make this node spend all its time on detecting invalid messages. Honest members send none, except that
+        a `ReadReply` from another epoch looks invalid."""
         earliest = now - (INVALID_AT_ONCE - 1) * INVALID_EVERY_US
         until = self._ignored[sender] = max(self._ignored.get(sender, 0), earliest) + INVALID_EVERY_US
         if until > now:

@@ -256,6 +256,12 @@ class Replica:
         changes = self.abilities.committee_changes
         return changes is not None and changes.final_index == index
 
+    @property
+    def writes_await_snapshot(self) -> bool:
+        """Whether writes wait until a snapshot is done: those of a bulk load, or all of them at the end of an epoch."""
+        changes = self.abilities.committee_changes
+        return self.holds_bulk_load or (changes is not None and changes.final_index > 0)
+
     def receive_peer(self, sender: NodeId, message: Any, now: int) -> None:
         """Handle a message from another member. Raises SnapshotError for a piece of a snapshot that does not match the announced
         hash."""

@@ -196,6 +196,14 @@ def test_an_ended_committee_answers_queries_of_any_consistency(cluster) -> None:
     assert len(cluster.answers("n1", Answer)) == 1
 
 
+def test_the_snapshot_that_ends_an_epoch_is_taken_without_rests(cluster) -> None:
+    assert not cluster.replicas["n1"].writes_await_snapshot
+
+    end_epoch_without_handover(cluster)
+
+    assert cluster.replicas["n1"].writes_await_snapshot
+
+
 def test_a_linearizable_query_that_arrives_in_the_pause_is_answered_after_it(cluster) -> None:
     end_epoch_without_handover(cluster)
 
