@@ -7,6 +7,7 @@ from random import Random
 from typing import Final
 
 from sim.explore.swarm import CALM_US, SPAN_US, Options, draw
+from sim.faults import twins
 from sim.faults.byzantine.epochs import USURPER
 from sim.faults.byzantine.general import LiesToClients
 from sim.faults.catalogue import COMMITTEE, REACHES
@@ -50,6 +51,8 @@ def draw_for_project_client(seed: int, options: Options) -> Plan:
         if any(fault.kind == USURPER for fault in plan.schedule):
             schedule = [replace(fault, at=0) if fault.kind == USURPER else fault for fault in plan.schedule]
             return replace(plan, schedule=tuple(sorted(schedule, key=lambda fault: fault.at)))
+        if any(fault.kind == twins.KIND for fault in plan.schedule):
+            return plan  # a node that lies to clients would leave no room for the twins
         plan = _with_fault(plan, "byzantine", 0, SPAN_US, {"node": _liar(plan, rng), "variant": LiesToClients.name})
     if options.protocol == "raft" and rng.random() < OUT_OF_REACH_SHARE:
         at = rng.randrange(CALM_US, plan.duration - SPAN_US)

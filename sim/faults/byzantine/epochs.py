@@ -84,9 +84,7 @@ class InEveryEpoch(ByzantineStrategy):
         return self._inner.take_ready()
 
 
-def _forged_handover(
-    committee: Committee, successor: Roster, signers: Sequence[tuple[NodeId, Callable[[bytes], bytes]]]
-) -> bytes:
+def forged_handover(committee: Committee, successor: Roster, signers: Sequence[tuple[NodeId, Callable[[bytes], bytes]]]) -> bytes:
     """Returns a handover to `successor` at an invented block. `signers`: the names, each with the key that signs for it."""
     consented = change_statement(committee, successor.digest(), MAX_INT, MAX_INT)
     consents = tuple(SignedConsent(name, MAX_INT, MAX_INT, sign(consented)) for name, sign in signers)
@@ -105,19 +103,21 @@ class Usurper(Strategy):
     handovers to nodes and clients, and claims to have caught up.
 
     `rival`: the roster that it wants. `requested`: digest -> roster, for those that operators want. `handovers`: the true ones.
-    `nodes`: all nodes, also those outside the committee."""
+    `nodes`: all nodes, also those outside the committee. `other_past` returns news for clients that an ended committee has
+    forged, if there is a committee that no client may trust any more."""
 
     name = USURPER
     every = 50_000
 
     def __init__(
         self, own: ByzantineContext, rival: Roster, requested: Mapping[bytes, Roster], handovers: Sequence[bytes],
-        nodes: Sequence[NodeId],
+        nodes: Sequence[NodeId], other_past: Callable[[], Committees | None],
     ) -> None:  # fmt: skip
         super().__init__(own)
         self._rival = rival
         self._requested = requested
         self._handovers = handovers
+        self._other_past = other_past
         self._others = [name for name in nodes if name != own.node]
         self._withholds = self.rng.random() < 0.5
         self._consents: dict[bytes, dict[NodeId, SignedConsent]] = {}
@@ -209,6 +209,8 @@ class Usurper(Strategy):
     def replying(self, message: Any, now: int) -> list[Any]:
         if self.rng.random() < 0.7:
             return [message]
+        if self.rng.random() < 0.3 and (past := self._other_past()) is not None:
+            return [past, message]
         epoch = self.own.committee.epoch
         request = message.request if type(message) is Committees else 0
         forged = Committees(request, epoch + 1, epoch, self._rival.encode(), [self._false_handover()])
@@ -226,7 +228,7 @@ class Usurper(Strategy):
             [(member, own.sign) for member in committee.members],
             [mine, *[(peer, lambda data: bytes(SIGNATURE_SIZE)) for peer in own.peers]],
         ))  # fmt: skip
-        return _forged_handover(committee, self._rival, signers)
+        return forged_handover(committee, self._rival, signers)
 
 
 class Turncoat(ByzantineStrategy):
@@ -244,7 +246,7 @@ class Turncoat(ByzantineStrategy):
         signers = [(name, key.sign) for name, key in keys.items()]
         self._rival = rival
         self._handovers = [
-            Handover(committee.epoch, _forged_handover(committee, replace(rival, epoch=committee.epoch + 1), signers))
+            Handover(committee.epoch, forged_handover(committee, replace(rival, epoch=committee.epoch + 1), signers))
             for committee in (old, own.committee)
         ]
         self._messages: list[Any] = [*self._handovers, Handover(own.committee.epoch, self._handovers[0].certificate)]

@@ -67,6 +67,14 @@ def _core(host: Host) -> BftCore | None:
     return core if isinstance(core, BftCore) else None
 
 
+def has_first_state(host: Host, epoch: int) -> bool:
+    """Whether a node is in this epoch, and has the state with which it began, or a later one, on its disk."""
+    core = _core(host)
+    if core is None or core.committee.epoch != epoch:
+        return False
+    return core.ledger.transfer.snapshot_index >= core.committee.start_index
+
+
 def ask_members(world: BaseWorld, roster: Roster | None, members: Sequence[str], running: ActiveFault | None = None) -> None:
     """Let the operators of these members ask for a roster, or withdraw their requests."""
     assert world.lineage is not None
@@ -282,7 +290,7 @@ class _Changes:
         if self._dismissed_epoch == present.epoch:
             return
         failed, _ = _at_risk(world)
-        if not all(self._has_first_state(world.hosts[name]) for name in present.names if name not in failed):
+        if not all(has_first_state(world.hosts[name], present.epoch) for name in present.names if name not in failed):
             return
         lineage.established_epoch = present.epoch
         # A client that knows only nodes that are gone needs a new configuration.
@@ -302,12 +310,6 @@ class _Changes:
         for name in left:
             self._switch_off(world.hosts[name])
         self._running.took_effect("switched off those who left")
-
-    def _has_first_state(self, host: Host) -> bool:
-        core = _core(host)
-        if core is None or core.committee.epoch != self._lineage.newest.epoch:
-            return False
-        return core.ledger.transfer.snapshot_index >= core.committee.start_index
 
     def _switch_off(self, host: Host) -> None:
         host.stop_lying()

@@ -21,6 +21,7 @@ from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.bft_catching_up import CatchingUp
 from sim.virtual.oracles.bft_chain import Chain
 from sim.virtual.oracles.bft_reader import CHECKPOINT, Reader, reader_of
+from sim.virtual.oracles.bft_reads import ReadQuorums
 from sim.virtual.oracles.bft_rejoining import Rejoins
 from sim.virtual.oracles.bft_rules import DurableMessages, OneMessagePerRound, VoteRules
 from sim.virtual.oracles.bft_slow_members import SlowMembers
@@ -127,6 +128,7 @@ BFT_ORACLES: Final[tuple[type[Oracle], ...]] = (
     DurableMessages,
     VoteRules,
     TrueAges,
+    ReadQuorums,
     Chain,
     Rejoins,
     CatchingUp,

@@ -83,6 +83,12 @@ class SignedLog(CommittedLog):
         return group in needs or (bool(first) and group == [FIRST, first])
 
 
+def earliest_barrier(host: Host, age: int) -> int:
+    """Returns the earliest virtual time at which the read barrier may have begun, if a node names this age now. It measures the
+    age with its own clock, which may run slowly."""
+    return host.world.timeline.now - age * MILLION // (MILLION + host.clock.slowest) - 2
+
+
 class TrueAges(Oracle):
     """An answer may name its age: the time since the node began its last successful read barrier. If the node is honest, the
     answer includes every write that any client had learned of before the barrier began. Clients learn of writes from
@@ -109,9 +115,7 @@ class TrueAges(Oracle):
     def replied(self, host: Host, message: Any) -> None:
         if type(message) is not Answer or message.age is None or host.lied or host.name in self.world.damage.diverged:
             return
-        # The node measures the age with its own clock, which may run slowly.
-        age = message.age * MILLION // (MILLION + host.clock.slowest) + 2
-        before = bisect_left(self._times, self.world.timeline.now - age)
+        before = bisect_left(self._times, earliest_barrier(host, message.age))
         floor = self._highest[before - 1] if before else 0
         if message.index < floor:
             self.violated(

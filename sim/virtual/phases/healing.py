@@ -17,7 +17,7 @@ from node.protocol import Consistency
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import RunFailed
-from sim.virtual.faults.committee import ask_members, draw_roster
+from sim.virtual.faults.committee import ask_members, draw_roster, has_first_state
 from sim.virtual.faults.lasting import add_permanent_fault, stay_byzantine
 from sim.virtual.faults.members import Operator
 from sim.virtual.hosts.host import TURN_US
@@ -132,7 +132,8 @@ class Healing:
             )
 
     def _change_committee(self, lineage: LineageRecord) -> None:
-        """Check that a possible change completes if all operators ask for it, and that all members and clients learn of it."""
+        """Check that a possible change completes if all operators ask for it: all clients learn of it, and all members get the
+        state. Until then, the cluster may depend on nodes that have left, which the later phases switch off."""
         world, rng = self._world, self._world.streams.of("last committee")
         world.enter_phase("members", "everything is repaired, and the committee changes")
         wanted: Roster | None = None
@@ -141,9 +142,9 @@ class Healing:
         def done() -> bool:
             nonlocal asked, wanted
             if lineage.newest == wanted:
-                views = [world.hosts[name].view for name in world.able_to_serve()]
-                epochs = [0 if view is None else view.epoch for view in views] + [one.epoch for one in world.any_clients()]
-                return all(epoch == lineage.newest.epoch for epoch in epochs)
+                epoch = lineage.newest.epoch
+                clients_follow = all(client.epoch == epoch for client in world.any_clients())
+                return clients_follow and all(has_first_state(world.hosts[name], epoch) for name in world.able_to_serve())
             if wanted is None or wanted.epoch <= lineage.newest.epoch:  # an earlier change may have been under way
                 wanted = draw_roster(world, rng)
             if world.timeline.now - asked >= MEMBERS_AGAIN_US:

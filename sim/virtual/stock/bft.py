@@ -10,19 +10,20 @@ from random import Random
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.lineage import Lineage
-from consensus.bft.roster import RosterKeyring
+from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import Keyring
 from consensus.bft.timing import Timing
 from consensus.core import Core, NodeId
 from consensus.seat import OnSign, Seat
 from node.io.config.config import BFT as NAME
 from node.io.config.plugins import ProtocolDescription
+from node.protocol import Committees
 from sim.faults import twins
 from sim.faults.aimed.attacks import KIND as AIMED
 from sim.faults.bft_themes import BFT_THEMES
 from sim.faults.byzantine.base import ByzantineContext, ByzantineStrategy, Statement
 from sim.faults.byzantine.committee import CLUSTER, notary, roster_of
-from sim.faults.byzantine.epochs import USURPER, InEveryEpoch, Usurper
+from sim.faults.byzantine.epochs import USURPER, InEveryEpoch, Usurper, forged_handover
 from sim.faults.catalogue import AMNESIA
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
@@ -107,10 +108,24 @@ def byzantine_strategy(world: BaseWorld, node: NodeId, name: str, rng: Random) -
             return kind(context)
         # Outside the committee, a node can attack nothing but the changes.
         rival = roster_of(context.committee.epoch + 1, [node], notary(tuple(world.names), world.plan.clients))
-        return Usurper(context, rival, lineage.requested, lineage.handovers, world.names)
+        return Usurper(context, rival, lineage.requested, lineage.handovers, world.names, lambda: _other_past(world, rival, rng))
 
     named: type[InEveryEpoch] = type(kind.__name__, (InEveryEpoch,), {"name": kind.name, "every": kind.every})
     return named(lambda: present().committee.epoch, begin)
+
+
+def _other_past(world: BaseWorld, rival: Roster, rng: Random) -> Committees | None:
+    """Returns a second handover, to the members of `rival`, of an epoch that all clients have left behind. All members of that
+    epoch sign it, because their keys must count for nothing now."""
+    assert world.lineage is not None
+    oldest_in_use = min((client.epoch for client in world.any_clients()), default=0)
+    ended = [roster for roster in world.lineage.rosters if roster.epoch < oldest_in_use]
+    if not ended:
+        return None
+    roster, keys = rng.choice(ended), notary(tuple(world.names), world.plan.clients)
+    signers = [(name, keys.signer(name).sign) for name in roster.names]
+    handover = forged_handover(roster.committee(CLUSTER), replace(rival, epoch=roster.epoch + 1), signers)
+    return Committees(0, roster.epoch + 1, roster.epoch, b"", [handover])
 
 
 def _with_borrowed_signatures(world: BaseWorld, own: ByzantineContext) -> ByzantineContext:
