@@ -495,7 +495,7 @@ MOVED: Final = {
     "sim.local.disaster:settings_for": "node.admin.backup.recovery:settings_for",
     "sim.local.disaster:tolerance_for": "node.admin.backup.recovery:tolerance_for",
     "sim.local.folder.access": "sim.local.access",
-    "sim.local.folder.joining": "node.admin.members.joining",
+    "sim.local.folder.joining": "node.admin.joining",
     "sim.local.folder.renewing:end_of_client": "node.admin.renewing:end_of_client",
     "sim.local.members:invite": "node.admin.members.deployed:invite",
     "sim.local.rejoining:instructions": "node.admin.members.rejoining:instructions",
@@ -519,6 +519,7 @@ MOVED: Final = {
     "sim.virtual.host:TurnSchedule": "sim.virtual.hosts.turn_queue:TurnQueue",
     "sim.virtual.turn_schedule:TurnSchedule": "sim.virtual.hosts.turn_queue:TurnQueue",
     # 0bc71828
+    "node.admin.members.joining": "node.admin.joining",
     "node.ranking.admission": "node.ranking.learning.admission",
     "node.ranking.blend_loops": "node.ranking.arithmetic.blend_loops",
     "node.ranking.columns": "node.ranking.model.columns",

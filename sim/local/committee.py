@@ -23,10 +23,10 @@ from typing import Any, Final
 
 from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
-from node.admin import blocking
+from node.admin import blocking, joining
 from node.admin.errors import FAILED, ClusterError
-from node.admin.members import changes, committee_change, joining
-from node.admin.members.joining import Joining
+from node.admin.joining import Joining
+from node.admin.members import changes, committee_change
 from node.admin.members.member_changes import ChangeRefused, Progress
 from node.io.client.types import NodeUnavailable
 from node.io.config.config import EPOCH

@@ -11,11 +11,12 @@ from typing import Any, Final
 import trio
 
 from consensus.raft.membership import LEARNER, VOTER, Member
+from node.admin import joining
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import node_names
-from node.admin.members import changes, deployed, joining
-from node.admin.members.joining import Joining
+from node.admin.joining import Joining
+from node.admin.members import changes, deployed
 from node.admin.members.member_changes import ChangeRefused, Progress
 from node.io.config.abilities import NO_REPLACEMENT, abilities_of
 from node.io.config.addresses import contact

@@ -30,7 +30,7 @@ from typing import Any, Final, Protocol
 from consensus.bft.committee import Committee
 from consensus.bft.lineage import Lineage
 from consensus.quorum import majority
-from node.admin import client_files
+from node.admin import client_files, joining
 from node.admin.deployment.install import CHECKSUMS
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import (
@@ -45,7 +45,6 @@ from node.admin.folder import (
     with_hash,
     with_model,
 )
-from node.admin.members import joining
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE

@@ -13,10 +13,10 @@ from typing import Any, Final
 import trio
 
 from consensus.raft.membership import LEAVING, OLD, VOTER, Member, read_texts
-from node.admin import blocking, connection
+from node.admin import blocking, connection, joining
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
-from node.admin.members import committee_change, joining, member_changes
+from node.admin.members import committee_change, member_changes
 from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io import fork
 from node.io.client.file import CLIENT_FILE

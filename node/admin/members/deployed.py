@@ -11,14 +11,14 @@ from typing import Any, Final, TypedDict
 import trio
 
 from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
-from node.admin import blocking, client_files, connection, renewing
+from node.admin import blocking, client_files, connection, joining, renewing
 from node.admin.access import of_deployed
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
-from node.admin.members import changes, deployed_committee, joining, member_changes
-from node.admin.members.joining import Joining
+from node.admin.joining import Joining
+from node.admin.members import changes, deployed_committee, member_changes
 from node.admin.members.member_changes import ChangeRefused, Connection, Progress
 from node.io.config import voters
 from node.io.config.addresses import contact

@@ -16,14 +16,14 @@ from typing import Any, Final, TypeVar
 
 from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
-from node.admin import blocking, connection, renewing
+from node.admin import blocking, connection, joining, renewing
 from node.admin.access import of_deployed
 from node.admin.deployment import files as deployment
 from node.admin.deployment import operators, systemd
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment
 from node.admin.errors import FAILED, ClusterError
-from node.admin.members import changes, committee_change, joining
-from node.admin.members.joining import Joining
+from node.admin.joining import Joining
+from node.admin.members import changes, committee_change
 from node.admin.members.member_changes import ChangeRefused, Progress
 from node.admin.statuses import ask_statuses
 from node.io import documents

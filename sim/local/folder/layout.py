@@ -8,7 +8,7 @@
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
-- `joining.toml`: exists while `add` or `replace` is unfinished (`node.admin.members.joining`)
+- `joining.toml`: exists while `add` or `replace` is unfinished (`node.admin.joining`)
 - `events.jsonl`: power and process events of all runs
 - `drill.json`: names the drill that uses the cluster; exists while this drill runs
 

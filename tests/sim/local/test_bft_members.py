@@ -15,9 +15,10 @@ from kills import killed_at_each_step
 
 from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster
+from node.admin import joining
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
-from node.admin.members import changes, joining
+from node.admin.members import changes
 from node.admin.members.member_changes import ChangeRefused
 from node.io.client import file as client_file
 from node.io.config import committees

@@ -15,12 +15,11 @@ import trio.testing
 from kills import killed_at_each_step
 
 from consensus.raft.membership import NEW, Membership, read_texts
-from node.admin import blocking, connection
+from node.admin import blocking, connection, joining
 from node.admin.deployment import files as deployment
 from node.admin.deployment import systemd
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
-from node.admin.members import joining
 from node.admin.members.deployed import invite
 from node.io.client import file as client_file
 from node.io.client.types import NotDone
