@@ -22,6 +22,8 @@ class BaseWorld(RunContext):
     network: Network
     hosts: dict[str, Host]
     clients: list[Client]
+    guests: list[Client]
+    """The clients that `admit` has added."""
     running: list[ActiveFault]
     """The faults of the schedule and the injected ones, whether or not they are active."""
 
@@ -43,7 +45,13 @@ class BaseWorld(RunContext):
         while (name, self.names[0]) in self.network.links:
             name += "'"
         self.connect(name)
-        return self.make_client(name)
+        self.guests.append(self.make_client(name))
+        return self.guests[-1]
+
+    def oldest_client_epoch(self) -> int:
+        """Returns the earliest epoch whose committee a client still trusts. Only for runs in which the committee can change."""
+        clients: list[Any] = [*self.any_clients(), *[guest for guest in self.guests if guest.active]]
+        return min([client.epoch for client in clients], default=0)
 
     def connect(self, name: str) -> None:
         """Create the links between a new client and all nodes."""

@@ -83,6 +83,7 @@ class World(BaseWorld):
         self.observers = Observers([oracle(self) for oracle in oracles])
         clients = [f"c{number}" for number in range(1, plan.clients + 1)]
         self.network = Network(self, self.names, clients, plan.weather)
+        self.guests = []
         rng = self.streams.of("clocks")
         self.hosts = {name: Host(self, name, _clock(rng, plan.drift)) for name in self.names}
         for host in self.hosts.values():

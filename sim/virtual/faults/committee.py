@@ -294,7 +294,7 @@ class _Changes:
             return
         lineage.established_epoch = present.epoch
         # A client that knows only nodes that are gone needs a new configuration.
-        if any(client.epoch < present.epoch for client in world.any_clients()):
+        if world.oldest_client_epoch() < present.epoch:
             return
         self._dismissed_epoch = present.epoch
         wanted = {name for roster in lineage.needed() for name in roster.names}

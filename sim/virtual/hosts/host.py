@@ -421,7 +421,12 @@ class Host(BaseHost):
             self._changed()
         if effects.events and world.damage.harmed:
             for name, fields in effects.events:
-                if name == "installed":  # before any message is sent that depends on the new state
+                if name != "installed":
+                    continue
+                # Before any message is sent that depends on the new state.
+                if world.plan.protocol == "bft" and not world.plan.over_budget:
+                    world.damage.diverged.pop(self.name, None)  # a quorum has signed this state, so it must be right
+                else:
                     world.damage.state_replaced(self.name, fields["index"])
         applied = replica.state.applied_index
         moved = applied != self.applied

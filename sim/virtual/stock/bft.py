@@ -118,7 +118,7 @@ def _other_past(world: BaseWorld, rival: Roster, rng: Random) -> Committees | No
     """Returns a second handover, to the members of `rival`, of an epoch that all clients have left behind. All members of that
     epoch sign it, because their keys must count for nothing now."""
     assert world.lineage is not None
-    oldest_in_use = min((client.epoch for client in world.any_clients()), default=0)
+    oldest_in_use = world.oldest_client_epoch()
     ended = [roster for roster in world.lineage.rosters if roster.epoch < oldest_in_use]
     if not ended:
         return None
