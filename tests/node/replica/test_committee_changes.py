@@ -84,6 +84,12 @@ def test_a_command_that_is_sent_again_in_the_next_epoch_takes_effect_once(cluste
     assert cluster.answers("n5", Outcome) == [first]
 
 
+def test_digests_are_compared_with_those_of_the_new_members(cluster) -> None:
+    cluster.change(*REPLACED)
+
+    assert {cluster.replicas[name].digests.members for name in REPLACED} == {REPLACED}
+
+
 def test_a_member_that_has_left_refuses_writes(cluster) -> None:
     cluster.change(*REPLACED)
 
