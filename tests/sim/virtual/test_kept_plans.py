@@ -65,6 +65,8 @@ from sim.virtual.world import observed
 # a-recovered-leader-on-links-with-jitter: n5 was called slow until all of its debt was paid, and the jitter kept adding to it.
 # late-copies-of-echoes: copies that came two seconds late counted as round trips, so the followers waited long for a lost leader.
 # lost-entries-behind-a-slow-piece: a false alarm. A piece of a snapshot, sent before the repair, needed longer than the limit.
+# bft-a-certified-snapshot-after-a-fault-of-memory: a false alarm. New members counted as diverged because they had installed a
+# snapshot, although a quorum had signed it. So the client ignored their answers.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
