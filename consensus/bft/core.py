@@ -169,6 +169,8 @@ class BftCore:
         timing = replace(self.timing, switch_height=1, probation_from_start=1)
         keyring = RosterKeyring(lineage.newest, lineage.verify, self._own_keyring)
         self._make_parts(lineage.committee(lineage.epoch), keyring, timing)
+        # So their schedule never switches. A late consent to a switch names no epoch, and would look invalid.
+        del self._handlers[Consent]
 
     def _make_parts(self, committee: Committee, keyring: Keyring, timing: Timing) -> None:
         node, rng, check, nonces = self.node, self._rng, self._check, self._nonces

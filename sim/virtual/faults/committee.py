@@ -188,6 +188,7 @@ class _Changes:
             victims = new[:1] or rng.sample(roster.names, len(roster.names) - roster.quorum + 1)
             hears_calls = bool(new) and rng.random() < 0.7
             self._deafen(victims, lambda message: (type(message) is RollCall) != hears_calls)
+            self._lineage.requested[roster.digest()] = roster  # before the wait, so that none of its members is dismissed
             yield from self._wait(CUT_OFF_US // 2)
             patience_us = HOPELESS_US
         elif mishap == "stragglers":

@@ -67,6 +67,8 @@ from sim.virtual.world import observed
 # lost-entries-behind-a-slow-piece: a false alarm. A piece of a snapshot, sent before the repair, needed longer than the limit.
 # bft-a-certified-snapshot-after-a-fault-of-memory: a false alarm. New members counted as diverged because they had installed a
 # snapshot, although a quorum had signed it. So the client ignored their answers.
+# bft-a-late-consent-to-a-switch: a member in the second epoch took a message of the first one for a forgery.
+# bft-a-turncoat-joins-the-next-committee: a false alarm. Two nodes turned Byzantine after the next roster had been drawn.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
