@@ -35,7 +35,6 @@ NOT_RUN: Final = {
     ),
     r"^ridethrough cluster recover .*--to systemd": "names other machines; tests/hosts has containers",
     r"^rm -r clusters/(shared|recovered)|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/hosts",
-    r"next\.toml": "needs a running cluster of several operators; tests/sim/operators has one",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs Kubernetes; tests/kubernetes has a control plane",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",

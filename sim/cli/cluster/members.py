@@ -17,6 +17,7 @@ from sim.cli.cluster.options import common, hint, say, warn
 from sim.cli.command_line import TimeLimit
 from sim.local import members as changes
 from sim.local import rejoining, results
+from sim.scenario.scenario import MAX_NODES
 from sim.script.local_cluster import LocalCluster
 
 _WAIT = click.option(
@@ -45,7 +46,7 @@ def members(folder: Path) -> results.Members:
 
 
 @click.command()
-@click.option("--count", type=click.IntRange(1), default=1, show_default=True, help="How many nodes to add.")
+@click.option("--count", type=click.IntRange(1, MAX_NODES), default=1, show_default=True, help="How many nodes to add.")
 @_DOMAIN
 @click.option("--learner", is_flag=True, help="Add a learner, which receives the log but does not vote until you `promote` it.")
 @click.option(

@@ -193,7 +193,8 @@ class Fuzz(Strategy):
         return forging.bad_qc(self.own, self.known, self.round + rng.randint(0, 2), block)
 
     def _any_block(self, block: Block, rng: random.Random) -> Block:
-        names = [entry.name for entry in fields(block) if entry.name not in ("encoded", "digest")]
+        # The committee of these runs cannot change. The fault `usurper` of campaigns forges endings.
+        names = [entry.name for entry in fields(block) if entry.name not in ("encoded", "digest", "ending")]
         name = rng.choice(names)
         old = getattr(block, name)
         new: Any

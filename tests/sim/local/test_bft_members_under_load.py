@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
@@ -12,9 +13,9 @@ from typing import Any
 
 import pytest
 import trio
-from background_load import Appenders
+from background_load import PATIENCE_S, Appenders, Repeated
 
-from node import kv
+from node import Consistency, kv
 from node.admin import connection
 from node.admin.errors import ClusterError
 from node.admin.statuses import ask_statuses
@@ -22,6 +23,7 @@ from node.io.client import SyncClient
 from node.io.client import file as client_file
 from node.io.config import file as config_file
 from node.io.security.revocation import read_revoked
+from node.ranking import commands
 from sim.local import LocalCluster, access
 from sim.local.folder import layout
 
@@ -56,6 +58,34 @@ def test_a_cluster_replaces_a_lost_key_grows_to_seven_and_shrinks_to_four_others
         assert epochs == dict.fromkeys(["n5", "n6", "n7", "n8"], 4)
         assert sorted(read_revoked(cluster.folder / "ca/revoked.txt")[0]) == ["node/n1", "node/n2", "node/n3", "node/n4"]
         put_over_http(cluster, "n8")
+
+
+@pytest.mark.parametrize("users", [1000, 262_000])
+def test_rankings_and_writes_do_not_fail_during_changes(tmp_path: Path, users: int) -> None:
+    """With `-s`, this prints the pauses that docs/reference/benchmarks.md gives."""
+    with LocalCluster(tmp_path / "c", protocol="bft", record=False) as cluster, cluster.feed() as feed:
+        for first in range(0, users, 10_000):
+            feed.observe_many((user, user % 1000) for user in range(first, min(users, first + 10_000)))
+        client = cluster.client()
+        writes = Repeated(lambda number: client.submit(commands.observe([(1, number % 1000)]), deadline_s=PATIENCE_S))
+        rankings = Repeated(lambda _: feed.rank(1, consistency=Consistency.ANY))
+        writes.await_more(20)
+        changes = {
+            "no change": lambda: time.sleep(3),
+            "replace": lambda: cluster.replace("n1", new_key=True, wait=WAIT_S),
+            "add": lambda: cluster.add(count=3, wait=WAIT_S),
+            "remove": lambda: cluster.remove("n2", "n3", "n4", wait=WAIT_S),
+        }
+        for name, change in changes.items():
+            began = time.monotonic()
+            change()
+            writes.await_more(50)
+            rankings.await_more()
+            print(f"{name}: writes {writes.longest_gap_s(began):.1f} s apart, rankings {rankings.longest_gap_s(began):.1f} s")
+        writes.stop()
+        rankings.stop()
+
+    assert writes.errors == rankings.errors == []
 
 
 def test_the_other_commands_work_after_a_change(tmp_path: Path) -> None:

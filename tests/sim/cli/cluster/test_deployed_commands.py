@@ -30,7 +30,7 @@ from sim.local import access
 HOSTS = [f"127.0.0.{number}={domain}" for number, domain in enumerate("ABCD", 1)]
 WORK_WHEN_DEPLOYED = {
     "status", "top", "members", "add", "remove", "replace", "promote", "deploy", "keys", "committee", "certificates", "backup",
-    "recover", "move-leader",
+    "recover", "move-leader", "consent",
 }  # fmt: skip
 
 

@@ -38,7 +38,7 @@ ROOT = genesis(HERE)
 def world(*byzantine: str) -> Any:
     """Returns the parts of a simulated cluster that the oracles use."""
     made = SimpleNamespace(
-        names=NAMES, plan=SimpleNamespace(clients=2, committee=None), may_lie=1, timeline=Timeline(),
+        names=NAMES, plan=SimpleNamespace(clients=2, committee=None, timing={}), may_lie=1, timeline=Timeline(),
         byzantine=dict.fromkeys(byzantine, "x"), damage=DamageRecord(), signed={}, count=lambda what: None, lineage=None,
     )  # fmt: skip
     made.hosts = {
