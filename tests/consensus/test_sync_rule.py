@@ -48,6 +48,8 @@ def test_a_core_sends_each_message_as_the_rule_says(protocol, nodes, monkeypatch
 
     monkeypatch.setattr(Replica, "_carry_out", note_messages)
 
+    if protocol == "BFT":
+        observed(draw(0, Options(protocol="bft", nodes=nodes, members=True))).run()
     for seed in range(MOST_SEEDS):
         observed(draw(seed, Options(protocol=protocol.lower(), nodes=nodes))).run()
         if waited | went >= should_wait | should_go:

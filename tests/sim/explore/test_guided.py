@@ -26,6 +26,7 @@ from sim.explore.guided.search import Guide
 from sim.explore.request import Request, play
 from sim.explore.swarm import Options, budget
 from sim.explore.worker import Batch
+from sim.faults.catalogue import COMMITTEE
 from sim.faults.fault import Fault, ScheduleError, Topology
 from sim.faults.slowdown import SLOWDOWN
 from sim.selfcheck.mutants.comparison import compare, save_plans, summary
@@ -267,7 +268,7 @@ def test_a_busy_plan_repeats_a_few_kinds_of_faults_and_damages_nothing_twice() -
 def test_thirty_busy_plans_have_every_kind_of_fault_and_of_cluster() -> None:
     rng, busy = Random(3), BusyPlans()
     found = [busy.make(rng, [Request().uniform_plan(seed) for seed in range(first, first + 16)]) for first in range(0, 480, 16)]
-    usual = {name for name, kind in KINDS.items() if not kind.lies and name != SLOWDOWN}  # it has plans of its own
+    usual = {name for name, kind in KINDS.items() if not kind.lies and name not in (SLOWDOWN, COMMITTEE)}  # not in these plans
     assert {fault.kind for plan in found for fault in plan.schedule} >= usual
     assert {trait for plan in found for trait in traits(plan)} >= {"plain", "witnesses", "votes", "domains", "members"}
 

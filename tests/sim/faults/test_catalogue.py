@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from sim.faults.catalogue import ENTRIES, not_in_plans
+from sim.faults.catalogue import ENTRIES, not_in_plans, plan_kinds
 from sim.faults.fault import Fault, FaultError, Topology, decode, encode, label
 from sim.virtual.context import ActiveFault
 from sim.virtual.faults import catalogue, load
@@ -95,7 +95,8 @@ def play(world: World, fault: Fault) -> ActiveFault:
 
 @pytest.mark.medium
 @pytest.mark.simulation
-@pytest.mark.parametrize("name", KINDS)
+# Changes of a committee are never undone. tests/sim/virtual/faults/test_committee.py tests those faults.
+@pytest.mark.parametrize("name", [name for name in KINDS if name not in plan_kinds("changes the committee")])
 def test_a_fault_has_an_effect_and_everything_is_restored_when_it_ends(name: str) -> None:
     bites: dict[str, int] = {}
     for seed in range(6):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from ridethrough import ClusterError, LocalCluster, VirtualCluster, kv, read_history
+from ridethrough import ClusterError, Consistency, LocalCluster, VirtualCluster, kv, read_history
 from sim.script import virtual_world
 
 ROOT = Path(__file__).parents[3]
@@ -167,7 +167,7 @@ def test_a_bft_committee_is_replaced_while_one_client_goes_on_writing():
         assert cluster.remove("n2", "n3", "n4").names == ["n5", "n6", "n7", "n8"]
         client.submit(kv.append(b"key", b"c"))
 
-        assert client.query(kv.get(b"key"), "linearizable").result.endswith(b"abc")
+        assert client.query(kv.get(b"key"), Consistency.LINEARIZABLE).result.endswith(b"abc")
         assert cluster.verify()
         with pytest.raises(ClusterError, match="unchanged"):
             cluster.remove("n5")
