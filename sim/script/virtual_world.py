@@ -133,6 +133,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         world.power.paths = {node: f"site/{domain}/{node}" for node, domain in self._domains.items()}
         world.witnesses = self.shape.node_names[self.shape.nodes - self.shape.witnesses :]
         self._unused = world.names[self.shape.nodes :]
+        self._dropped: list[VirtualNode] = []
         if world.lineage is None and self._unused and (planned := world.protocol.planned) is not None:
             # A core knows only the founders' domains. It learns those of later members from the log, as on a real node.
             founders = replace(world.plan, nodes=self.shape.nodes)
@@ -240,6 +241,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
             if state.silenced:
                 await self.unsilence(domain)
         del self._domains[name], self.simulation.power.paths[name]
+        self._dropped += [node for node in self.nodes if node.id == name]
         self.nodes = [node for node in self.nodes if node.id != name]
 
     # What the cluster looks like now
@@ -266,7 +268,9 @@ class VirtualScriptWorld(VirtualDrillWorld):
         def read_applied(folder: Path) -> list[tuple[str, bytes]]:
             return [(applied_log.FOLDER, entry) for node, entry in self._applied if node == folder.name]
 
-        folders = {node.id: Path(node.id) for node in self.nodes if not node.lies}
+        # The first entries of a BFT log may be only on the disks of those who have left.
+        nodes = self.nodes if self.simulation.lineage is None else [*self.nodes, *self._dropped]
+        folders = {node.id: Path(node.id) for node in nodes if not node.lies}
         return ArchivedLog(folders, source_of(self.shape.protocol, read_journal, read_applied), len(self.nodes))
 
     def digests(self) -> dict[str, tuple[int, bytes]]:

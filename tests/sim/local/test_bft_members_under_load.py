@@ -58,6 +58,7 @@ def test_a_cluster_replaces_a_lost_key_grows_to_seven_and_shrinks_to_four_others
         assert epochs == dict.fromkeys(["n5", "n6", "n7", "n8"], 4)
         assert sorted(read_revoked(cluster.folder / "ca/revoked.txt")[0]) == ["node/n1", "node/n2", "node/n3", "node/n4"]
         put_over_http(cluster, "n8")
+        assert cluster.verify()
 
 
 @pytest.mark.parametrize("users", [1000, 262_000])

@@ -28,8 +28,9 @@ def test_the_committee_changes_again_and_again_although_power_is_cut() -> None:
     assert any(effect.startswith("committee: power cut") for effect in result.details)
 
 
+@pytest.mark.medium
 def test_a_usurper_has_an_effect_but_stops_no_change() -> None:
-    plan = plan_with("none", 700_000)
+    plan = plan_with("none", 2_500_000)
     usurper = Fault(1, "usurper", 100_000, plan.duration, {"node": "n4"})
 
     result = observed(replace(plan, schedule=(*plan.schedule, usurper))).run()
