@@ -41,6 +41,9 @@ class ReadQuorums(Oracle):
         self._readers: dict[int, Reader] = {}
         self._exchanges: dict[str, _Exchange] = {}
         """Node -> its latest exchange."""
+        self._guesses: dict[str, list[tuple[str, int]]] = {}
+        """Node -> (sender, nonce) of the other answers since that exchange began. A Byzantine member can guess the next nonce,
+        and answer before the request has left the node. It is a member nevertheless."""
         self._confirmed_at: dict[str, int] = {}
         """Node -> when it began the latest exchange that a quorum has answered."""
 
@@ -48,12 +51,15 @@ class ReadQuorums(Oracle):
         name, core = host.name, self.world.core(host.name)
         if not isinstance(core, BftCore) or (name in self._exchanges and self._exchanges[name].nonce == message.nonce):
             return
-        answered = set() if core.state.forgot else {name}
+        answered = {sender for sender, nonce in self._guesses.pop(name, []) if nonce == message.nonce}
+        if not core.state.forgot:
+            answered.add(name)
         self._exchanges[name] = _Exchange(message.nonce, self.world.timeline.now, core.committee.epoch, answered)
 
     def heard(self, host: Host, sender: str, message: Any) -> None:
         exchange = self._exchanges.get(host.name)
         if exchange is None or exchange.nonce != message.nonce:
+            self._guesses.setdefault(host.name, []).append((sender, message.nonce))
             return
         exchange.answered.add(sender)
         reader = self._reader(exchange.epoch)

@@ -69,6 +69,7 @@ from sim.virtual.world import observed
 # snapshot, although a quorum had signed it. So the client ignored their answers.
 # bft-a-late-consent-to-a-switch: a member in the second epoch took a message of the first one for a forgery.
 # bft-a-turncoat-joins-the-next-committee: a false alarm. Two nodes turned Byzantine after the next roster had been drawn.
+# bft-a-liar-guesses-the-nonce-of-a-read: a false alarm. Its answer came in the turn that made the request, and was not counted.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
