@@ -5,17 +5,9 @@ from __future__ import annotations
 import reprlib
 from typing import Any
 
+from consensus.formats import NewerFormat, newer
 
-class NewerFormat(ValueError):
-    """The data may well be intact, so it must be neither repaired nor replaced."""
-
-
-def newer(what: str, found: int, known: int) -> str:
-    """Returns the message for data of version `found`, if this program reads up to version `known`."""
-    return (
-        f"{what} has format version {reprlib.repr(found)}; this program reads up to version {known}. "
-        "Use the later release that wrote it"
-    )
+__all__ = ["NewerFormat", "check_version", "newer", "take_version"]
 
 
 def check_version(what: str, found: object, known: int) -> None:

@@ -218,6 +218,10 @@ class ApplyFailed(Exception):
     stop; it must never skip the entry."""
 
 
+class NewerCommand(ApplyFailed):
+    """An entry has a command that only a later release can apply. The log is intact."""
+
+
 class MachineMistake(ApplyFailed):
     """A method of a user's machine has returned something with which the replica cannot continue."""
 

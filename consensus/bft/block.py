@@ -18,11 +18,14 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Any, Final
 
+import msgpack
+
 from consensus.bft.certificates import CertificateError, QuorumCertificate, decode_qc
 from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
 from consensus.bft.roster import Roster, decode_roster
 from consensus.bft.signing import DOMAIN
 from consensus.core import NodeId
+from consensus.formats import NewerFormat, newer
 from consensus.hashing import hash_of
 from consensus.wire import pack, unpack_arrays
 
@@ -181,6 +184,26 @@ def batch_digest(kind: int, payload: bytes) -> bytes:
 MAX_ENCODED_BYTES: Final = 64 << 10
 """Longest block that is decoded, in bytes. Decoding comes before any signature check, so it must be cheap. With a committee of 64
 members a block has at most about 19 KiB, besides the roster of the next committee."""
+
+
+def decode_stored_block(data: bytes) -> Block:
+    """Like `decode_block`, for a block from a journal. Raises NewerFormat for a later version, whatever its other fields are."""
+    try:
+        return decode_block(data)
+    except BlockError:
+        version = _stated_version(data)
+        if version > ENDING_VERSION:
+            raise NewerFormat(newer("a block", version, ENDING_VERSION)) from None
+        raise
+
+
+def _stated_version(data: bytes) -> int:
+    """Return the first element of an encoded block, or 0 if that is no number."""
+    try:
+        fields = msgpack.unpackb(data, strict_map_key=False)
+    except (ValueError, TypeError, msgpack.UnpackException):
+        return 0
+    return fields[0] if type(fields) is list and fields and type(fields[0]) is int else 0
 
 
 def decode_block(data: bytes) -> Block:

@@ -12,13 +12,14 @@ import msgpack
 
 from consensus import wire
 from consensus.bft import rules
-from consensus.bft.block import Block, BlockError, decode_block, genesis_qc
+from consensus.bft.block import Block, BlockError, decode_stored_block, genesis_qc
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate, decode_qc, decode_tc
 from consensus.bft.committee import Committee
 from consensus.bft.messages import CheckpointVote, Timeout, Vote
 from consensus.bft.rules import Safety
 from consensus.bft.tree import Tree
 from consensus.core import UNLIMITED_SPACE, NodeId, Out, Record
+from consensus.formats import NewerFormat, unknown_record
 from consensus.marks import sometimes
 
 BATCH: Final = 1
@@ -44,6 +45,7 @@ REJOINED: Final = 9
 that round or a higher one."""
 HANDOVER: Final = 10
 """The encoded checkpoint certificate that ends an epoch (`lineage`). The records after it belong to the next epoch."""
+LAST_KIND: Final = HANDOVER
 
 T = TypeVar("T")
 
@@ -297,7 +299,7 @@ class JournalContents:
             end = 2 + data[1]
             self.batches.append((data[2:end].decode(), data[0], data[end:]))
         elif kind == BLOCK:
-            block = decode_block(data)
+            block = decode_stored_block(data)
             root = self.base or genesis
             if block.parent.block != root.digest and block.parent.block not in self.blocks:
                 raise ValueError(f"the block of round {block.round} was recorded without its parent")
@@ -305,7 +307,7 @@ class JournalContents:
         elif kind == SAFETY:
             self._add_last_signed(_last_signed(data))
         elif kind == BASE:
-            self._rebase(decode_block(data), genesis)
+            self._rebase(decode_stored_block(data), genesis)
         elif kind == COMMIT:
             self.committed = data
         elif kind == CHECKPOINT:
@@ -317,7 +319,7 @@ class JournalContents:
         elif kind == REJOINED:
             self._rejoin(data)
         else:
-            raise ValueError(f"unknown record kind {kind}; was this journal written by another protocol?")
+            raise unknown_kind(kind)
 
     def _forget(self) -> None:
         self.forgot = True
@@ -390,13 +392,20 @@ def after_handover(earlier: Sequence[Record]) -> list[Record]:
     return [forgotten()] if last == [FORGOT] else []
 
 
+def unknown_kind(kind: int) -> NewerFormat:
+    """Return the error for a record whose kind the BFT log does not have."""
+    return NewerFormat(unknown_record("the BFT log", kind, LAST_KIND))
+
+
 def replay(records: Iterable[Record], genesis: Block) -> JournalContents:
     """Read the records of a journal, oldest first. Raises ValueError with the reason if they are malformed or contradict
-    each other."""
+    each other, and NewerFormat for an unknown kind or a block of a later version."""
     replayed = JournalContents()
     for number, record in enumerate(records):
         try:
             replayed.add(record, genesis)
+        except NewerFormat as later:
+            raise NewerFormat(f"journal record {number}: {later}") from None
         except (ValueError, TypeError, IndexError, BlockError) as error:
             raise ValueError(f"journal record {number}: {error}") from None
     return replayed

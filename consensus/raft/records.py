@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from consensus.core import NodeId, Record, entry_position
+from consensus.formats import NewerFormat, unknown_record
 from consensus.marks import sometimes
 
 HARD_STATE: Final = 1
@@ -29,6 +30,7 @@ older snapshot: index and term of that entry (u64 each); both 0 if there is no o
 CONFLICT: Final = 7
 """Another server has committed another entry than this one at this index (u64). This log may be the only copy of acknowledged
 writes, so the server never changes it again (`consensus.raft.rollback`)."""
+LAST_KIND: Final = CONFLICT
 
 _U64: Final = struct.Struct("<Q")
 _PLACE: Final = struct.Struct("<QQ")
@@ -169,15 +171,23 @@ class JournalState:
             _, *last = _PROMISE.unpack_from(data)
             self.confirmed = last[0], last[1]
         else:
-            raise ValueError(f"unknown record kind {kind}; was this journal written by another protocol?")
+            raise unknown_kind(kind)
+
+
+def unknown_kind(kind: int) -> NewerFormat:
+    """Return the error for a record whose kind Raft does not have."""
+    return NewerFormat(unknown_record("Raft", kind, LAST_KIND))
 
 
 def replay(records: Iterable[Record]) -> JournalState:
-    """Read a sequence of records, oldest first. Raises ValueError with the reason if they contradict each other."""
+    """Read a sequence of records, oldest first. Raises ValueError with the reason if they contradict each other, and
+    NewerFormat for an unknown kind."""
     replayed = JournalState()
     for number, record in enumerate(records):
         try:
             replayed.add(record)
+        except NewerFormat as later:
+            raise NewerFormat(f"journal record {number}: {later}") from None
         except (ValueError, struct.error) as error:
             raise ValueError(f"journal record {number}: {error}") from None
     return replayed

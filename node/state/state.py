@@ -20,7 +20,7 @@ from consensus.marks import sometimes
 from node.chunks import joined
 from node.formats import check_version, newer
 from node.limits import DEFAULT, Limits
-from node.machine import ApplyFailed, Machine, MachineAbilities
+from node.machine import ApplyFailed, Machine, MachineAbilities, NewerCommand
 from node.protocol import Outcome, Refused, SessionOpened
 from node.state import blocks
 from node.state.checked_machine import CheckedMachine, is_built_in
@@ -281,7 +281,7 @@ class ReplicatedState:
     def _require_format(self, needed: int) -> None:
         formats = self.abilities.formats
         if formats is not None and needed > formats.newest_format:
-            raise ApplyFailed(newer(f"a command in entry {self.applied_index}", needed, formats.newest_format))
+            raise NewerCommand(newer(f"a command in entry {self.applied_index}", needed, formats.newest_format))
 
     def _limit_machine(self) -> None:
         if self.abilities.size_limit is not None:

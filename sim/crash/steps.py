@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from node.formats import NewerFormat
 from sim.crash.choose.numbering import Chooser
 from sim.crash.choose.priority import Favoured
 from sim.crash.cut.job import TryCuts
@@ -190,6 +191,8 @@ def load_recording(folder: Path, subject: Subject) -> tuple[RecordedRun, Log, Tr
     try:
         recorded, log = recorded_run.load(folder)
         trace = load_trace(folder)
+    except NewerFormat as error:
+        raise CrashTestError(f"{folder}: {error}") from None
     except (OSError, ValueError) as error:
         raise CrashTestError(
             f"{folder} has no usable recording; only a test that failed or was interrupted keeps one: {error}"

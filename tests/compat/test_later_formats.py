@@ -5,6 +5,7 @@ import re
 import struct
 import subprocess
 import sys
+import tomllib
 import zlib
 
 import msgpack
@@ -14,8 +15,11 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
+from consensus.bft import records as bft_records
 from consensus.bft.block import ENDING_VERSION
-from node.admin.backup import surveying
+from consensus.core import EntryKind, encode_entry
+from consensus.raft import records as raft_records
+from node.admin.backup import bft_history, surveying
 from node.admin.deployment import operators
 from node.formats import NewerFormat, check_version
 from node.io.client import file as client_file
@@ -31,18 +35,21 @@ from node.methods import values as method_values
 from node.ranking import commands
 from node.ranking.model import snapshots as ranking_snapshots
 from node.replica import finality
-from node.state import state
+from node.state import blocks, state
 from node.storage import segment, snapshot
-from node.storage.journal import Identity
+from node.storage.journal import Identity, Journal
 from sim.bench import results
+from sim.crash import CrashTestError
 from sim.crash.recording import recorded_run
+from sim.crash.steps import load_recording
 from sim.drill.explore import runs as explored_runs
+from sim.local import ClusterError
 from sim.local.folder import layout
 from sim.report import run_folder
 from sim.scenario import scenario
 from sim.virtual import plan
 
-LATER = r"version 99; this program reads"
+LATER = r"(version|kind) 99; this program reads"
 
 
 @pytest.fixture
@@ -66,6 +73,21 @@ def later_journal(home):
     struct.pack_into("<H", data, 8, 99)
     struct.pack_into("<I", data, size - 4, zlib.crc32(data[: size - 4]))
     path.write_bytes(data)
+
+
+def append_record(home, record):
+    disk = FileDisk(home / "data")
+    journal, _ = Journal.open(disk, Identity(layout.load(home.parents[1]).cluster, home.name))
+    disk.perform(journal.append([record])[0])
+    disk.close()
+
+
+def later_record(home):
+    append_record(home, (99, b""))
+
+
+def later_block(home):
+    append_record(home, (bft_records.BLOCK, msgpack.packb([99, "other fields"])))
 
 
 def later_snapshot(home):
@@ -109,6 +131,9 @@ def later_configuration(home):
     [
         *(("kv", one) for one in (later_marks, later_journal, later_snapshot, later_state, later_machine, later_configuration)),
         ("raft", later_machine),
+        ("kv", later_record),
+        ("bft", later_record),
+        ("bft", later_block),
     ],
 )
 def test_a_node_does_not_start_and_keeps_its_snapshots(samples, kind, change):
@@ -119,7 +144,7 @@ def test_a_node_does_not_start_and_keeps_its_snapshots(samples, kind, change):
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2, done.stderr
     assert re.search(LATER, done.stderr)
-    assert not re.search("Traceback|damaged|replace the|is no mark", done.stderr)
+    assert not re.search("Traceback|damaged|contradict|replace the|declare-lost|is no mark", done.stderr)
     assert {path: path.read_bytes() for path in before} == before
 
 
@@ -127,6 +152,61 @@ def test_a_node_does_not_start_and_keeps_its_snapshots(samples, kind, change):
 def test_verify_refuses_a_later_journal(samples):
     later_journal(samples / "kv/nodes/n2")
     assert re.search(LATER, Cli(samples / "kv").inside("verify", code=2).stderr)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(("kind", "change"), [("kv", later_record), ("bft", later_record), ("bft", later_block)])
+def test_verify_refuses_a_later_record_and_says_where_it_is(samples, kind, change):
+    change(samples / kind / "nodes/n2")
+
+    message = "".join(Cli(samples / kind).inside("verify", code=2).stderr.split())
+
+    assert "99;thisprogramreads" in message
+    assert "n2/data:journal-" in message
+
+
+@pytest.mark.parametrize("records", [raft_records, bft_records], ids=["raft", "bft"])
+def test_an_unknown_kind_of_record_may_come_from_a_later_release_or_another_protocol(records):
+    message = str(records.unknown_kind(99))
+
+    assert f"1 to {records.LAST_KIND}" in message
+    assert "later release" in message
+    assert "`protocol`" in message
+
+
+def later_description(backup, monkeypatch):
+    path = backup / "backup.toml"
+    path.write_text(re.sub(r"(?m)^version = 1$", "version = 99", path.read_text()))
+
+
+def later_list_of_blocks(backup, monkeypatch):
+    (backup / "blocks.bin").write_bytes(msgpack.packb([99, "other fields"]))
+
+
+def later_command(backup, monkeypatch):
+    # The blocks of a sample are signed, so the entry is added after they have been verified.
+    index = tomllib.loads((backup / "backup.toml").read_text())["index"] + 1
+    entry = encode_entry(index, 1, EntryKind.BLOCK, blocks.encode_block([blocks.needs_group(99)]))
+    entries = bft_history.History.entries
+    monkeypatch.setattr(bft_history.History, "entries", lambda self, **options: [*entries(self, **options), entry])
+
+
+@pytest.mark.parametrize("change", [later_description, later_list_of_blocks, later_command])
+def test_a_later_bft_backup_is_not_called_damaged(samples, monkeypatch, change):
+    about = tomllib.loads((samples / "bft-backup/backup.toml").read_text())
+    change(samples / "bft-backup", monkeypatch)
+
+    with pytest.raises(ClusterError, match=LATER) as refusal:
+        surveying.survey(samples / "bft-backup", trust=about["fingerprint"])
+
+    assert "is damaged" not in str(refusal.value)
+
+
+def test_a_later_recording_of_a_crash_test_is_refused(tmp_path):
+    (tmp_path / "run.json").write_text('{"format": 99}')
+
+    with pytest.raises(CrashTestError, match=LATER):
+        load_recording(tmp_path, subject=None)
 
 
 def test_new_marks_have_their_version(tmp_path):

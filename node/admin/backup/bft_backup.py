@@ -28,6 +28,7 @@ from node.admin.deployment.files import Deployment
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import CONFIG, SETTINGS, ClusterFolder, node_names
 from node.admin.known_committees import known_lineage
+from node.formats import NewerFormat
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.disk.read_only_disk import ReadOnlyDisk
@@ -202,6 +203,8 @@ def read_state(folder: Path, description: Description, signers: PublicKeys | Non
         raise ValueError(f"the file {BLOCKS_FILE} is missing")
     try:
         history = bft_history.decode((folder / BLOCKS_FILE).read_bytes(), signers or description.signers)
+    except NewerFormat as error:
+        raise NewerFormat(f"{BLOCKS_FILE}: {error}") from None
     except ValueError as error:
         raise ValueError(f"{BLOCKS_FILE}: {error}") from None
     chunks: Sequence[bytes] = []

@@ -22,6 +22,7 @@ from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster
 from consensus.core import NodeId, encode_entry
 from node.admin.known_committees import known_lineage
+from node.formats import NewerFormat, newer
 from node.io.security import keys
 from node.replica.finality import first_index
 
@@ -199,10 +200,15 @@ class History:
 
 
 def decode(data: bytes, signers: PublicKeys) -> History:
-    """Read and verify what `History.encode` has returned. Raises ValueError."""
+    """Read and verify what `History.encode` has returned. Raises ValueError, or NewerFormat."""
     try:
-        version, checkpoint, blocks, proof = msgpack.unpackb(data)
+        version, *fields = msgpack.unpackb(data)
+        if type(version) is int and version > VERSION:
+            raise NewerFormat(newer("the list of blocks", version, VERSION))
+        checkpoint, blocks, proof = fields
         parts = [checkpoint, proof, *(part for block, batches in blocks for part in (block, *batches))]
+    except NewerFormat:
+        raise
     except (ValueError, TypeError, msgpack.UnpackException):
         raise ValueError("the list of blocks is malformed or cut off") from None
     if version != VERSION or any(type(part) is not bytes for part in parts):

@@ -29,7 +29,7 @@ from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.documents import read_toml
 from node.io.schema import shown
 from node.io.server.recovery import make_machine
-from node.machine import ApplyFailed
+from node.machine import ApplyFailed, NewerCommand
 from node.replica import salvage
 from node.state.state import ReplicatedState
 from node.storage import first_state, snapshot
@@ -206,7 +206,7 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
             "the settings in cluster.toml, such as storage.commit_domains: this backup is from a version that did not save them"
         )
         not_kept = _notes(about.get("not_kept", [unknown]))
-    except (NewerFormat, SnapshotVersion) as error:
+    except (NewerFormat, NewerCommand, SnapshotVersion) as error:
         raise ClusterError(f"{folder}: {error}") from None
     except (KeyError, TypeError, ValueError, OSError, SnapshotError, ApplyFailed) as error:
         reason = f"{BACKUP_FILE} lacks the key {error}" if isinstance(error, KeyError) else str(error)

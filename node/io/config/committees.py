@@ -18,7 +18,7 @@ from typing import Annotated, Final
 from consensus.bft.committee import MAX_MEMBERS
 from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
-from node.formats import check_version
+from node.formats import NewerFormat, check_version
 from node.io import documents
 from node.io.config.config import EPOCH, ConfigError, Member, NodeConfig, parse_address
 from node.io.durable_file import sync_folder, write_new
@@ -169,5 +169,7 @@ def _read(folder: Path, cluster: str, epoch: int) -> tuple[Roster, bytes]:
             raise ValueError(f"it describes epoch {stored.epoch}, and its name says {epoch}")
         members = tuple(RosterMember(one.id, one.key, one.domain, one.address, one.authority) for one in stored.members)
         return Roster(epoch, members, stored.stop, stored.lie), stored.handover
+    except NewerFormat as error:
+        raise ConfigError(path, [str(error)]) from None
     except ValueError as error:
         raise ConfigError(path, [f"{error}. {_ADVICE}"]) from None

@@ -21,11 +21,12 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from consensus.bft import records as bft
-from consensus.bft.block import Block, batch_digest, decode_block, genesis
+from consensus.bft.block import Block, batch_digest, decode_stored_block, genesis
 from consensus.bft.certificates import QuorumCertificate, decode_checkpoint, decode_qc
 from consensus.bft.checkpoints import read_header
 from consensus.bft.committee import Committee
 from consensus.core import Record, encode_entry
+from consensus.formats import NewerFormat
 from consensus.raft import records as raft
 from sim.check.audit.bft_handovers import FIRST_EPOCH
 from sim.check.audit.folders import EPOCH_END, Damage, Item
@@ -40,7 +41,7 @@ _ANY: Final = genesis(Committee("", 0, ("any",), 0, 0))
 
 def translate(items: Iterable[Item]) -> Iterator[Item]:
     """Translate the records of a BFT journal, oldest first. Yields Raft records of the kinds `ENTRY`, `COMMIT` and `BASE` (the
-    position of a snapshot), records of the kind `EPOCH_END`, and any damage."""
+    position of a snapshot), records of the kind `EPOCH_END`, and any damage. Raises NewerFormat."""
     log = _Log()
     segment = ""
     for item in items:
@@ -51,6 +52,8 @@ def translate(items: Iterable[Item]) -> Iterator[Item]:
         log.segment = segment
         try:
             log.add(record)
+        except NewerFormat as error:
+            raise NewerFormat(f"{segment}: {error}") from None
         except (ValueError, IndexError, TypeError) as error:
             yield Damage(segment, "corrupt", f"a record of kind {record[0]} is invalid: {error}")
         for translated in log.emitted:
@@ -106,10 +109,10 @@ class _Log:
                 if signed is not None and signed.high_qc:
                     self._certify(decode_qc(signed.high_qc))
         else:
-            raise ValueError("unknown; was this journal written by another protocol?")
+            raise bft.unknown_kind(kind)
 
     def _decode(self, data: bytes) -> Block:
-        block = decode_block(data)
+        block = decode_stored_block(data)
         if block.epoch != self._epoch:
             raise ValueError(f"its block is of epoch {block.epoch}, but the journal's handovers lead to epoch {self._epoch}")
         return block

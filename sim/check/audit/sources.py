@@ -8,6 +8,7 @@ from hashlib import sha256
 from pathlib import Path
 
 from consensus.core import entry_position
+from consensus.formats import NewerFormat
 from consensus.raft import records as raft
 from node.io.config import plugins
 from node.io.config.config import BFT
@@ -28,7 +29,27 @@ def source_of(protocol: str, read_journal: Source = read_folder, read_applied: A
     `read_journal` yields the records as the protocol has written them."""
     if plugins.is_plugin(protocol):
         return partial(read_applied_folder, read_journal=read_journal, read_applied=read_applied)
-    return (lambda folder: translate(read_journal(folder))) if protocol == BFT else read_journal
+    if protocol == BFT:
+        return lambda folder: _naming(folder, translate(read_journal(folder)))
+    return lambda folder: _naming(folder, _known_to_raft(read_journal(folder)))
+
+
+def _known_to_raft(items: Iterable[Item]) -> Iterator[Item]:
+    """Yield the items of a Raft journal. Raises NewerFormat for a record of an unknown kind, which may have changed the log."""
+    for item in items:
+        if not isinstance(item, Damage):
+            segment, (kind, _) = item
+            if not 1 <= kind <= raft.LAST_KIND:
+                raise NewerFormat(f"{segment}: {raft.unknown_kind(kind)}")
+        yield item
+
+
+def _naming(folder: Path, items: Iterable[Item]) -> Iterator[Item]:
+    """Yield the items. If they have a later format, the error names the folder, because segments do not name their node."""
+    try:
+        yield from items
+    except NewerFormat as error:
+        raise NewerFormat(f"{folder}: {error}") from None
 
 
 def read_applied_folder(

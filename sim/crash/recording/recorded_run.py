@@ -13,6 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
+from node.formats import check_version
 from sim.crash.machine import Identity
 from sim.foreign.recorded_disk.file_systems import DEFAULT, FILE_SYSTEMS, FileSystem
 from sim.foreign.recorded_disk.files import Extent, journal_name
@@ -181,8 +182,7 @@ def load(folder: Path) -> tuple[RecordedRun, Log]:
     """Read a recording. Raises OSError or ValueError."""
     try:
         fields = json.loads((folder / RUN).read_bytes())
-        if fields["format"] not in range(1, FORMAT + 1):
-            raise ValueError("a later release has made it")
+        check_version("the recording", fields["format"], FORMAT)
         run = RecordedRun(**fields)
         run.writes = [Write(**write) for write in fields["writes"]]
         run.extents = [Extent(*extent) for extent in fields["extents"]]

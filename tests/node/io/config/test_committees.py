@@ -36,6 +36,16 @@ def test_the_files_of_another_cluster_do_not_count(folder) -> None:
     assert committees.load_lineage(folder, "recovered") is None
 
 
+def test_a_file_of_a_later_release_is_not_to_be_replaced(folder) -> None:
+    path = folder / "shop-2.toml"
+    path.write_text(path.read_text().replace("version = 1", "version = 99", 1))
+
+    with pytest.raises(ConfigError, match="version 99") as refusal:
+        committees.load_lineage(folder, "shop")
+
+    assert "Copy" not in str(refusal.value)
+
+
 def test_a_client_needs_only_the_newest_file(folder) -> None:
     (folder / "shop-1.toml").unlink()
 

@@ -13,6 +13,7 @@ from consensus.bft.block import Block, batch_digest
 from consensus.bft.rules import Safety
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Record, encode_entry
+from consensus.formats import NewerFormat
 from consensus.raft import records as raft
 from node.state.state import GENESIS, extend_chain
 from sim.check.audit import bft_log
@@ -210,6 +211,11 @@ def test_missing_batches_and_invalid_records_are_reported_as_damage() -> None:
     without = [record for record in chain.records if record != bft.batch("a", EntryKind.BLOCK, b"2")]
     (damage,) = read(without)[2]
     assert (damage.kind, "entry 2" in damage.detail) == ("corrupt", True)
-    for record in ((bft.BLOCK, b"junk"), (bft.SAFETY, b"junk"), (bft.BATCH, b""), (99, b"")):
+    for record in ((bft.BLOCK, b"junk"), (bft.SAFETY, b"junk"), (bft.BATCH, b"")):
         (damage,) = read([record, *chain.records])[2]
         assert damage.kind == "corrupt"
+
+
+def test_a_record_of_an_unknown_kind_is_refused_and_not_reported_as_damage() -> None:
+    with pytest.raises(NewerFormat, match="kind 99"):
+        read([(99, b"")])
