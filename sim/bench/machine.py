@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NotRequired, TypedDict
 
 from node.io.security import keys
+from node.version import VERSION
 from sim.native import node_program
 
 
@@ -43,10 +44,11 @@ class HostDescription(TypedDict):
 
 
 def environment() -> HostDescription:
-    """Returns the processor, the operating system, and the versions of Python and of the libraries."""
+    """Returns the processor, the operating system, and the versions of this program, of Python and of the libraries."""
     return {
         "cpu": _cpu(),
         "system": platform.platform(),
+        "ridethrough": VERSION,
         "python": platform.python_version(),
         "numpy": metadata.version("numpy"),
         "numba": metadata.version("numba"),

@@ -10,7 +10,6 @@ from time import strftime
 from typing import Any, Final
 
 from node.io.config.plugins import is_plugin
-from node.version import VERSION
 from sim.bench.machine import HostDescription, environment
 from sim.bench.page import shown
 from sim.bench.statistics import Interval, mean_interval, percentile
@@ -56,8 +55,7 @@ class Repetition:
 
 def simulate(setup: Setup, protocols: Sequence[str], clients: Sequence[str], first_seed: int, repetition: int) -> Repetition:
     """Simulate each protocol with a client in each of the regions `clients`. Repetition 1 has the seed `first_seed`."""
-    version, date = VERSION, strftime("%Y-%m-%d")
-    found = Repetition(machine_name(), {**environment(), "ridethrough": version, "cores": os.cpu_count() or 1, "date": date})
+    found = Repetition(machine_name(), {**environment(), "cores": os.cpu_count() or 1, "date": strftime("%Y-%m-%d")})
     seed = first_seed + repetition - 1
     for client in clients:
         for protocol in protocols:
