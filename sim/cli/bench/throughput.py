@@ -233,7 +233,7 @@ def plan(long: bool) -> list[Contender]:
     shared = (RAFT, *PEERS)
     contenders = [Contender(system, 3, 256, UPDATES if system == "nats" else SHARED) for system in shared]
     contenders.append(Contender(BFT, 4, 256, SIGNED))
-    contenders += [Contender(system, 3, LARGE_VALUE_BYTES, UPDATES) for system in shared if long or system != "pysyncobj"]
+    contenders += [Contender(system, 3, LARGE_VALUE_BYTES, UPDATES) for system in shared]
     if long:
         contenders += [Contender(system, nodes, 256, UPDATES) for nodes in (5, 7) for system in shared]
         contenders += [Contender(system, 3, 16, (MANY_UPDATES,)) for system in shared]
