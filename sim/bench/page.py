@@ -1,4 +1,4 @@
-"""Presents results: rows of tables, plots of throughput and latency, and a section of docs/reference/benchmarks.md."""
+"""Presents results: rows of tables, plots of throughput and latency, and the marked sections of a page."""
 
 from __future__ import annotations
 
@@ -8,16 +8,14 @@ from math import isfinite
 from pathlib import Path
 from statistics import fmean
 from textwrap import fill
-from typing import Any, Final
-from urllib.parse import quote
+from typing import Any, Final, cast
 
-from node import escape
 from sim.bench import batches
-from sim.bench.loads import LATENCY
 from sim.bench.machine import HostDescription
 from sim.bench.results import OUTAGE_GOES_ON, SHARES, BenchResult, Change, Figure, Group, Run, figures, name_of
+from sim.bench.sections import Conditions
 from sim.bench.statistics import Interval
-from sim.bench.targets import TARGETS, BftCost, LoadRatios, beside_competitors, bft_costs, ratio_text
+from sim.bench.targets import COMPETITORS, TARGETS, BftCost, LoadRatios, beside_competitors, ratio_text
 from sim.report import plots
 
 COLUMNS: Final = ("system", "load", "operations/s", "p50 ms", "p99 ms", "p99.9 ms", "gap ms", "failed", "client CPU", "nodes CPU")
@@ -33,26 +31,6 @@ CHANGE_COLUMNS: Final = ("system", "load", "figure", "change", "95 % interval", 
 NOISE: Final = 0.1
 """The page contains a warning if other programs used more CPU cores than this."""
 _RATIOS: Final = ("per_s", "p50_ms", "p99_ms")
-_DIFFERENCES: Final = {
-    "raft": "puts into a key-value store in memory. A majority has synced its log before the acknowledgement. Mutual TLS on all "
-    "connections; the shipped client, with sessions.",
-    "etcd": "puts into a key-value store on disk that keeps every revision, with default timing. A majority has synced its log "
-    "before the acknowledgement. No TLS; a minimal gRPC client.",
-    "etcd-batched": "is etcd with transactions of many puts, each of which is one log entry.",
-    "nats": "appends to one subject of a stream in files, and keeps no keys. With `sync_interval: always`, each replica syncs "
-    "its log, and also its stream after every single message, so the disk limits its throughput. No TLS; a minimal client that "
-    "pipelines publications.",
-    "nats-batched": "is NATS with many values in each message, which it stores and syncs as one.",
-    "pysyncobj": "puts into a dictionary. Its journal is synced before a node sends a message. No TLS and no client: the load "
-    "runs inside the leader.",
-    "pysyncobj-batched": "is PySyncObj with many keys in each call of `update`, which is one log entry.",
-}
-"""What an update is in each system, so that a reader can judge the comparison."""
-_BATCHING: Final = (
-    "Our client and leader pack many updates into one log entry without the caller's help. A competitor gets that advantage only "
-    "if the application groups its updates. So each competitor is measured twice, with the same number of updates in flight: "
-    "with a request for each update, and with batches of the size that was fastest in [a short trial](bench-command.md#batches)."
-)
 
 
 def shown(interval: Interval) -> str:
@@ -200,65 +178,24 @@ def settings_text(settings: Mapping[str, object]) -> str:
     return ", ".join(f"{name.replace('_', ' ')} {value}" for name, value in settings.items())
 
 
-def caption(result: BenchResult, runs: Sequence[Run]) -> str:
-    """Returns the text below a plot of `runs`: what is needed to cite it without the page."""
-    return (
-        f"Means; error bars are 95 % confidence intervals. Systems: {_versions(runs)}. "
-        f"Settings: {settings_text(result['settings'])}. Machine: {settings_text(result['environment'])}."
+def conditions_of(result: BenchResult, runs: Sequence[Run]) -> Conditions:
+    """Returns how `runs`, which are all or some of the result's, were measured."""
+    settings = result["settings"]
+    competitors = {run.system.removesuffix(batches.BATCHED): run.version for run in runs if run.system in COMPETITORS}
+    return Conditions(
+        machine=result["environment"],
+        repetitions=cast(int, settings["repetitions"]),
+        length=f"{settings['seconds']:g} s",
+        competitors=competitors,
     )
 
 
-def _versions(runs: Sequence[Run]) -> str:
-    plain = [run for run in runs if not run.system.endswith(batches.BATCHED)]
-    return ", ".join(dict.fromkeys(f"{run.system} {run.version}" + " (past its end of life)" * _outdated(run) for run in plain))
-
-
-def bullets(*items: str) -> str:
-    """Returns a list in Markdown."""
-    return "\n".join(f"- {escape.markdown(item)}" for item in items)
-
-
-def table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
-    """Returns a table in Markdown."""
-    lines = [columns, *body]
-    head, *rest = (f"| {' | '.join(map(escape.markdown, line))} |" for line in lines)
-    return "\n".join([head, "|" + " --- |" * len(columns), *rest])
-
-
-def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> str:
-    """Returns the section of `targets`. `images`: paths of the plots, relative to the page."""
-    ratios, measured = ratio_rows(runs), {run.system for run in runs}
-    costs = [bft_row(cost) for cost in bft_costs(runs, result["machines"])]
-    notes = [*result["missing"].values(), *result["problems"], *warnings(runs)]
-    parts = [
-        "## Throughput and latency",
-        "`make bench` measures these figures and writes this section, with `ridethrough bench targets --page FILE`.",
-        bullets(
-            f"Machine: {settings_text(result['environment'])}",
-            f"Systems: {_versions(runs)}",
-            f"Settings: {settings_text(result['settings'])}",
-        ),
-        f"{LATENCY} A figure is the mean of all repetitions, ± half of its 95 % confidence interval. "
-        "A dash stands for a figure that varied so much that its interval includes 0. "
-        "`gap ms` is the longest time without an acknowledgement. CPU is the share of one core; a client near "
-        "100 % would be the limit. The systems do not do the same work:",
-        "\n".join(f"- **{name}** {text}" for name, text in _DIFFERENCES.items() if name in measured),
-        "### Beside competitors",
-        "Each figure of ours is divided by the other system's figure in the same repetition, so a ratio above 1 is good for "
-        "throughput and bad for latency. The parentheses give the 95 % confidence interval.",
-        *([_BATCHING] if any(name.endswith(batches.BATCHED) for name in measured) else []),
-        table(RATIO_COLUMNS, ratios) if ratios else "No competitor was measured.",
-        "### BFT",
-        "The BFT cluster is compared with a Raft cluster that tolerates as many stopped nodes. The limit is the throughput that "
-        "it would have if all cores did nothing but [verify the signatures that the protocol needs](bench-command.md#targets).",
-        table(BFT_COLUMNS, costs) if costs else "BFT was not measured.",
-        "### Figures",
-        table(COLUMNS, rows(runs)),
-        *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),
-    ]
-    if notes:
-        parts += ["### Notes", bullets(*notes)]
-    return "\n\n".join(parts) + "\n"
+def caption(result: BenchResult, runs: Sequence[Run]) -> str:
+    """Returns the text below a plot of `runs`: what is needed to cite it without the page."""
+    return (
+        f"{conditions_of(result, runs).caption()} The plot shows means with 95 % confidence intervals. Updates are durable on a "
+        "majority. All connections are on loopback, and only ours use TLS."
+    )
 
 
 _WHOLE_PAGE: Final = "# Benchmarks\n\n`make bench` measures these figures and writes this page."

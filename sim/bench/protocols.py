@@ -11,19 +11,21 @@ from statistics import fmean
 from textwrap import fill
 from typing import Final
 
+from node import escape
 from node.io.config.config import BFT, RAFT
+from sim.bench import sections
 from sim.bench.loads import Load
 from sim.bench.page import shown
 from sim.bench.results import Run
+from sim.bench.sections import Conditions
 from sim.bench.statistics import Interval, mean_interval
-from sim.bench.targets import ratio_of, ratio_text
+from sim.bench.targets import ratio_of
 from sim.bench.wan.results import WanRun
 from sim.report import plots
 
 ONE: Final = Load(1)
 FULL: Final = Load(1000)
 FAILOVER: Final = Load(rate=200, failover=True)
-RATIO_COLUMNS: Final = ("divided by Raft", "updates/s, 1,000 in flight", "median, one update in flight")
 _CHARTS_IN_A_LINE: Final = 3
 
 
@@ -68,19 +70,34 @@ def rows(protocols: Sequence[str], runs: Sequence[Run], wan: Sequence[WanRun]) -
     ]
 
 
-def ratio_rows(protocols: Sequence[str], runs: Sequence[Run]) -> list[tuple[str, ...]]:
-    """Returns a row of `RATIO_COLUMNS` for each protocol that is not built in."""
+def ratio_rows(protocols: Sequence[str], runs: Sequence[Run]) -> list[list[str]]:
+    """Returns rows for a page, which relate the speed of the protocols that are not built in to Raft's."""
     groups = {(run.system, run.load): run.group for run in runs}
 
-    def ratio(protocol: str, load: Load, field: str) -> str:
+    def cell(protocol: str, load: Load, field: str) -> str:
         own, raft = groups.get((protocol, str(load))), groups.get((RAFT, str(load)))
-        return ratio_text(ratio_of(runs, field, own, raft) if own and raft else None)
+        if protocol in (RAFT, BFT) or own is None or raft is None:
+            return ""
+        return sections.ratio(ratio_of(runs, field, own, raft))
 
     return [
-        (label, ratio(protocol, FULL, "per_s"), ratio(protocol, ONE, "p50_ms"))
-        for protocol, label in labels(protocols).items()
-        if protocol not in (RAFT, BFT)
+        [f"throughput with {FULL}, divided by Raft's", *(cell(protocol, FULL, "per_s") for protocol in protocols)],
+        [f"median latency with {ONE}, divided by Raft's", *(cell(protocol, ONE, "p50_ms") for protocol in protocols)],
     ]
+
+
+def render(
+    protocols: Sequence[str], found: Sequence[Row], ratios: Sequence[Sequence[str]], conditions: Conditions, method: str
+) -> str:
+    """Returns the section of a Markdown page, without its plot. `ratios`: see `ratio_rows`. `method`: what was measured."""
+    columns = ["figure", *map(sections.proper_name, labels(protocols).values())]
+    means = [[row.title, *(sections.mean(row.values.get(protocol)) for protocol in protocols)] for row in found]
+    return sections.joined(
+        "## Protocols",
+        f"`ridethrough bench protocols --page FILE` measures this and writes this section. {conditions.paragraph()}",
+        f"{escape.markdown(method)} {conditions.legend()}",
+        sections.figure_table(columns, [*ratios, *means], labels=1),
+    )
 
 
 def table(protocols: Sequence[str], found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from node.admin.errors import ClusterError
-from sim.bench import page
+from sim.bench import sections
 from sim.bench.machine import HostDescription
 from sim.check.catalogue import FAILED_OVER, LINEARIZABLE, UNFLUSHED, UNSYNCED
 from sim.check.reasons import because
@@ -28,11 +28,11 @@ LEADER_DARK: Final = "leader-dark"
 """The scenarios. A system with one node runs only the first."""
 COLUMNS: Final = ("system", "version", "nodes", "acknowledged writes lost", "linearizable", "write outage", "recovery")
 LEGEND: Final = (
-    f"Acknowledged writes lost: in three cuts of all power under load (the drill {DURABILITY}).",
-    f"Linearizable: while the leader and then a follower are isolated ({ISOLATION}), and across the cuts.",
-    f"Write outage: the longest time without an acknowledged write when the leader's domain goes dark ({LEADER_DARK}).",
-    "Recovery: from the return of all power to the first acknowledged write, the median of the three cuts.",
-    "A result with (documented) is a trade-off that the system's documentation names, and no bug.",
+    f"Lost writes are counted over three cuts of all power under load (the drill {DURABILITY}). Recovery is the median time from "
+    "the return of the power to the first acknowledged write. Linearizability is checked across these cuts, and while the "
+    f"leader and then a follower are isolated ({ISOLATION}). The write outage is the longest time without an acknowledged write "
+    f"when the leader's domain goes dark ({LEADER_DARK}). A result marked (documented) is a trade-off that the system's "
+    "documentation names, and no bug."
 )
 _LOSSES: Final = ("writes_kept", "overwrites_kept")
 _PROMISES: Final = (*_LOSSES, LINEARIZABLE, "all_recovered", "refused_stay_out", "reads_were_written")
@@ -193,29 +193,34 @@ def cells(row: Row) -> tuple[str, ...]:
         linearizable = unknown
     outage = "one node" if row.nodes == 1 else unknown
     if row.write_outage_ms is not None:
-        outage = f"{row.write_outage_ms / 1000:.2f} s{'' if row.outage_ended else ' or more'}"
-    recovery = unknown if row.recovery_ms is None else f"{row.recovery_ms / 1000:.2f} s"
+        outage = f"{row.write_outage_ms / 1000:.3g} s{'' if row.outage_ended else ' or more'}"
+    recovery = unknown if row.recovery_ms is None else f"{row.recovery_ms / 1000:.3g} s"
     return (row.system, row.version, str(row.nodes), lost, linearizable, outage, recovery)
 
 
 def notes(rows: Sequence[Row]) -> list[str]:
     """Return what the reader of the table must also know."""
-    sentences = dict.fromkeys(sentence for row in rows for sentence in row.untested)
-    lines = [f"{', '.join(row.system for row in rows if sentence in row.untested)}: {sentence}" for sentence in sentences]
+    drilled = [row.system for row in rows if not row.not_run]
+    lines = []
+    for sentence in dict.fromkeys(sentence for row in rows for sentence in row.untested):
+        systems = [row.system for row in rows if sentence in row.untested]
+        holds_for_all = len(systems) > 1 and systems == drilled
+        lines.append(sentence if holds_for_all else f"{', '.join(systems)}: {sentence}")
     lines += [f"{row.system} was not run: {row.not_run}" for row in rows if row.not_run]
     lines += [f"{row.system}, {problem}" for row in rows for problem in row.problems]
     return lines + [f"{row.system} has broken its promise in {finding}" for row in rows for finding in row.broken]
 
 
-def render(rows: Sequence[Row], machine: HostDescription, date: str) -> str:
+def render(rows: Sequence[Row], machine: HostDescription) -> str:
     """Return the section of a Markdown page."""
+    conditions = sections.Conditions(machine=machine, repetitions=1)
     promises = [(row.system, row.settings, row.promise) for row in rows if not row.not_run]
-    parts = (
+    return sections.joined(
         "## Other systems under power cuts",
-        "`ridethrough bench systems --page FILE` [runs the drills](../how-to/drill-another-system.md) and writes this section.",
-        page.bullets(f"Measured on {date}: {machine['cpu']}, {machine['system']}. All nodes and the clients share the machine."),
-        page.table(COLUMNS, [cells(row) for row in rows]),
-        page.bullets(*LEGEND, *notes(rows)),
-        page.table(("system", "settings", "what its documentation promises"), promises),
+        "`ridethrough bench systems --page FILE` [runs the drills](../how-to/drill-another-system.md) and writes this section. "
+        f"{conditions.paragraph()}",
+        f"{LEGEND} {conditions.legend()}",
+        sections.table(COLUMNS, [cells(row) for row in rows if not row.not_run]),
+        sections.bullets(*notes(rows)),
+        sections.table(("system", "settings", "what its documentation promises"), promises),
     )
-    return "\n\n".join(parts)

@@ -8,7 +8,9 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any, Final
 
-from sim.bench import page
+from node.wording import counted
+from sim.bench import page, sections
+from sim.bench.sections import Conditions
 from sim.bench.statistics import Interval, mean_interval
 from sim.report import plots
 
@@ -115,12 +117,19 @@ def plot(runs: Sequence[Run], path: Path, caption: str) -> None:
         axes.set(xlabel="interactions a second", xlim=(0, None))
 
 
-def render(runs: Sequence[Run], caption: str, notes: Sequence[str]) -> str:
-    """Returns the section of a Markdown page."""
-    parts = (
+def render(runs: Sequence[Run], conditions: Conditions, notes: Sequence[str]) -> str:
+    """Returns the section of a Markdown page. At least one run must be valid."""
+    valid = [run for run in runs if not run.void]
+    body = [(f"commands of {counted(load[0].batch, 'interaction')}", sections.mean(_speed(load))) for load in _loads(runs)]
+    return sections.joined(
         "## Learning",
-        "`ridethrough bench learn --page FILE` [measures this](bench-command.md#learn) and writes this section.",
-        page.table(COLUMNS, rows(runs)),
-        page.bullets(caption, *LEGEND, *notes),
+        "`ridethrough bench learn --page FILE` [measures this](bench-command.md#learn) and writes this section. "
+        f"{conditions.paragraph()}",
+        f"Three Raft nodes have a model of {valid[0].items:,} items and {valid[0].users:,} users. The clock stops only when all "
+        f"of them have learned every acknowledged interaction and have it on disk. {conditions.legend()}",
+        sections.figure_table(("load", "interactions a second"), body, labels=1),
+        f"In every run, each node finished at least {counted(min(run.snapshots for run in valid), 'snapshot')}. The nodes kept "
+        f"{fmean(run.server_cores for run in valid):.1f} cores busy, and held "
+        f"{counted(sum(run.elections for run in valid), 'election')} in all runs together.",
+        sections.bullets(*notes),
     )
-    return "\n\n".join(parts)

@@ -8,8 +8,9 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import Any, Final
 
-from sim.bench import page
-from sim.bench.statistics import mean_interval, paired_ratio
+from sim.bench import page, sections
+from sim.bench.sections import Conditions
+from sim.bench.statistics import Interval, mean_interval, paired_ratio
 from sim.report import plots
 
 OWN: Final = "ridethrough"
@@ -25,6 +26,9 @@ CLOSED_COLUMNS: Final = (
 )  # fmt: skip
 OPEN_COLUMNS: Final = (
     "items", "system", "offered/s", "answers/s", "p50 ms", "p99 ms", "not counted", "learned/s", "servers' CPU", "generator CPU",
+)  # fmt: skip
+SECTION_COLUMNS: Final = (
+    "model", "system", "answers a second, 16 connections", "our three nodes divided by this", "median ms, one connection",
 )  # fmt: skip
 LEGEND: Final = (
     "Only fresh answers from the model count, also for latency. Not counted: popular items, stale answers, errors, no answer.",
@@ -92,7 +96,7 @@ class ServingResults:
 
     def notes(self) -> list[str]:
         void = (f"{run.items:,} items, {run.system}: {run.void}" for run in self.runs if run.void)
-        return [*LEGEND, *self.missing, *dict.fromkeys(void), *self.problems()]
+        return [*self.missing, *dict.fromkeys(void), *self.problems()]
 
     def closed_rows(self) -> list[tuple[str, ...]]:
         rows: list[tuple[str, ...]] = []
@@ -138,10 +142,15 @@ def _not_counted(runs: Sequence[Run]) -> str:
     return f"{others / (others + sum(run.counted for run in runs)):.1%}" if others else "0"
 
 
+def _paired(above: Sequence[float], below: Sequence[float]) -> Interval | None:
+    """Returns None if a system was not run, or gave no answer that counts in one of its runs."""
+    return paired_ratio(above, below) if above and below and all([*above, *below]) else None
+
+
 def _ratio(above: Sequence[float], below: Sequence[float]) -> str:
-    if not above or not all([*above, *below]):
+    found = _paired(above, below)
+    if found is None:
         return "-"
-    found = paired_ratio(above, below)
     return f"{found.middle:.2f}" + (f" ({found.low:.2f} to {found.high:.2f})" if found.repetitions > 1 else "")
 
 
@@ -163,14 +172,38 @@ def plot(serving: ServingResults, path: Path, caption: str) -> None:
         plots.legend(canvas, answers, 2)
 
 
-def render(serving: ServingResults, caption: str, image: str) -> str:
+def _section_rows(serving: ServingResults, limit: Limit) -> list[tuple[str, ...]]:
+    """Returns the rows of `SECTION_COLUMNS` for one size of the model."""
+
+    def mean(values: Sequence[float]) -> str:
+        return sections.mean(mean_interval(values) if values else None)
+
+    model, rows = f"{limit.items:,} items", []
+    ours = [run.answers_per_s for run in serving.of(limit.items, OWN, 16)]
+    for system in (OWN, SINGLE, SAME, NUMPY):
+        rates = [run.answers_per_s for run in serving.of(limit.items, system, 16)]
+        medians = [run.p50_ms for run in serving.of(limit.items, system, 1) if run.p50_ms is not None]
+        ratio = None if system in (OWN, SINGLE) else _paired(ours, rates)
+        rows.append((model, system, mean(rates), sections.ratio(ratio), mean(medians)))
+    return [*rows, (model, LIMIT, mean([limit.per_s]), "", mean([1000 / limit.per_s]))]
+
+
+def render(serving: ServingResults, conditions: Conditions, image: str) -> str:
     """Returns the section of a Markdown page. `image`: the link to the plot."""
-    parts = (
+    rows = [row for limit in serving.limits for row in _section_rows(serving, limit)]
+    counting = "Only fresh answers from the model count, also for latency."
+    lost = _not_counted([run for run in serving.runs if run.system == OWN and run.connections])
+    if lost != "0":
+        counting += f" That leaves out {lost} of the requests to our three nodes."
+    return sections.joined(
         "## Ranking over HTTP while the model learns",
-        "`ridethrough bench serve --page FILE` [measures this](bench-command.md#serve) and writes this section.",
-        page.bullets(caption, *serving.notes()),
-        page.table(CLOSED_COLUMNS, serving.closed_rows()),
+        "`ridethrough bench serve --page FILE` [measures this](bench-command.md#serve) and writes this section. "
+        f"{conditions.paragraph()}",
+        "In the table, each connection waits for its answer before it asks again, and all ask one server: the leader of three "
+        f"nodes, a node without followers, or one uvicorn. {counting} {conditions.legend()}",
+        sections.figure_table(SECTION_COLUMNS, rows, labels=2),
+        "In the plot, requests arrive at a fixed rate and go to all servers: three nodes (two while a domain is dark), or three "
+        "uvicorns. Each point is of a single run, and so has no interval.",
         f"![Latency and answers from the model against the offered load]({image})",
-        page.table(OPEN_COLUMNS, serving.open_rows()),
+        sections.bullets(*serving.notes()),
     )
-    return "\n\n".join(parts)

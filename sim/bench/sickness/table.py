@@ -10,7 +10,7 @@ from typing import Final
 
 from node.admin.errors import ClusterError
 from node.io.config.config import BFT, RAFT
-from sim.bench import page
+from sim.bench import sections
 from sim.bench.sickness import figures
 from sim.bench.sickness.cases import DEAD, ETCD, SICKNESSES, WRITES_PER_S, Case
 from sim.bench.sickness.drills import observe
@@ -19,15 +19,15 @@ from sim.local.network.links import LinksError
 from sim.scenario.tables import ScenarioError
 
 COLUMNS: Final = {
-    RAFT: ("Raft: in time", "median", "broken for", "alarms name"),
-    ETCD: ("etcd: in time", "median", "broken for"),
-    BFT: ("BFT: writes/s", "of dead", "alarms name"),
+    RAFT: ("in time", "median", "broken for", "alarms name"),
+    ETCD: ("in time", "median", "broken for"),
+    BFT: ("writes a second", "relative to dead", "alarms name"),
 }
-LEGEND: Final = (
+_TARGETS: Final = (
     f"Raft and etcd get {WRITES_PER_S} writes a second. The target is that 99 % are in time (0.5 s), and that the median is at "
-    "most twice that beside a dead domain, or 20 ms more. Both count from five seconds after the target was first broken.",
-    "BFT gets one write after the other. Its target is 70 % of the writes a second beside a dead domain.",
-    "Each figure is the worst of all seeds. A dash means not measured; the harness cannot delay etcd's packets.",
+    "most twice that beside a dead domain, or 20 ms more. Both count from five seconds after the target was first broken. BFT "
+    "gets one write after the other, and its target is 70 % of the writes a second beside a dead domain. etcd is "
+    "only there for comparison. A system's cells are empty if it was not measured; the harness cannot delay etcd's packets."
 )
 
 
@@ -94,7 +94,7 @@ def cells(system: str, runs: Sequence[Run]) -> list[str]:
     """Return the system's `COLUMNS` for the runs of one case."""
     runs = [run for run in runs if not run.problem]
     if not runs:
-        return ["-"] * len(COLUMNS[system])
+        return [""] * len(COLUMNS[system])
     if system == BFT:
         worst = min((run.throughput for run in runs if run.throughput), key=lambda one: one.share_of_dead)
         return [f"{worst.writes_per_s:.0f}", _percent(worst.share_of_dead), _named(runs)]
@@ -113,7 +113,10 @@ def _percent(share: float) -> str:
 
 
 def _longest(values: Sequence[float | None], unit: str, unknown: str) -> str:
-    return unknown if None in values else f"{max(value or 0 for value in values):.1f} {unit}"
+    if None in values:
+        return unknown
+    longest = max(value or 0 for value in values)
+    return f"{longest:.1f} {unit}" if longest < 100 else f"{longest:,.0f} {unit}"
 
 
 def _named(runs: Sequence[Run]) -> str:
@@ -124,8 +127,8 @@ def _named(runs: Sequence[Run]) -> str:
     return "the sick" if all(len(run.alarms) == len(run.sick) for run in runs) else "one of the sick"
 
 
-def table(runs: Sequence[Run]) -> tuple[list[str], list[list[str]]]:
-    """Return the columns and the rows."""
+def table(runs: Sequence[Run], narrow: bool = False) -> tuple[list[str], list[list[str]]]:
+    """Return the columns and the rows. `narrow`: only a system's first column has its name, so that a terminal has room."""
     systems = [system for system in COLUMNS if any(run.case.system == system for run in runs)]
     rows = []
     for size, sickness in dict.fromkeys((run.case.domain_size, run.case.sickness) for run in runs):
@@ -133,17 +136,34 @@ def table(runs: Sequence[Run]) -> tuple[list[str], list[list[str]]]:
         row = [SICKNESSES[sickness], str(size)]
         for system in systems:
             row += cells(system, [run for run in of_row if run.case.system == system])
-        rows.append(row)
-    return ["the leader's domain", "its nodes", *(column for system in systems for column in COLUMNS[system])], rows
+        rows.append([*row, _missed_by(of_row)])
+    titles = []
+    for system in systems:
+        named = [f"{sections.proper_name(system)}: {column}" for column in COLUMNS[system]]
+        titles += [named[0], *COLUMNS[system][1:]] if narrow else named
+    return ["the leader's domain", "its nodes", *titles, "target missed by"], rows
+
+
+def _missed_by(runs: Sequence[Run]) -> str:
+    """Return the systems that missed their target in the runs of one row, and with several seeds how often."""
+    names = []
+    for case in dict.fromkeys(run.case for run in runs if run.misses_target):
+        missed = [run.misses_target for run in runs if run.case == case and not run.problem]
+        name = sections.proper_name(case.system)
+        names.append(f"{name} in {sum(missed)} of {len(missed)} runs" if len(missed) > 1 else name)
+    return sections.series(names)
+
+
+def legend(runs: Sequence[Run]) -> str:
+    """Return the sentences that explain the table."""
+    seeds = len({run.seed for run in runs})
+    source = "of a single run" if seeds == 1 else f"the worst of {seeds} runs"
+    return f"{_TARGETS} Each figure is {source}, and so has no confidence interval."
 
 
 def notes(runs: Sequence[Run]) -> list[str]:
-    """Return a sentence for each case that missed its target, and for each run without figures."""
-    lines = []
-    for case in dict.fromkeys(run.case for run in runs if run.misses_target):
-        missed = [run.misses_target for run in runs if run.case == case and not run.problem]
-        lines.append(f"{title(case)}: missed the target in {sum(missed)} of {len(missed)} runs.")
-    return lines + [f"{title(run.case)}, seed {run.seed}: not measured: {run.problem}" for run in runs if run.problem]
+    """Return a sentence for each run without figures."""
+    return [f"{title(run.case)}, seed {run.seed}: not measured: {run.problem}" for run in runs if run.problem]
 
 
 def title(case: Case) -> str:
@@ -151,11 +171,12 @@ def title(case: Case) -> str:
 
 
 def render(runs: Sequence[Run], conditions: str) -> str:
-    """Return the section of a Markdown page. `conditions`: a sentence about the machine and the settings."""
-    parts = (
+    """Return the section of a Markdown page. `conditions`: Markdown that says how it was measured."""
+    return sections.joined(
         "## A sick domain beside a dead one",
-        "`ridethrough bench sickness --page FILE` [measures this](bench-command.md#sickness) and writes this section.",
-        page.table(*table(runs)),
-        page.bullets(*LEGEND, *notes(runs), conditions),
+        "`ridethrough bench sickness --page FILE` [measures this](bench-command.md#sickness) and writes this section. "
+        f"{conditions}",
+        legend(runs),
+        sections.table(*table(runs)),
+        sections.bullets(*notes(runs)),
     )
-    return "\n\n".join(parts)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +17,7 @@ from sim.bench.learn import results
 from sim.bench.learn.results import Run
 from sim.bench.machine import describe_machine
 from sim.bench.results import FORMAT
+from sim.bench.sections import Conditions
 from sim.bench.systems.system import BenchError
 from sim.cli.bench.measurement import check_files, folder_option, from_option, json_option, out_option, write_files
 from sim.cli.bench.output import check_page, console, fail, read_result, say, show_environment, show_table
@@ -62,9 +64,11 @@ def learn(
     else:
         result = read_result(source, as_json, FORMAT)
     try:
-        runs, caption = [Run(**run) for run in result["runs"]], _caption(result)
+        runs = [Run(**run) for run in result["runs"]]
+        conditions = _conditions(result, runs)
+        caption = conditions.caption()
         rows, notes = results.rows(runs), [*result["problems"], *results.warnings(runs)]
-        section = results.render(runs, caption, notes)
+        section = results.render(runs, conditions, notes) if rows else ""
     except (KeyError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         if source is None:
             raise
@@ -113,10 +117,8 @@ def _measure(
     }  # fmt: skip
 
 
-def _caption(result: dict[str, Any]) -> str:
-    machine = result["environment"]
-    return (
-        f"Measured on {machine['date']}: {machine['cpu']}, {machine['cores']} cores for nodes and client, Python "
-        f"{machine['python']} ({machine['python_build']}), fdatasync {machine['fdatasync_us']} us; "
-        f"{page.settings_text(result['settings'])}."
-    )
+def _conditions(result: dict[str, Any], runs: Sequence[Run]) -> Conditions:
+    """The nodes themselves report whether they are compiled, so their word counts, and not that of the machine's description."""
+    machine, settings = result["environment"].copy(), result["settings"]
+    machine["nodes"] = "compiled" if any(run.compiled for run in runs) else "interpreted"
+    return Conditions(machine=machine, repetitions=settings["repetitions"], length=f"at least {settings['least_seconds']:g} s")

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 from urllib.parse import quote
 
 import click
@@ -15,13 +15,14 @@ import click
 from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import PluginError
 from node.io.terminal import echo
-from sim.bench import page, plugins
+from sim.bench import page, plugins, sections
 from sim.bench import protocols as comparison
-from sim.bench.results import FORMAT, Run, parse_runs
+from sim.bench.results import FORMAT, BenchResult, Run, parse_runs
+from sim.bench.sections import Conditions
 from sim.bench.throughput import Contender, nodes_of
 from sim.bench.wan.results import WanRun, simulate
 from sim.cli.bench.measurement import Measurement, check_files, folder_option, from_option, json_option, out_option, write_files
-from sim.cli.bench.output import check_output, console, fail, read_result, say, show_machines, show_table
+from sim.cli.bench.output import check_output, check_page, console, fail, read_result, say, show_machines, show_table
 from sim.cli.bench.protocol_option import check_protocol, protocols_option
 from sim.cli.bench.throughput import SECTION as TARGETS_SECTION
 from sim.cli.bench.wan import usual_setup
@@ -54,14 +55,16 @@ def protocols_(
     To measure one of these with more options, use the command `throughput`, `failover` or `wan`."""
     check_files(files, as_json)
     if to is not None:
-        _check_page(to, as_json)
+        check_page(to, SECTION, as_json)
+        check_output(_image_of(to), as_json)
     if source is None:
         result = _measure(protocols, Measurement(seconds, repeat, folder, (), as_json))
     else:
         result = read_result(source, as_json, FORMAT)
     try:
         names, runs, wan = result["protocols"], parse_runs(result["runs"]), [WanRun(**run) for run in result["wan"]]
-        rows, caption = comparison.rows(names, runs, wan), _caption(result)
+        rows, conditions = comparison.rows(names, runs, wan), page.conditions_of(cast(BenchResult, result), runs)
+        caption = _caption(result["method"], conditions)
         notes = [*result["notes"], *result["problems"], *page.warnings(runs)]
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         if source is None:
@@ -71,12 +74,12 @@ def protocols_(
     text, table = json.dumps(result, indent=2), comparison.table(names, rows)
     write_files(files, text, Run, runs, lambda path: comparison.plot(names, rows, path, caption))
     if to is not None:
-        _write_page(to, names, rows, runs, caption, notes)
+        _write_page(to, names, rows, runs, conditions, result["method"], notes)
     if as_json:
         echo(text)
     else:
         show_machines(result["machines"])
-        console.print(result["method"], soft_wrap=True)
+        console.print(f"{page.settings_text(result['settings'])}. {result['method']}", soft_wrap=True)
         show_table(*table)
     for note in notes:
         say(f"bench: {note}")
@@ -108,36 +111,32 @@ def _measure(protocols: Sequence[str], measurement: Measurement) -> dict[str, An
         repetition = simulate(setup, protocols, setup.regions, 1, number)
         wan += [asdict(run) for run in repetition.runs]
         result["problems"] += repetition.problems
-    sizes = ", ".join(f"{label} {nodes_of(protocol, None)}" for protocol, label in comparison.labels(protocols).items())
+    sizes = [f"{nodes_of(one, None)} for {sections.proper_name(label)}" for one, label in comparison.labels(protocols).items()]
     method = (
-        f"Real nodes on loopback ({sizes}), values of 256 bytes; repetitions: {measurement.repeat} of {measurement.seconds:g} s. "
-        f"Failover: the leader is killed at {comparison.FAILOVER.rate:g} updates a second. WAN: simulated members in "
-        f"{', '.join(setup.regions)}; a stable leader is in the first, and computing takes no time. "
-        "Means, ± half of the 95 % confidence interval."
+        f"The real nodes ({sections.series(sizes)}) talk over loopback, and values have 256 bytes. For a failover, the leader is "
+        f"killed at {comparison.FAILOVER.rate:g} updates a second, and a gap is a time without an acknowledgement. The "
+        "wide-area network (WAN) is simulated on virtual time, so its figures are the same with every installation. It has "
+        f"members in {sections.series(setup.regions)}, and a stable leader is in the first."
     )
     return {**result, "protocols": list(protocols), "wan": wan, "method": method, "notes": notes}
 
 
-def _caption(result: dict[str, Any]) -> str:
-    return f"{result['method']} Machine: {page.settings_text(result['environment'])}."
+def _caption(method: str, conditions: Conditions) -> str:
+    return f"{method} {conditions.caption()} The figures are means with their 95 % confidence intervals."
 
 
 def _image_of(path: Path) -> Path:
     return path.absolute().parent.parent / "images" / IMAGE
 
 
-def _check_page(path: Path, as_json: bool) -> None:
-    """Exit with 2 if the section or its plot cannot be written."""
-    for file in (path, _image_of(path)):
-        check_output(file, as_json)
-    try:
-        page.with_section(path, SECTION, "")
-    except (OSError, ValueError) as error:
-        fail(2, f"{path} cannot take the results: {error}", as_json)
-
-
 def _write_page(
-    path: Path, names: Sequence[str], rows: Sequence[comparison.Row], runs: Sequence[Run], caption: str, notes: Sequence[str]
+    path: Path,
+    names: Sequence[str],
+    rows: Sequence[comparison.Row],
+    runs: Sequence[Run],
+    conditions: Conditions,
+    method: str,
+    notes: Sequence[str],
 ) -> None:
     """Write the section and its plot. A page gives each load one value: if it has the section of `targets`, which measures the
     speed of Raft and BFT, this one only relates the speed of other protocols to Raft's."""
@@ -145,13 +144,10 @@ def _write_page(
     if RAFT in names and page.has_section(path, TARGETS_SECTION):
         rows = [row for row in rows if row.load not in (comparison.ONE, comparison.FULL)]
         ratios = comparison.ratio_rows(names, runs)
-    parts = [
-        "## Protocols",
-        "`make bench` measures these figures and writes this section, with `ridethrough bench protocols --page FILE`.",
-        page.table(*comparison.table(names, rows)),
-        *([page.table(comparison.RATIO_COLUMNS, ratios)] if ratios else []),
-        page.bullets(caption, *notes),
+    section = sections.joined(
+        comparison.render(names, rows, ratios, conditions, method),
         f"![The figures of each protocol as bars](../images/{quote(IMAGE)})",
-    ]
-    comparison.plot(names, rows, _image_of(path), caption)
-    path.write_text(page.with_section(path, SECTION, "\n\n".join(parts)), encoding="utf-8")
+        sections.bullets(*notes),
+    )
+    comparison.plot(names, rows, _image_of(path), _caption(method, conditions))
+    path.write_text(page.with_section(path, SECTION, section), encoding="utf-8")

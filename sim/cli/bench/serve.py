@@ -15,11 +15,12 @@ from node.io.terminal import echo
 from sim.bench import page, workers
 from sim.bench.loads import LATENCY
 from sim.bench.machine import describe_machine
+from sim.bench.sections import Conditions
 from sim.bench.serve import results
 from sim.bench.serve.results import Run, ServingResults
 from sim.bench.systems.system import BenchError
 from sim.cli.bench.measurement import check_files, folder_option, from_option, json_option, out_option, write_files
-from sim.cli.bench.output import check_output, console, fail, read_result, say, show_environment, show_table
+from sim.cli.bench.output import check_output, check_page, console, fail, read_result, say, show_environment, show_table
 from sim.cli.command_line import Finite
 from sim.local.folder.ports import NoPorts
 
@@ -65,16 +66,14 @@ def serve(
     minutes. The exit code is 1 if a system gave no answer from the model, or if the cluster did not learn."""
     check_files(files, as_json)
     if to is not None:
-        for path in (to, _image_of(to)):
-            check_output(path, as_json)
-        try:
-            page.with_section(to, SECTION, "")
-        except (OSError, ValueError) as error:
-            fail(2, f"{to} cannot take the results: {error}", as_json)
+        check_page(to, SECTION, as_json)
+        check_output(_image_of(to), as_json)
     result = read_result(source, as_json) if source else _measure(sizes, rates, seconds, repeat, folder, as_json)
     text = json.dumps(result, indent=2)
     try:
-        serving, caption = ServingResults.read(result), _caption(result)
+        serving, conditions = ServingResults.read(result), _conditions(result)
+        caption = f"{conditions.caption()} The loads of this plot ran only once. {LATENCY}"
+        section = results.render(serving, conditions, f"../{IMAGE}")
         closed, opened, problems = serving.closed_rows(), serving.open_rows(), serving.problems()
     except (KeyError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         if source is None:
@@ -84,7 +83,7 @@ def serve(
     write_files(plots_last, text, Run, serving.runs, lambda path: results.plot(serving, path, caption))
     if to is not None:
         results.plot(serving, _image_of(to), caption)
-        to.write_text(page.with_section(to, SECTION, results.render(serving, caption, f"../{IMAGE}")), encoding="utf-8")
+        to.write_text(page.with_section(to, SECTION, section), encoding="utf-8")
     if as_json:
         echo(text)
     else:
@@ -92,7 +91,7 @@ def serve(
         console.print(f"{page.settings_text(result['settings'])}. {LATENCY}", soft_wrap=True)
         show_table(results.CLOSED_COLUMNS, closed, spare=("generator CPU", "p99 ms"))
         show_table(results.OPEN_COLUMNS, opened, spare=("servers' CPU", "learned/s", "generator CPU"))
-        for line in serving.notes():
+        for line in (*results.LEGEND, *serving.notes()):
             console.print(line, soft_wrap=True)
     sys.exit(1 if problems else 0)
 
@@ -127,9 +126,11 @@ def _measure(
     }
 
 
-def _caption(result: dict[str, Any]) -> str:
-    machine = result["environment"]
-    return (
-        f"Measured on {machine['date']}: {machine['cpu']}, {machine['cores']} cores for servers and generator, Python "
-        f"{machine['python']}, nodes {machine['nodes']}; {page.settings_text(result['settings'])}. {LATENCY}"
+def _conditions(result: dict[str, Any]) -> Conditions:
+    settings = result["settings"]
+    return Conditions(
+        machine=result["environment"],
+        repetitions=settings["repetitions"],
+        length=f"{settings['seconds']:g} s",
+        competitors={"uvicorn": settings["uvicorn"]} if "uvicorn" in settings else {},
     )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-import time
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
@@ -15,7 +14,8 @@ import click
 
 from node.io.terminal import echo
 from sim.bench import page
-from sim.bench.machine import environment
+from sim.bench.machine import describe_machine
+from sim.bench.sections import Conditions
 from sim.bench.sickness import table
 from sim.bench.sickness.cases import DOMAIN_SIZES, ETCD, SICKNESSES, SYSTEMS, Case
 from sim.cli.bench.output import check_page, console, fail, say, show_environment, show_table
@@ -62,11 +62,11 @@ def sickness_(
     The exit code is 1 if Raft or BFT has missed its target, 3 if a drill could not run, and 130 after an interruption."""
     if to is not None:
         check_page(to, SECTION, as_json)
-    conditions: dict[str, object] = {"date": time.strftime("%Y-%m-%d"), "world": world, "seeds": seeds, "seconds": seconds}
+    competitors = {}
     chosen = list(dict.fromkeys(systems or SYSTEMS))
     if ETCD in chosen:
         try:
-            conditions[ETCD] = _etcd_version(world)
+            competitors[ETCD] = _etcd_version(world)
         except SystemUnavailable as error:
             if systems:
                 fail(2, str(error), as_json)
@@ -76,7 +76,8 @@ def sickness_(
         folder = make_folder(out, "sickness", {})
     except ScenarioError as error:
         fail(2, str(error), as_json)
-    conditions |= environment()
+    machine = describe_machine(folder)
+    conditions = {"world": world, "seeds": seeds, "seconds": seconds, **competitors, **machine}
 
     cases = table.cases_of(chosen, rows or list(SICKNESSES), [size] if size else DOMAIN_SIZES, seconds)
     runs = _measure_all(cases, world, seeds, folder)
@@ -86,8 +87,8 @@ def sickness_(
         echo(json.dumps({"environment": conditions, "runs": [asdict(run) for run in runs], "interrupted": interrupted}, indent=2))
     else:
         show_environment(conditions)
-        show_table(*table.table(runs))
-        for line in ("", *table.LEGEND, *table.notes(runs)):
+        show_table(*table.table(runs, narrow=True))
+        for line in ("", table.legend(runs), *table.notes(runs)):
             console.print(line, soft_wrap=True)
         if world != LOCAL:
             echo(simulated.NOTE)
@@ -95,10 +96,14 @@ def sickness_(
         say(f"Interrupted: the table has only the drills that had ended{f'; {to} was not changed' if to else ''}.")
         sys.exit(130)
     if to is not None and not all(run.problem for run in runs):
-        sentence = f"Measured with: {', '.join(f'{name} {value}' for name, value in conditions.items())}."
-        if world != LOCAL:
-            sentence += f" {simulated.NOTE}"
-        to.write_text(page.with_section(to, SECTION, table.render(runs, sentence)), encoding="utf-8")
+        if world == LOCAL:
+            text = Conditions(machine=machine, repetitions=seeds, length=f"{seconds:g} s", competitors=competitors).paragraph()
+        else:
+            text = (
+                f"Each sickness lasted {seconds:g} s of virtual time, with release {machine['ridethrough']}. {simulated.NOTE} "
+                "So the figures are the same on every machine and with every installation."
+            )
+        to.write_text(page.with_section(to, SECTION, table.render(runs, text)), encoding="utf-8")
     if any(run.misses_target for run in runs):
         sys.exit(1)
     if any(run.problem for run in runs):

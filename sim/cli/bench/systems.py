@@ -6,7 +6,6 @@ import contextlib
 import dataclasses
 import json
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -15,7 +14,7 @@ import click
 
 from node.io.terminal import echo
 from sim.bench import page, system_table
-from sim.bench.machine import environment
+from sim.bench.machine import describe_machine
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.cli.bench.output import check_page, console, fail, say, show_environment, show_table
 from sim.drill.run import MAX_SEED, make_folder
@@ -55,17 +54,17 @@ def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | Non
     chosen = list(dict.fromkeys(names or lookup.SHIPPED))
     try:
         folder = make_folder(out, "systems", {})
+        machine = describe_machine(folder)
+        machine["nodes"] = "interpreted"  # as a system to drill, Ridethrough does not use a compiled build
         say(f"{len(chosen)} systems, about a minute for each cluster; the drills go to {folder}")
         with contextlib.redirect_stdout(sys.stderr):  # what a user's class prints must not end up in the JSON
             rows = _measure_all(chosen, seed, folder)
     except ScenarioError as error:
         fail(2, str(error), as_json)
-    machine, measured = environment(), any(row.reports for row in rows)
+    measured = any(row.reports for row in rows)
     void, interrupted = system_table.is_void(rows), any(row.interrupted for row in rows)
     if to is not None and not (void or interrupted):
-        to.write_text(
-            page.with_section(to, SECTION, system_table.render(rows, machine, time.strftime("%Y-%m-%d"))), encoding="utf-8"
-        )
+        to.write_text(page.with_section(to, SECTION, system_table.render(rows, machine)), encoding="utf-8")
     if as_json:
         systems = [{**dataclasses.asdict(row), "broke_promise": row.broke_promise} for row in rows]
         echo(json.dumps({"environment": machine, "systems": systems, "void": void, "interrupted": interrupted}, indent=2))
@@ -73,7 +72,7 @@ def systems_(names: tuple[str, ...], seed: int, out: Path | None, to: Path | Non
         show_environment(machine)
         show_table(system_table.COLUMNS, [system_table.cells(row) for row in rows], spare=("nodes", "version"))
         promises = [f"{row.system} ({row.settings}): {row.promise}" for row in rows if row.promise]
-        for line in ("", *system_table.LEGEND, "", *promises, *system_table.notes(rows)):
+        for line in ("", system_table.LEGEND, "", *promises, *system_table.notes(rows)):
             console.print(line, soft_wrap=True)
     if interrupted or void:
         why = "Interrupted: the table has only the drills that had ended" if interrupted else _VOID

@@ -15,7 +15,7 @@ from consensus.raft.membership import MAX_MEMBERS
 from node.io.config.config import BFT, RAFT
 from node.io.config.plugins import is_plugin
 from node.io.terminal import echo
-from sim.bench import page
+from sim.bench import page, targets_section
 from sim.bench.loads import MANY, READ, WRITE, Load
 from sim.bench.page import plot
 from sim.bench.plugins import tolerates_byzantine
@@ -25,7 +25,7 @@ from sim.bench.systems.system import BenchError
 from sim.bench.targets import LARGE_VALUE_BYTES, MANY_UPDATES, SHARED, SIGNED, UPDATES, bft_costs
 from sim.bench.throughput import PEERS, Contender, check_bytes, nodes_of, with_batches
 from sim.cli.bench.measurement import Measurement, check_files, from_option, measurement_options
-from sim.cli.bench.output import check_output, console, fail, read_result, say, show_table
+from sim.cli.bench.output import check_output, check_page, console, fail, read_result, say, show_table
 from sim.cli.bench.protocol_option import protocols_option
 from sim.cli.command_line import Finite, Names
 from sim.report.simulated import NOTE
@@ -206,12 +206,9 @@ def _simulate(protocols: Sequence[str], problems: list[str]) -> list[Scale]:
 def targets(measurement: Measurement, long: bool, to: Path | None, source: Path | None) -> None:
     """Compare our Raft with its competitors and our BFT with our Raft, and say which performance targets are met."""
     if to is not None:
-        for path in (to, *images_of(to)):
-            check_output(path, measurement.as_json)
-        try:
-            page.with_section(to, SECTION, "")
-        except (OSError, ValueError) as error:
-            fail(2, f"{to} cannot take the results: {error}", measurement.as_json)
+        check_page(to, SECTION, measurement.as_json)
+        for image in images_of(to):
+            check_output(image, measurement.as_json)
     result, runs = measurement.run(plan(long)) if source is None else read_measured(source, measurement)
     rows, costs = page.target_rows(runs), list(bft_costs(runs, result["machines"]))
     result["targets"] = [dict(zip(page.TARGET_COLUMNS, row, strict=True)) for row in rows]
@@ -247,7 +244,7 @@ def read_measured(path: Path, measurement: Measurement) -> tuple[BenchResult, li
     result = cast(BenchResult, read_result(path, measurement.as_json, FORMAT))
     try:
         runs = parse_runs(result["runs"])
-        page.render(result, runs, ())  # reads every field that is needed later
+        targets_section.render(result, runs, ())  # reads every field that is needed later
     except KeyError as error:
         fail(2, f"{path} is not a result of this benchmark: it lacks the key {error}", measurement.as_json)
     except (ValueError, TypeError, AttributeError, ArithmeticError) as error:
@@ -271,7 +268,7 @@ def write_page(path: Path, result: BenchResult, runs: Sequence[Run]) -> None:
         if any(not run.void for run in chosen):
             plot(chosen, image, page.caption(result, chosen))
             images.append(f"../images/{image.name}")
-    path.write_text(page.with_section(path, SECTION, page.render(result, runs, images)), encoding="utf-8")
+    path.write_text(page.with_section(path, SECTION, targets_section.render(result, runs, images)), encoding="utf-8")
 
 
 @click.command("compare")

@@ -21,6 +21,7 @@ from sim.bench.systems.peer import call
 from sim.bench.systems.system import BenchError, LoadResults, NotOffered, Servers, batches_of_keys
 from sim.bench.throughput import Contender, with_batches
 from sim.cli.bench import command
+from sim.cli.bench.throughput import plan
 
 
 class FakeSystem:
@@ -88,8 +89,17 @@ def test_the_text_and_the_page_name_the_size(fake_etcd: FakeSystem, tmp_path: Pa
     bench("targets", "--from", str(saved), "--page", str(page))
 
     assert "etcd, transactions of 125" in text
-    assert "| etcd | 6 (" in page.read_text()
-    assert "| etcd, transactions of 125 | 1.5 (" in page.read_text()
+    rows = [line.split(" | ") for line in page.read_text().splitlines() if " | etcd, " in line]
+    assert [(row[1], row[3]) for row in rows] == [
+        ("etcd, transactions of 125", "1.5 (1.5 to 1.5)"),
+        ("etcd, one update in each request", "6 (6 to 6)"),
+    ]
+
+
+def test_targets_give_every_competitor_batches_of_small_and_of_large_values() -> None:
+    batched = {(one.system, one.value_bytes) for one in plan(long=False) if one.batched}
+
+    assert batched == {(system, size) for system in throughput.PEERS for size in (256, 4096)}
 
 
 def test_only_closed_loops_of_several_updates_on_competitors_get_batches() -> None:

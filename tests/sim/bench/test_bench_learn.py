@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 import trio
+from bench_results import MACHINE
 from click.testing import CliRunner
 from trio.testing import MockClock
 
@@ -32,7 +33,6 @@ RUN = Run(
     per_s=1000.0, snapshots=2, digests=5, elections=0, failed=0, error="", client_cores=0.1, server_cores=1.8, other_cores=0.0,
     void="",
 )  # fmt: skip
-MACHINE = {"date": "2026-01-01", "cpu": "x", "cores": 2, "python": "3.11", "python_build": "optimised", "fdatasync_us": 200}
 
 
 @pytest.mark.parametrize("site", [Site(users=700, items=100), Site(users=100, items=300)])
@@ -122,12 +122,14 @@ def test_void_runs_are_named_and_left_out_of_the_figure() -> None:
 def test_the_page_is_written_from_saved_results_with_an_interval(tmp_path: Path) -> None:
     runs = [asdict(RUN), asdict(replace(RUN, repetition=2, per_s=1020.0))]
     saved, page = tmp_path / "saved.json", tmp_path / "page.md"
-    saved.write_text(json.dumps({"environment": MACHINE, "settings": {}, "runs": runs, "problems": []}))
+    settings = {"repetitions": 2, "least_seconds": 10}
+    saved.write_text(json.dumps({"environment": MACHINE, "settings": settings, "runs": runs, "problems": []}))
 
     done = CliRunner().invoke(learn, ["--from", str(saved), "--page", str(page)], catch_exceptions=False)
 
     assert done.exit_code == 0, done.output
-    assert "| 1,000 | 3,000 | interpreted | 256 | 1,010 ± 127 |" in page.read_text()
+    assert "| commands of 256 interactions | 1,010 ± 130 |" in page.read_text()
+    assert "pip install" in page.read_text(), "the nodes have reported that they are interpreted, although there is a build"
 
 
 def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:

@@ -11,10 +11,12 @@ from itertools import repeat
 from pathlib import Path
 
 import pytest
+from bench_results import MACHINE
 from click.testing import CliRunner
 
 from sim.bench import workers
 from sim.bench.loads import Load, LoadRecorder
+from sim.bench.sections import Conditions
 from sim.bench.serve import generator, results
 from sim.bench.serve.generator import DEGRADED, Stream
 from sim.bench.serve.results import DARK, NUMPY, OWN, SAME, SINGLE, Limit, Run, ServingResults
@@ -68,6 +70,16 @@ def test_the_table_has_ratios_and_names_what_was_not_run() -> None:
     assert (own[6], same[3:5], numpy[2], limit[3:5]) == ("10.0%", ("1.50", "2.25"), "not run", ("0.50", "0.75"))
     assert not serving.problems()
     assert len(ServingResults([replace(RUN, counted=0, learned_per_s=0)]).problems()) == 2
+
+
+def test_the_section_has_the_closed_loops_and_leaves_the_open_ones_to_the_plot() -> None:
+    runs = [RUN, replace(RUN, system=SAME, answers_per_s=200.0), replace(RUN, system=DARK, connections=0, offered_per_s=50)]
+
+    text = results.render(ServingResults(runs, [Limit(100, 600.0)]), Conditions(machine=MACHINE, repetitions=1), "plot.svg")
+
+    rows = [line.split(" | ")[1:4] for line in text.splitlines() if line.startswith("|")]
+    assert rows[2:] == [[OWN, "300", ""], [SAME, "200", "1.5"], [results.LIMIT, "600", ""]]
+    assert "10.0%" in text, "the share of our requests that did not count"
 
 
 def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:

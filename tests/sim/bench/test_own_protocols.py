@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from bench_results import MACHINE, SETTINGS
 from click.testing import CliRunner, Result
 
 from consensus import wire
@@ -121,7 +122,7 @@ def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_
         runs.append(run(system, protocols.FULL, per_s=per_s))
         runs.append(run(system, protocols.ONE, p50_ms=p50_ms))
         runs.append(run(system, protocols.FAILOVER, longest_gap_ms=150.0))
-    empty = {"wan": [], "method": "", "environment": {}, "machines": {}, "notes": [], "problems": []}
+    empty = {"wan": [], "method": "", "environment": MACHINE, "settings": SETTINGS, "machines": {}, "notes": [], "problems": []}
     stored.write_text(json.dumps({**empty, "protocols": ["raft", PAXOS, "bft"], "runs": [asdict(one) for one in runs]}))
 
     assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
@@ -129,8 +130,8 @@ def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_
 
     page.write_text(with_section(page, throughput.SECTION, "the speed of Raft and BFT"))
     assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
-    rows = re.findall(r"^\| .*\d \|$", page.read_text(), re.M)
-    assert rows == ["| failover: longest gap, ms | 150.0 | 150.0 | 150.0 |", "| Paxos | 0.5 | 1.5 |"]
+    rows = re.findall(r"^\| [^|]* (\|.*\d.*\|)$", page.read_text(), re.M)
+    assert rows == ["|  | 0.5 |  |", "|  | 1.5 |  |", "| 150 | 150 | 150 |"]
     assert "updates/s" not in (tmp_path / "images/benchmarks-protocols.svg").read_text()
 
 

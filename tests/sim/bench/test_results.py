@@ -9,11 +9,12 @@ from math import inf
 from pathlib import Path
 
 import pytest
+from bench_results import MACHINE, SETTINGS
 from click.testing import CliRunner
 from pyarrow import parquet
 
 from node.admin.tables.table_files import write_table
-from sim.bench import page
+from sim.bench import page, targets_section
 from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot
 from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
@@ -176,15 +177,15 @@ def test_runs_can_be_written_to_json_csv_and_parquet_and_read_back(tmp_path: Pat
 @pytest.mark.simulation
 def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     runs = [*make_runs("raft", 50_000.0, 51_000.0), *make_runs("etcd", 10_000.0, 10_100.0)]
-    result = {"environment": {"cores": 2}, "settings": {"seconds": 1}, "machines": {}, "missing": {}, "problems": ["no power"]}
-    text = page.render(result, runs, ["../images/benchmarks.svg"])
-    assert "| raft, 3 nodes | 1,000 updates in flight | 50,500 ± " in text
+    result = {"environment": MACHINE, "settings": SETTINGS, "machines": {}, "missing": {}, "problems": ["no power"]}
+    text = targets_section.render(result, runs, ["../images/benchmarks.svg"])
+    assert "| 1,000 updates in flight | our Raft | 50,500 ± 6,400 |" in text
     assert "- no power" in text
     for name in ("plot.svg", "plot.pdf"):
         plot(runs, tmp_path / name, page.caption(result, runs))
     drawn = (tmp_path / "plot.svg").read_text()
     assert "etcd, 3 nodes" in drawn
-    assert "Settings: seconds 1." in drawn
+    assert MACHINE["date"] in drawn
     plot(runs, tmp_path / "again.svg", page.caption(result, runs))
     assert (tmp_path / "again.svg").read_text() == drawn
     assert [len(figure.runs) for figure in figures(runs)] == [2, 2]
@@ -194,17 +195,15 @@ def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
 def test_the_page_is_written_again_from_stored_results(tmp_path: Path) -> None:
     for folder in ("reference", "images"):
         (tmp_path / folder).mkdir()
-    machine = {"cores": 2, "verify_us": 50.0}
-    runs = [asdict(run) for run in (*make_runs("raft", 50_000.0), *make_runs("nats", 10_000.0))]
-    result = {"environment": machine, "machines": {"": machine}, "settings": {}, "missing": {}, "problems": [], "runs": runs}
+    runs = [asdict(run) for run in (*make_runs("raft", 50_000.0, load=ALONE), *make_runs("nats", 10_000.0, load=ALONE))]
+    result = {"environment": MACHINE, "machines": {}, "settings": SETTINGS, "missing": {}, "problems": [], "runs": runs}
     (stored := tmp_path / "stored.json").write_text(json.dumps(result))
     arguments = ["targets", "--from", str(stored), "--page", str(tmp_path / "reference/page.md"), "--json"]
     done = CliRunner().invoke(command.main, arguments)
     assert done.exit_code == 0, done.output
     assert [(one["beside"], one["per_s"]["mean"]) for one in json.loads(done.stdout)["ratios"]] == [("nats", 5.0)]
     text = (tmp_path / "reference/page.md").read_text()
-    assert "| 1,000 updates in flight | nats | 5 | 0.2 | 0.2 |" in text
-    assert "| 20% | 110% |" in text
+    assert "| NATS | 10,000 | 5 | 10.0 | 0.2 |" in text
     assert (tmp_path / "images/benchmarks.svg").exists()
     for wrong in ([], {"runs": runs}, {**result, "missing": 1}, {**result, "runs": [{**runs[0], "per_s": "x"}]}):
         stored.write_text(json.dumps(wrong))

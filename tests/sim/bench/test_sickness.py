@@ -71,7 +71,14 @@ def test_the_table_shows_the_worst_seed() -> None:
 
     assert table.cells("raft", [GOOD]) == ["100 %", "3.0 ms", "0.0 s", "the sick"]
     assert table.cells("raft", [GOOD, bad]) == ["0 %", "over 2 s", "to the end", "a healthy node"]
-    assert "1 of 2" in table.notes([GOOD, bad])[0]
+
+
+def test_the_last_column_names_who_missed_the_target_and_with_several_seeds_how_often() -> None:
+    bad = replace(GOOD, seed=2, latency=figures.latency(writes(lambda _: math.inf), DEAD))
+
+    marks = [table.table(runs)[1][0][-1] for runs in ([GOOD], [bad], [GOOD, bad])]
+
+    assert marks == ["", "Raft", "Raft in 1 of 2 runs"]
 
 
 def test_every_case_is_a_valid_scenario() -> None:

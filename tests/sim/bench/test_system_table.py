@@ -68,6 +68,12 @@ def test_what_no_drill_has_tested_is_said(bench: Bench) -> None:
         assert f"etcd: Not tested: whether {topic}" in done.stdout
 
 
+def test_the_page_names_no_systems_for_what_holds_for_all(bench: Bench, tmp_path: Path) -> None:
+    bench("nats", "--page", str(tmp_path / "page.md"), isolation=ScenarioError("no namespaces"))
+
+    assert "\n- Not tested: whether reads can be stale" in (tmp_path / "page.md").read_text()
+
+
 def test_a_table_of_void_drills_is_void_and_is_not_published(bench: Bench, tmp_path: Path) -> None:
     void, page = {"void": True}, tmp_path / "page.md"
     done = bench("--json", "--page", str(page), durability=void, isolation=void, leader_dark=void)
@@ -83,7 +89,7 @@ def test_a_broken_promise_counts_in_every_drill(bench: Bench, scenario: str, che
     done, name = bench(**{scenario: {"failed": check}}), scenario.replace("_", "-")
     assert done.exit_code == 1
     assert f"etcd has broken its promise in {name}: detail of {check} ({name}.html)" in done.stdout
-    assert ("yes" in done.stdout.split("Acknowledged writes lost:")[0].split()) is (check != "general_linearizable")
+    assert ("yes" in done.stdout.split(system_table.LEGEND)[0].split()) is (check != "general_linearizable")
 
 
 @pytest.mark.parametrize(("failed", "code"), [("writes_kept", 1), ("", 130)])
