@@ -327,13 +327,19 @@ class HttpServer:
         self._state.connections = len(self._open)
         self._start_idle_time(connection)
         if self._tls is None:
-            self._serve_without_tasks([connection], is_crowded=True)
+            self._serve_without_tasks([connection], self._is_crowded(len(self._open)))
         else:
             self._start_task(connection)
 
+    def _is_crowded(self, requests: int) -> bool:
+        """Whether the node has more requests than it admits at once. Otherwise the time that one has waited to be read is no sign
+        of overload: the node was ranking for the others, or had no CPU for a moment. Where the server cannot tell how many
+        connections have a request, it counts all that are open."""
+        return requests > self._limits.reads + self._limits.queue
+
     def _on_data(self, connections: list[HttpConnection]) -> bool:
         """Called when data has arrived on connections that have no task. Returns what `IdleWatch` expects."""
-        is_crowded, directly = len(connections) > self._limits.reads + self._limits.queue, False
+        is_crowded, directly = self._is_crowded(len(connections) + self._tasks), False
         for start in range(0, len(connections), BATCH):
             directly |= self._serve_without_tasks(connections[start : start + BATCH], is_crowded)
         return directly and not self._tasks
@@ -351,7 +357,7 @@ class HttpServer:
                 asking.append(connection)
                 offers.append(offer)
             else:
-                self._serve_rest(connection)
+                self._serve_rest(connection, is_crowded)
         try:
             responses = self._direct_responses(offers, is_crowded) if offers else []
         except Exception:  # then tasks answer the requests, and report the error
@@ -359,21 +365,22 @@ class HttpServer:
         for connection, response in zip(asking, responses, strict=True):
             connection.offered = not response
             if not response:
-                self._serve_rest(connection)
+                self._serve_rest(connection, is_crowded)
             elif self._send_now(connection, response) and not connection.has_more:
                 self._idle_watch.add(connection)
             else:  # a task answers the client's further requests, and lets others have their turn
                 self._start_task(connection)
         return any(responses)
 
-    def _serve_rest(self, connection: HttpConnection) -> None:
+    def _serve_rest(self, connection: HttpConnection, is_crowded: bool) -> None:
         """Send overload responses to the requests that have been read from a connection. Starts a task for the first request that
         needs another response, or that is still incomplete."""
         while connection.has_more:
             request, response = connection.next_request(), b""
             if request is not None and request[0].keep_alive:
                 with contextlib.suppress(Exception):  # then a task answers the request, and reports the error
-                    response = self._overload_response(*request, connection.waited_unread(), connection.caller)
+                    late_s = connection.waited_unread() if is_crowded else 0.0
+                    response = self._overload_response(*request, late_s, connection.caller)
             if not response or not self._send_now(connection, response):
                 self._start_task(connection)
                 return
@@ -511,10 +518,11 @@ class HttpServer:
                 if body is None:
                     self._start_idle_time(connection)  # the time before this request does not count
                     body = await self._wait_for_body(connection, head)
-                waited, unread, caller = connection.waited(), connection.waited_unread(), connection.caller
+                waited, caller = connection.waited(), connection.caller
+                late_s = connection.waited_unread() if self._is_crowded(len(self._open)) else 0.0
                 offer = self._offer_of(connection, head, body)
                 ready = self._direct_responses([offer], True)[0] if offer else b""
-                ready = ready or (self._overload_response(head, body, unread, caller) if head.keep_alive else b"")
+                ready = ready or (self._overload_response(head, body, late_s, caller) if head.keep_alive else b"")
                 connection.offered = False
                 if ready:
                     await self._reply(connection, ready)

@@ -13,9 +13,9 @@ The HTTP server also follows these rules:
 
 - It admits fewer requests when requests have to wait. If a request has waited 10 ms to be read, the node lowers the number of
   requests that it admits at once, until none waits. It makes an exception if no more than 24 connections have a request, because
-  it has then only lacked a CPU for a moment.
-- The newest request goes first. The server has to queue requests before it has parsed their time limits. In the order of arrival,
-  every request would wait until it is just too late.
+  it can work off so few.
+- While its queue overflows, the newest request goes first. The server has to queue requests before it has parsed their time
+  limits. In the order of arrival, every request would wait until it is just too late.
 - The node does no work for clients that have left. It first asks the kernel whether the client has closed the connection.
 - It stops listening for a moment when too many connections are silent. The kernel then refuses new ones, which costs almost
   nothing. A client that merely opens a pool of connections does not trigger this, because its burst soon ends.
@@ -261,7 +261,8 @@ class Overload:
 
     def response(self, head: Head, body: bytes, waited: float, caller: str) -> bytes:
         """Returns a complete response to a rank request if the node is overloaded, and b"" if the request must be handled
-        normally. `waited`: seconds that the request waited in the kernel before it was read. `caller`: see `RequestSlots`.
+        normally. `waited`: seconds that the request waited in the kernel before it was read, or 0 if the node has few
+        requests. `caller`: see `RequestSlots`.
 
         The node is overloaded if its queue of requests is full, or if `AdaptiveLimit` allows no further request. The response
         then contains popular items. Some requests cannot be answered with these. They are refused with status 503 while the queue

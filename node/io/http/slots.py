@@ -1,18 +1,24 @@
 """Limits how many requests of one kind are handled at once. A request needs a slot; if none is free, it waits in a short queue.
 
-The queue is last-in-first-out for each client: its newest request gets a slot first, and its oldest is refused first when the
-queue is full. With a first-in-first-out queue, every request would wait for a long time under overload, and the node would work
-mostly on requests whose clients have already given up.
+Under overload, the queue is last-in-first-out for each client: its newest request gets a slot first, and its oldest is refused
+first when the queue is full. With a first-in-first-out queue, every request would then wait for a long time, and the node would
+work mostly on requests whose clients have already given up.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Final
 
 import trio
 
 from node.io.http.connection import Disconnected
+
+OVERFLOW_S: Final = 1.0
+"""For so long after the queue was full, the newest request gets the next slot, because the oldest would be too late. At other
+times the oldest gets it. A few clients that keep asking would otherwise overtake the same requests until their time is up."""
 
 
 class Busy(Exception):
@@ -50,6 +56,7 @@ class RequestSlots:
         self._queue_s = queue_s
         self._taken_by: dict[str, int] = {}  # caller -> number of its slots
         self._queues: dict[str, list[_Waiter]] = {}  # caller -> its waiting requests, oldest first
+        self._full_at = -math.inf
 
     @property
     def free(self) -> int:
@@ -86,6 +93,8 @@ class RequestSlots:
         waiter = _Waiter(has_disconnected)
         self._queues.setdefault(caller, []).append(waiter)
         self.waiting += 1
+        if self.waiting >= self._queue:
+            self._full_at = trio.current_time()
         try:
             with trio.move_on_after(self._queue_s):
                 await waiter.decided.wait()
@@ -99,19 +108,20 @@ class RequestSlots:
             raise waiter.error
 
     def leave(self, caller: str) -> None:
-        """Release a slot. It goes to the newest waiting request of the caller that has the fewest slots."""
+        """Release a slot. It goes to a waiting request of the caller that has the fewest slots."""
         self.taken -= 1
         self._taken_by[caller] -= 1
         if not self._taken_by[caller]:
             del self._taken_by[caller]
         while self._queues and self.taken < self.limit:
             name = min(self._queues, key=lambda name: self._taken_by.get(name, 0))
-            if self._queues[name][-1].has_disconnected():
-                self._decide(name, -1, Disconnected())
+            position = -1 if trio.current_time() < self._full_at + OVERFLOW_S else 0
+            if self._queues[name][position].has_disconnected():
+                self._decide(name, position, Disconnected())
             else:
                 self.taken += 1
                 self._taken_by[name] = self._taken_by.get(name, 0) + 1
-                self._decide(name, -1, None)
+                self._decide(name, position, None)
 
     def _withdraw(self, caller: str, waiter: _Waiter) -> bool:
         """Remove a request from the queue because it stops waiting. Returns False if it had already got a slot or been

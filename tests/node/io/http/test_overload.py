@@ -6,6 +6,7 @@ import gzip
 import json
 import socket
 import struct
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from http_world import FakeNode, Reply, ask_for, request
 from node.io.config.config import Address
 from node.io.http import connection, overload
 from node.io.http.api import App, Limits
+from node.io.http.listen import HttpServer
 from node.io.http.overload import BEHIND_S, FETCH_INTERVAL_S, LIST_SIZE, REDUCTION_INTERVAL_S, REUSE_S, AdaptiveLimit
 from node.io.http.wire import Head
 from node.protocol import Code, QueryRefused
@@ -231,6 +233,7 @@ async def test_a_request_that_waited_only_for_the_one_before_it_does_not_make_th
 ) -> None:
     seen: list[float] = []
     monkeypatch.setattr(connection, "waited", lambda sock: 7.0)
+    monkeypatch.setattr(HttpServer, "_is_crowded", lambda self, requests: True)
     monkeypatch.setattr(AdaptiveLimit, "allows", lambda self, in_progress, waited: seen.append(waited) or True)
     body = json.dumps(ask_for(1, patience_ms=9_000)).encode()
     one = f"POST {INFER} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body
@@ -246,6 +249,26 @@ async def test_a_request_that_waited_only_for_the_one_before_it_does_not_make_th
         await in_thread(lambda: talk(address))
     assert seen[0] == 7.0
     assert seen[-2:] == [0.0, 0.0]
+
+
+@pytest.mark.parametrize(("clients", "is_overload"), [(MOST, False), (MOST + 1, True)])
+async def test_late_requests_count_as_overload_only_if_they_are_more_than_the_node_admits(clients, is_overload, monkeypatch):
+    seen = []
+    monkeypatch.setattr(connection, "waited", lambda sock: 0.05)
+    monkeypatch.setattr(AdaptiveLimit, "allows", lambda self, in_progress, waited: seen.append(waited) or True)
+    body = json.dumps(ask_for(1)).encode()
+    request = f"POST {INFER} HTTP/1.1\r\nhost: 127.0.0.1\r\ncontent-length: {len(body)}\r\n\r\n".encode() + body
+
+    async with serving(FakeNode()) as address:
+        with ExitStack() as stack:
+            sockets = [stack.enter_context(socket.create_connection((address.host, address.port))) for _ in range(clients)]
+            for one in sockets:  # without a checkpoint, so that all arrive together
+                one.sendall(request)
+            for one in sockets:
+                await trio.lowlevel.wait_readable(one)
+
+    assert len(seen) >= clients
+    assert (max(seen) > BEHIND_S) == is_overload
 
 
 async def test_popular_items_name_the_ignored_parameters_of_their_own_url() -> None:

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from node.io.http.connection import Disconnected
-from node.io.http.slots import Busy, RequestSlots
+from node.io.http.slots import OVERFLOW_S, Busy, RequestSlots
 
 
 def here() -> bool:
@@ -47,7 +47,23 @@ class Crowd:
         await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_the_newest_request_is_served_first_and_the_oldest_is_refused(autojump_clock: Any, nursery: trio.Nursery) -> None:
+async def test_the_oldest_request_is_served_first_unless_the_queue_was_full_a_moment_ago(autojump_clock, nursery):
+    crowd = Crowd(RequestSlots(1, "requests", queue=4, queue_s=9), nursery)
+    for name in "abcd":
+        await crowd.arrive(name)
+    await crowd.finish("a")
+
+    for name in "ef":  # these fill the queue
+        await crowd.arrive(name)
+    await crowd.finish("b")
+
+    await trio.sleep(OVERFLOW_S)
+    await crowd.finish("f")
+
+    assert [name for name, _ in crowd.outcomes] == ["a", "b", "f", "c"]
+
+
+async def test_a_full_queue_serves_the_newest_request_and_refuses_the_oldest(autojump_clock: Any, nursery: trio.Nursery) -> None:
     crowd = Crowd(RequestSlots(1, "requests", queue=2, queue_s=0.1), nursery)
     for name in "abcd":
         await crowd.arrive(name)
@@ -64,8 +80,8 @@ async def test_the_newest_request_is_served_first_and_the_oldest_is_refused(auto
 async def test_no_slot_goes_to_a_client_that_has_disconnected(autojump_clock: Any, nursery: trio.Nursery) -> None:
     crowd = Crowd(RequestSlots(1, "requests", queue=5, queue_s=9), nursery)
     await crowd.arrive("a")
-    await crowd.arrive("patient")
     await crowd.arrive("gone", left=lambda: True)
+    await crowd.arrive("patient")
     await crowd.finish("a")
     assert sorted(crowd.outcomes[1:]) == [("gone", "Disconnected"), ("patient", "served")]
 
