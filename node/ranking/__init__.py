@@ -35,11 +35,12 @@ numpy, and making one loads the compiled arithmetic. This package may import `co
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from consensus.lazy_exports import export_lazily
 from node.ranking import commands, queries
+from node.ranking.compiling.groups import Group
 from node.ranking.settings import ModelSettings, RankingSettings
 
 if TYPE_CHECKING:
@@ -50,10 +51,12 @@ __all__ = ["ModelSettings", "RankingMachine", "RankingSettings", "commands", "qu
 export_lazily(__name__)
 
 
-def warm(say: Callable[[str], None] | None = None) -> None:
-    """Compile the model's arithmetic unless the cache folder has it, and load it. Compiling takes over 20 s, so call this before
-    anything waits for a node. Its messages go to `say`, by default to standard error."""
+def warm(say: Callable[[str], None] | None = None, groups: Iterable[Group] = tuple(Group)) -> None:
+    """Compile the model's arithmetic unless the cache folder has it, and load it. Compiling takes many seconds, so call this
+    before anything waits for a node. Its messages go to `say`, by default to standard error. What is not in `groups` is compiled
+    when it is first used."""
     from node.ranking.compiling import compiled, compiler
 
-    compiler.load(say or compiler.print_message)
+    for group in groups:
+        compiler.load(say or compiler.print_message, group)
     compiled.load()

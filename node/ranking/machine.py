@@ -41,6 +41,7 @@ from node.ranking.commands import (
     show,
 )
 from node.ranking.compiling import compiled
+from node.ranking.compiling.groups import Group
 from node.ranking.ids import Id
 from node.ranking.learning import runs
 from node.ranking.learning.admission import Admission, unknown
@@ -159,6 +160,7 @@ class RankingMachine:
         else:
             results = apply_each(commands, self._apply_one, _failed)
         self._learner.flush()
+        self._ranker.follow_changes()
         return results
 
     def _observe_run(self, run: runs.Run) -> list[bytes]:
@@ -676,6 +678,8 @@ class RankingMachine:
     def prepare_restore(self, chunks: Sequence[bytes]) -> Callable[[], None]:
         """Do the work of `restore`, and return a function that replaces the state (`node.machine.HasLazySnapshots`)."""
         state = snapshots.read(chunks, self.settings)
+        if state.model == 1:
+            compiled.load(Group.FIRST_MODEL)
         return partial(self._install, state, turnover.of(state))
 
     def _install(self, state: State, prepared: Turnover | None) -> None:

@@ -9,7 +9,7 @@ import secrets
 import shlex
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
@@ -19,6 +19,8 @@ from node import ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from node.io.durable_file import is_vacant
+from node.ranking.answering.ranker import SKETCHED_ITEMS
+from node.ranking.compiling.groups import OF_NEW_CLUSTERS, Group
 from sim import invocation
 from sim.check.assertable import Assertable
 from sim.check.run.stalls import stalls_before_abort
@@ -104,7 +106,9 @@ def run(
         raise ScenarioError("a ranking machine needs training data, and no other machine can use it")
     command = command or f"{invocation.command('drill')} run {scenario.name} --seed {seed} --world {world}"
     if stream is not None:
-        ranking.warm()  # after an installation, every node would otherwise compile the model while the drill waits for it
+        # After an installation, the nodes would otherwise compile the model while the drill waits for them.
+        # No drill removes items, so only a large catalogue needs more than the basic loops.
+        ranking.warm(groups=OF_NEW_CLUSTERS if len(stream.catalogue) >= SKETCHED_ITEMS else [Group.BASIC])
     order = DrillOrder(scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
     if subject is not None:
         run_program(SystemDrill, SystemDrillWorld(subject, scenario, folder), order)
@@ -383,7 +387,8 @@ def prepare(name: str | dict[str, Any] | None, options: DrillOptions, seed: int 
     if scenario.workload.machine == "ranking" and options.ratings is None and not options.synthetic and not movielens.installed():
         options = replace(options, synthetic=True)
         warnings.append(f"the model learns from synthetic data, because {movielens.NOT_INSTALLED}")
-    stream = _load_stream(name, scenario, options, seed)
+    with _compiling_model() if scenario.workload.machine == "ranking" else contextlib.nullcontext():
+        stream = _load_stream(name, scenario, options, seed)
     if options.ratings is not None or options.synthetic:
         # The published figures are valid only for the complete MovieLens data set.
         scenario = scenarios.without_reference(scenario)
@@ -403,6 +408,15 @@ def prepare(name: str | dict[str, Any] | None, options: DrillOptions, seed: int 
         warnings=tuple(warnings),
         subject=subject,
     )
+
+
+@contextlib.contextmanager
+def _compiling_model() -> Iterator[None]:
+    """Compile what every drill needs of the model while the block runs. If that refuses its input, nothing waits."""
+    compiling = threading.Thread(target=ranking.warm, kwargs={"groups": [Group.BASIC]}, daemon=True)
+    compiling.start()
+    yield
+    compiling.join()
 
 
 def _load_s(scenario: Scenario, stream: Stream | None) -> float:

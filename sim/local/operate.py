@@ -30,6 +30,7 @@ from node.io.disk.frozen_disk import FrozenDisk
 from node.io.monitoring.alarms import raised_by
 from node.protocol import Consistency
 from node.ranking import queries
+from node.ranking.compiling.groups import OF_NEW_CLUSTERS
 from node.replica.finality import ProofResult
 from node.replica.status import StatusFields, is_follower
 from node.storage.journal import JournalVersion
@@ -82,7 +83,8 @@ def up(
     cluster = layout.load(folder)
     warnings = layout.warnings(cluster)
     if cluster.machine == "ranking" and node_command is None:
-        ranking.warm()  # after an installation, every node would otherwise compile the model while `wait` runs out
+        # After an installation, the nodes would otherwise compile the model while `wait` runs out.
+        ranking.warm(groups=OF_NEW_CLUSTERS)
     pid = control.start(
         cluster.folder, die_with_parent=die_with_parent, parent=parent, node_command=node_command, plugin_folders=plugin_folders
     )

@@ -44,6 +44,7 @@ def use_every_loop() -> list[bytes]:
             patch.setattr(f"node.ranking.answering.ranker.{name}", value)
         for user, session in ((1, None), (1, None), (1, [20]), (None, [20])):
             found.append(machine.query(queries.rank(user, 1, session=session, version="live")))
+            machine.apply([commands.observe([(2, 21)])])
     return found
 
 

@@ -62,8 +62,12 @@ def make_machine(name: str) -> Machine:
     slowly. Raises PluginError if it is a plugin that cannot be used."""
     if name == "ranking":
         from node import ranking
+        from node.ranking.compiling import compiler
+        from node.ranking.compiling.groups import OF_NEW_CLUSTERS, Group
 
-        ranking.warm(lambda message: log.warning("compiling", note=message))
+        # Whoever has compiled the basic loops has also decided which others are needed. A drill, for example, removes no items.
+        groups = [Group.BASIC] if compiler.is_at_hand(Group.BASIC) else OF_NEW_CLUSTERS
+        ranking.warm(lambda message: log.warning("compiling", note=message), groups)
         return ranking.RankingMachine()
     if plugins.is_plugin(name):
         return plugins.machine(name).make()

@@ -42,6 +42,7 @@ Blending = tuple[Int64s, tuple[Any, ...]]
 _NO_EPOCHS: Final = np.zeros(0, np.int32)
 _FACTOR_COLUMNS: Final = ("items", "history", "biases")
 _BLENDED: Final = ("users", *_FACTOR_COLUMNS, *NEIGHBOUR_COLUMNS)
+_SKETCHED: Final = ("items", "biases", "recent")
 SKETCHED_ITEMS: Final = 30_000
 """With fewer items, it is quicker to score them all than to use a sketch."""
 SKETCHED_SHARE: Final = 1 / 4
@@ -124,6 +125,15 @@ class Ranker:
             items: list[Any] = [state.item_id(code, wanted.candidates) for code in codes] if has_texts else codes
             yield Ranking(source, name, items, top_scores.tolist()[:filled])
 
+    def follow_changes(self) -> None:
+        """Bring the sketch of the live version up to date, if there is one. Call this after commands, while the rows that they
+        have changed are still in the processor's cache."""
+        state = self._state
+        sketch = self._sketches.get(state.tables[ITEMS]) if state.item_count >= SKETCHED_ITEMS else None
+        if sketch is not None and not state.is_copying(_SKETCHED):
+            live = state.live()
+            sketch.follow(live, state.membership(live))
+
     def users_together(self, wanted: Rank, version: Version) -> int:
         """Return how many users of such a query share a pass over the sketch. Returns 0 if scoring every item is quicker, or the
         only way."""
@@ -157,10 +167,10 @@ class Ranker:
         state, blend, waiting = self._state, self._state.settings_of(version), iter(users)
         table = (version if isinstance(version, PublishedVersion) else state).tables[ITEMS]
         if table not in self._sketches:
-            self._sketches[table] = Sketch(blend.factors)
+            self._sketches[table] = Sketch(table, blend.factors)
         sketch, membership = self._sketches[table], state.membership(version)
         for first in waiting:
-            if not sketch.renew(table, version, membership):
+            if not sketch.renew(version, membership):
                 self._sketch_has_served = False
                 yield first, None
             elif session:

@@ -132,12 +132,14 @@ MARKS: Final = 0
 UNDO_COUNT: Final = 1
 UNDO_LOGS: Final = 2
 """Address of UNDO_COUNT addresses, each that of the header of an undo log."""
-GUARD_SIZE: Final = 3
+CHANGE_LOG: Final = 3
+"""Address of CHANGE_LOG_ROWS int32, or 0 if the table has no change log (`node.ranking.tables.change_log`)."""
+LOGGED: Final = 4
+"""Number of all rows that were ever written to the change log."""
+GUARD_SIZE: Final = 5
 MARK_SHIFT: Final = 3
-# A change mark has a bit for each of its readers.
-FOR_DIGEST: Final = 1
-FOR_SKETCH: Final = 2
-CHANGED: Final = FOR_DIGEST | FOR_SKETCH
+CHANGE_LOG_ROWS: Final = 1 << 16
+"""A power of two. An interaction logs about 17 rows, so this is enough for the commands of a turn."""
 
 TILE_BLOCKS: Final = 16
 TILE: Final = TILE_BLOCKS * BLOCK
@@ -146,10 +148,12 @@ TILE: Final = TILE_BLOCKS * BLOCK
 STEP_SHIFT: Final = 0
 MIDDLE: Final = 1
 WIDEST: Final = 2
-"""The largest sum of an item's rounded factors, without their signs."""
+"""At least the sum of each item's rounded factors, without their signs."""
 PEAK: Final = 3
 """Like an element of `recent`, and at least that of each item."""
-NOTES_SIZE: Final = 4
+PATCHES: Final = 4
+"""How many single rows were written since the whole block was."""
+NOTES_SIZE: Final = 5
 
 # Indexes in the header of an undo log.
 FROZEN_ROWS: Final = 0

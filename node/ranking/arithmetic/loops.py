@@ -33,7 +33,6 @@ from node.ranking.arithmetic.layout import (
     HISTORY_RATE,
     KNOWN,
     LEARNED,
-    LIMIT,
     MAX_WINDOW,
     NEGATIVES,
     ONE,
@@ -47,11 +46,12 @@ from node.ranking.arithmetic.layout import (
     WINDOW,
     Int64s,
 )
+from node.ranking.arithmetic.row_loops import clamp, gather, move, product, step
 from node.ranking.arithmetic.store_loops import LOOPS as LOOPS
 from node.ranking.arithmetic.store_loops import inlined as _inlined
 from node.ranking.arithmetic.store_loops import loop as _loop
 from node.ranking.arithmetic.store_loops import part as _part
-from node.ranking.arithmetic.store_loops import prefetch_start, touch
+from node.ranking.arithmetic.store_loops import prefetch_start, touch, touch_unlogged
 
 
 def _sigmoid_table() -> Int64s:
@@ -112,12 +112,6 @@ def sigmoid(score: Any) -> Any:
     return SIGMOID[cell]
 
 
-@_part
-def clamp(value: Any) -> Any:
-    """Limit a value to the range of stored parameters."""
-    return min(max(value, -LIMIT), LIMIT)
-
-
 @_loop("void(int32[:, ::1], int64[::1], int64, int64)")
 def initialise(table: Any, rows: Any, scale: Any, stream: Any) -> None:
     """Fill some rows with random values from [-scale, scale). Each value depends only on its row, its column and `stream`."""
@@ -153,8 +147,7 @@ def context_of(
         h = entry & SLOT
         if h != left_out and h < known and not entry & flags and has_item(h, births, newest):
             length += 1
-            for f in range(factors):
-                context[f] += np.int64(P[h, f])
+            gather(P, h, context)
     scale = INVERSE_ROOT[length]
     own = user < U.shape[0]
     for f in range(factors):
@@ -210,17 +203,10 @@ def descend(
             if target == item:
                 continue
             touch(item_guard, target)
-        score = np.int64(b[target]) << 16
-        for f in range(factors):
-            score += np.int64(V[target, f]) * context[f]
-        error = label - sigmoid(score)
-        step = rate * error
-        for f in range(factors):
-            old = np.int64(V[target, f])
-            gradient[f] += error * old
-            V[target, f] = clamp(old + ((step * context[f] - decay * old + 2147483648) >> 32))
-        old = np.int64(b[target])
-        b[target] = clamp(old + ((bias_rate * error + 32768) >> 16))
+        bias = np.int64(b[target])
+        error = label - sigmoid((bias << 16) + product(V, target, context))
+        step(V, target, context, gradient, error, rate, decay)
+        b[target] = clamp(bias + ((bias_rate * error + 32768) >> 16))
     for f in range(factors):
         slope = (gradient[f] + 128) >> 8
         old = np.int64(U[user, f])
@@ -234,9 +220,8 @@ def descend(
         entry = ring[user, last - back]
         h = entry & SLOT
         if h != item and not entry & (DISLIKED | UNLEARNED) and has_item(h, births, EVERY_BIRTH):
-            touch(item_guard, h)
-            for f in range(factors):
-                P[h, f] = clamp(np.int64(P[h, f]) + gradient[f])
+            touch_unlogged(item_guard, h)  # a sketch has nothing of P
+            move(P, h, gradient)
 
 
 @_loop(

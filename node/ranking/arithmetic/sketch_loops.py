@@ -25,10 +25,12 @@ from node.ranking.arithmetic.blend_loops import LOOPS as LOOPS
 from node.ranking.arithmetic.blend_loops import faded, recent_scale
 from node.ranking.arithmetic.layout import (
     BLOCK,
+    BLOCK_SHIFT,
     DISLIKED,
     EPOCH_SHIFT,
     MIDDLE,
     ONE,
+    PATCHES,
     PEAK,
     SLOT,
     STEP_SHIFT,
@@ -37,13 +39,35 @@ from node.ranking.arithmetic.layout import (
     WIDEST,
 )
 from node.ranking.arithmetic.loops import context_of, has_item
-from node.ranking.arithmetic.store_loops import inlined, loop
+from node.ranking.arithmetic.store_loops import inlined, loop, prefetch, prefetch_start
 
 LARGEST: Final = 127
 LARGEST_SUM: Final = 32767 // LARGEST
 UNBOUNDED: Final = 1 << 62
 WITHOUT_ITEMS: Final = -(1 << 45)
 """The `middle` of a block that has no items. Its bound is then below the score of every untrained item."""
+MOST_PATCHES: Final = 8 * BLOCK
+"""Writing single rows never tightens a block's bound. So after this many of them, the whole block is written again."""
+_AHEAD: Final = 8
+"""A changed row is fetched from memory while this many others are written."""
+_LINE_BYTES: Final = 64
+"""Of the processor's cache."""
+
+
+@inlined
+def _write_rounded(row: Any, slot: Any, V: Any, b: Any, middle: Any, shift: Any, tiles: Any) -> Any:
+    """Write q of a row to the place of `slot` in `tiles`. Returns sum(|q|), or -1 if the step is too small for this row."""
+    factors, half = V.shape[1], (1 << shift) >> 1
+    tile, lane = np.uint64(slot // TILE), np.uint64(slot % TILE)
+    rounded = (np.int64(b[row]) - middle + half) >> shift
+    tiles[tile, factors, lane] = rounded
+    width = largest = abs(rounded)
+    for f in range(factors):
+        rounded = (np.int64(V[row, f]) + half) >> shift
+        tiles[tile, f, lane] = rounded
+        width += abs(rounded)
+        largest = max(largest, abs(rounded))
+    return width if largest <= LARGEST else -1
 
 
 @loop("void(int64[::1], int32[:, ::1], int32[::1], int64[::1], int64[::1], int64, int8[:, :, ::1], int64[:, ::1])")
@@ -66,22 +90,40 @@ def sketch_blocks(blocks: Any, V: Any, b: Any, recent: Any, births: Any, newest:
         shift = 0
         while max(np.int64(largest), np.int64(highest) - middle) > LARGEST << shift:
             shift += 1
-        half, widest, peak = (1 << shift) >> 1, np.int64(0), 0
-        tile = np.uint64(block // TILE_BLOCKS)
+        widest, peak = np.int64(0), 0
         for slot in range(first, first + BLOCK):
             row = np.uint64(slot if slot < last and has_item(slot, births, newest) else last)
-            lane = np.uint64(slot % TILE)
-            rounded = (np.int64(b[row]) - middle + half) >> shift
-            tiles[tile, factors, lane], width = rounded, abs(rounded)
-            for f in range(factors):
-                rounded = (np.int64(V[row, f]) + half) >> shift
-                tiles[tile, f, lane] = rounded
-                width += abs(rounded)
+            width = _write_rounded(row, slot, V, b, middle, shift, tiles)
             widest, peak = max(widest, width), max(peak, faded(recent[row], epoch))
         if not has_item(last, births, newest):
             middle = np.int64(WITHOUT_ITEMS)
         notes[block, STEP_SHIFT], notes[block, MIDDLE], notes[block, WIDEST] = shift, middle, widest
-        notes[block, PEAK] = (epoch << 32) | peak
+        notes[block, PEAK], notes[block, PATCHES] = (epoch << 32) | peak, 0
+
+
+@loop("void(int32[::1], int32[:, ::1], int32[::1], int64[::1], int64[::1], int64, int8[:, :, ::1], int64[:, ::1], uint8[::1])")
+def sketch_rows(rows: Any, V: Any, b: Any, recent: Any, births: Any, newest: Any, tiles: Any, notes: Any, current: Any) -> None:
+    """Like `sketch_blocks`, for single rows of the blocks that have a 1 in `current`. A block keeps its step and its middle, and
+    its other notes only grow. If a row needs more than that, its block gets a 0 in `current`."""
+    for place in range(rows.shape[0]):
+        if place + _AHEAD < rows.shape[0]:
+            soon = np.int64(rows[place + _AHEAD])
+            prefetch_start(V, soon)
+            prefetch_start(b, soon)
+            prefetch_start(recent, soon)
+            prefetch_start(notes, soon >> BLOCK_SHIFT)
+        slot = np.int64(rows[place])
+        row, block = np.uint64(slot), np.uint64(slot >> BLOCK_SHIFT)
+        if slot >= V.shape[0] or not current[block]:
+            continue
+        width = _write_rounded(row, slot, V, b, notes[block, MIDDLE], notes[block, STEP_SHIFT], tiles)
+        if width < 0 or not has_item(slot, births, newest) or notes[block, PATCHES] == MOST_PATCHES:
+            current[block] = 0
+            continue
+        epoch = max(notes[block, PEAK] >> 32, recent[row] >> 32)
+        notes[block, PEAK] = (epoch << 32) | max(faded(notes[block, PEAK], epoch), faded(recent[row], epoch))
+        notes[block, WIDEST] = max(notes[block, WIDEST], width)
+        notes[block, PATCHES] += 1
 
 
 @inlined
@@ -89,14 +131,21 @@ def _multiply(tile: Any, weights: Any, products: Any) -> None:
     """Write `q . d` to `products` for each item of a tile. Four factors at a time spare most loads and stores of the sums.
     With `weights` of more than 16 bits, the compiler would use wider products, which take four times as long."""
     rows, lanes = tile.shape
+    # The processor does not foresee four streams that are so short, and would wait for memory a third of the time.
+    next_tile = np.int64(tile.ctypes.data) + rows * lanes
     for lane in range(lanes):
         products[lane] = 0
     for four in range(rows >> 2):
         f = 4 * four
         p, q, r, s = tile[f], tile[f + 1], tile[f + 2], tile[f + 3]
         a, b, c, d = weights[f], weights[f + 1], weights[f + 2], weights[f + 3]
-        for lane in range(lanes):
-            products[lane] += np.int16(p[lane] * a + q[lane] * b + r[lane] * c + s[lane] * d)
+        for line in range(lanes // _LINE_BYTES):
+            start = line * _LINE_BYTES
+            for row in range(f, f + 4):
+                prefetch(next_tile + row * lanes + start, 0, 0)
+            for offset in range(_LINE_BYTES):
+                at = np.uint64(start + offset)
+                products[at] += np.int16(p[at] * a + q[at] * b + r[at] * c + s[at] * d)
     for f in range(rows & ~3, rows):
         a = weights[f]
         for lane in range(lanes):

@@ -15,11 +15,13 @@ from numba import config, njit, types
 from numba.extending import intrinsic
 
 from node.ranking.arithmetic.layout import (
-    CHANGED,
+    CHANGE_LOG,
+    CHANGE_LOG_ROWS,
     FIRST_COLUMN,
     FREE_PAGE,
     FROZEN_ROWS,
     LAST_PAGE,
+    LOGGED,
     MARK_SHIFT,
     MARKS,
     MAX_PAGE,
@@ -68,30 +70,35 @@ def part(function: Any) -> Any:
 
 def inlined(function: Any) -> Any:
     """Like `part`, for a function that does less work than passing its arrays to it would take."""
-    options: dict[str, Any] = {"forceinline": True, **_NO_REFERENCE_COUNTS}
+    options: dict[str, Any] = {"forceinline": True, **_NO_ENTRY_FOR_C, **_NO_REFERENCE_COUNTS}
     return njit(function, **options)
 
 
 # ------------------------------------------------------------------------------------------------ memory by address
 
 
-def _operation(plain: Callable[..., Any], generate: Callable[..., Any]) -> Any:
-    """Return a function of three integers for use in loops. `generate(builder, a, b, c)` emits its machine code and returns its
-    result, if any. `plain` is used if the loops are not compiled."""
-    if config.DISABLE_JIT:  # type: ignore[attr-defined]
-        # An int64, as in the machine code. numpy would convert a Python int to the type of the other operand, and an address does
-        # not fit the int32 of a row's number.
-        return lambda a, b, c: np.int64(plain(int(a), int(b), int(c)) or 0)
+def operation(generate: Callable[..., Any]) -> Any:
+    """Return a function of three integers for use in compiled loops. `generate(builder, a, b, c)` emits its machine code and
+    returns its result, if any."""
 
     def emit(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         result = generate(builder, *arguments)
         return ir.IntType(64)(0) if result is None else result
 
     @intrinsic
-    def operation(typing: Any, a: Any, b: Any, c: Any) -> Any:
+    def typed(typing: Any, a: Any, b: Any, c: Any) -> Any:
         return types.int64(types.int64, types.int64, types.int64), emit
 
-    return operation
+    return typed
+
+
+def _operation(plain: Callable[..., Any], generate: Callable[..., Any]) -> Any:
+    """Like `operation`, with a function `plain` that is used if the loops are not compiled."""
+    if config.DISABLE_JIT:  # type: ignore[attr-defined]
+        # An int64, as in the machine code. numpy would convert a Python int to the type of the other operand, and an address does
+        # not fit the int32 of a row's number.
+        return lambda a, b, c: np.int64(plain(int(a), int(b), int(c)) or 0)
+    return operation(generate)
 
 
 def _pointer(builder: Any, address: Any, bits: int) -> Any:
@@ -203,9 +210,18 @@ def _save(logs: Any, count: Any, row: Any) -> None:
 @inlined
 def touch(guard: Any, row: Any) -> None:
     """Announce that a row of a table is about to change. Must be called before the write. `guard`: `Table.guard`."""
-    _store8(guard[MARKS], row >> MARK_SHIFT, CHANGED)
+    touch_unlogged(guard, row)
+    if guard[CHANGE_LOG]:
+        _store32(guard[CHANGE_LOG], guard[LOGGED] & (CHANGE_LOG_ROWS - 1), row)
+        guard[LOGGED] += 1
+
+
+@inlined
+def touch_unlogged(guard: Any, row: Any) -> None:
+    """Like `touch`, for a change that does not concern the reader of the table's change log."""
+    _store8(guard[MARKS], row >> MARK_SHIFT, 1)
     if guard[UNDO_COUNT]:
-        _save(guard[UNDO_LOGS], guard[UNDO_COUNT], row)
+        _save(guard[UNDO_LOGS], guard[UNDO_COUNT], np.int64(row))
 
 
 @loop("void(int64[::1], int64)")

@@ -1,8 +1,10 @@
-"""The model's loops as functions that Python can call. `load`, or the first use of one, loads all (`compiler.py`)."""
+"""The model's loops as functions that Python can call. `load`, or the first use of one, loads its group (`compiler.py`)."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
+
+from node.ranking.compiling.groups import Group, group_of
 
 if TYPE_CHECKING:
     from node.ranking.compiling.object_code import Loop
@@ -17,6 +19,7 @@ add_recent: Loop
 apply_history: Loop
 cosines: Loop
 sketch_blocks: Loop
+sketch_rows: Loop
 bound_blocks: Loop
 shortlist: Loop
 touch_row: Loop
@@ -33,13 +36,14 @@ note_uses: Loop
 take_idlest: Loop
 
 
-def load() -> None:
-    """Make the loops ready. The first time on a computer, this compiles them."""
-    if "__getattr__" in globals():
-        from node.ranking.compiling.linked import LOOPS
+def load(group: Group = Group.BASIC) -> None:
+    """Make the loops of a group ready. The first time on a computer, this compiles them."""
+    # Imported here, because this loads LLVM.
+    from node.ranking.compiling import compiler, linked
 
-        globals().update(LOOPS)
-        globals().pop("__getattr__", None)  # Python looks up names faster in a module without it
+    compiler.load(group=group)
+    for name, loop in list(linked.LOOPS.items()):
+        globals().setdefault(name, loop)
 
 
 if not TYPE_CHECKING:  # or type checkers would accept any name
@@ -47,5 +51,5 @@ if not TYPE_CHECKING:  # or type checkers would accept any name
     def __getattr__(name: str) -> Loop:
         if name not in __annotations__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        load()
+        load(group_of(name))
         return globals()[name]

@@ -1,5 +1,5 @@
 """Compiles the model's loops (`node.ranking.arithmetic.loops`) to machine code, once for each machine, and keeps that in the
-cache folder.
+cache folder. A compiled wheel brings the code with it (`packaged.py`).
 
 Usually the result is object code (`object_code.py`), which a starting node loads without numba. Importing numba takes 0.4 s of
 processor time. That matters when all nodes on a machine start at the same time after a power failure, while clients wait. With a
@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import importlib.metadata
-import importlib.util
 import os
 import sys
 from collections.abc import Callable
@@ -23,22 +22,11 @@ import msgpack
 import numpy as np
 
 from node import cache
-from node.ranking.compiling import object_code
-from node.ranking.compiling.object_code import BrokenAssumption, Loop, ObjectFile
+from node.ranking.compiling import object_code, packaged, sources, workers
+from node.ranking.compiling.groups import Group, group_of
+from node.ranking.compiling.object_code import THIS_PROCESSOR, BrokenAssumption, Loop, ObjectFile
 
 Say = Callable[[str], None]
-
-_SOURCES: Final = (
-    "node.ranking.arithmetic.blend_loops",
-    "node.ranking.arithmetic.expiry_loops",
-    "node.ranking.arithmetic.layout",
-    "node.ranking.arithmetic.loops",
-    "node.ranking.arithmetic.sketch_loops",
-    "node.ranking.arithmetic.store_loops",
-    "node.ranking.arithmetic.sweep_loops",
-)
-"""The loops, and what they import."""
-_TOOLS: Final = ("node.ranking.compiling.compiler", "node.ranking.compiling.object_code", "node.ranking.compiling.public_numba")
 
 _KEEP_LOCK: Final = (
     "initialise",
@@ -55,6 +43,12 @@ _KEEP_LOCK: Final = (
 )
 """Loops that keep Python's global interpreter lock; the others run without it. These are called for single rows, and while a
 snapshot is made, getting the lock back may take half a millisecond each time."""
+
+_SUBJECTS: Final = {
+    Group.BASIC: "the ranking model",
+    Group.OCCASIONAL: "the model's parts for large catalogues and deletions",
+    Group.FIRST_MODEL: "model 1, which only old clusters use",
+}
 
 _packed: Final[dict[str, bytes]] = {}
 """Name of a cache file -> its contents. Without a writable cache folder, this process still compiles only once."""
@@ -73,40 +67,55 @@ def print_message(message: str) -> None:
             print(message, file=sys.stderr, flush=True)
 
 
-def load(say: Say = print_message) -> dict[str, Loop]:
-    """Return all loops by name, from the cache if possible. `say` is told what takes long, and if the slower way is taken."""
-    if not _loaded:
-        _loaded.update(_load(say))
+def load(say: Say = print_message, group: Group = Group.BASIC) -> dict[str, Loop]:
+    """Return the loops by name, at least the basic ones and those of `group`. They come from the cache if possible. `say` is told
+    what takes long, and if the slower way is taken."""
+    for needed in (Group.BASIC, group):
+        if not _is_loaded(needed):  # the slower way loads all groups with the first
+            _loaded.update(_load(say, needed))
     return _loaded
 
 
-def store(folder: Path) -> None:
-    """Put the code into this cache folder, also if another one has it. Raises OSError.
+def is_at_hand(group: Group) -> bool:
+    """Whether a group of loops can be loaded without compiling it."""
+    return _is_loaded(group) or _packaged(group) is not None or cache.read(_file_name(group)) is not None
+
+
+def _is_loaded(group: Group) -> bool:
+    return any(group_of(name) == group for name in list(_loaded))
+
+
+def store(folder: Path) -> bool:
+    """Put the code into this cache folder, also if another one has it. Returns False if there is no need, because the code came
+    with the installation. Raises OSError.
 
     The loops are not run, so root can do this in a folder that belongs to a service."""
-    if _object_files(print_message) is None:
+    if any(_object_files(print_message, group) is None for group in Group):
         _numba_cache(print_message)
     for name, packed in _packed.items():
         cache.write(folder, name, packed)
+    return bool(_packed)
 
 
-def _load(say: Say) -> dict[str, Loop]:
+def _load(say: Say, group: Group) -> dict[str, Loop]:
     if is_disabled():
         from node.ranking.arithmetic.expiry_loops import LOOPS
 
         return {name: function for name, (_, function) in LOOPS.items()}
-    if (files := _object_files(say)) is not None:
+    if (files := _object_files(say, group)) is not None:
         return object_code.link(files, _KEEP_LOCK)
     from node.ranking.compiling import public_numba
 
     return public_numba.load(_numba_cache(say), _KEEP_LOCK)
 
 
-def _object_files(say: Say) -> list[ObjectFile] | None:
-    """Return the object code of all loops. If it cannot be used with this numba and numpy, say why, and return None."""
+def _object_files(say: Say, group: Group) -> list[ObjectFile] | None:
+    """Return the object code of some loops. If it cannot be used with this numba and numpy, say why, and return None."""
     try:
         object_code.check_layout()  # at each start, because another build of numpy may have the same version
-        made = _cached(_cache_name(), _object_files_or_reason, say)
+        if files := _packaged(group):
+            return files
+        made = _cached(_file_name(group), lambda: _object_files_or_reason(group), say, _SUBJECTS[group])
         if isinstance(made, str):
             raise BrokenAssumption(made)
     except BrokenAssumption as reason:
@@ -119,10 +128,15 @@ def _object_files(say: Say) -> list[ObjectFile] | None:
     return [ObjectFile(*file) for file in made]
 
 
-def _object_files_or_reason() -> list[ObjectFile] | str:
+def _packaged(group: Group) -> list[ObjectFile] | None:
+    """Return the code that came with the installation, unless the user wants numba to make other code."""
+    return None if _numba_options() else packaged.read(group)
+
+
+def _object_files_or_reason(group: Group) -> list[ObjectFile] | str:
     """Compile the loops, or return why that failed. The reason is cached, too, so that no later start tries in vain."""
     try:
-        return object_code.make()
+        return workers.make(group, THIS_PROCESSOR) or object_code.make(group, THIS_PROCESSOR)
     except BrokenAssumption as reason:
         return str(reason)
     except (MemoryError, OSError):  # these say nothing about numba
@@ -137,18 +151,18 @@ def _numba_cache(say: Say) -> dict[str, bytes]:
     from node.ranking.compiling import public_numba
 
     name = f"{_cache_name()}.{public_numba.stamp()}"
-    files: dict[str, bytes] = _cached(name, lambda: public_numba.make(_KEEP_LOCK), say)
+    files: dict[str, bytes] = _cached(name, lambda: public_numba.make(_KEEP_LOCK), say, _SUBJECTS[Group.BASIC])
     return files
 
 
-def _cached(name: str, compile_: Callable[[], object], say: Say) -> Any:
-    """Return the result of `compile_`, from the cache file with this name if possible."""
+def _cached(name: str, compile_: Callable[[], object], say: Say, subject: str) -> Any:
+    """Return the result of `compile_`, from the cache file with this name if possible. `subject`: of the messages."""
 
     def make() -> bytes:
-        say("compiling the ranking model (once on each machine, about half a minute)")
+        say(f"compiling {subject} (once on each machine, in less than a minute)")
         made = compile_()
         if not isinstance(made, str):
-            say("compiled the ranking model")
+            say(f"compiled {subject}")
         packed: bytes = msgpack.packb(made)
         return packed
 
@@ -163,25 +177,21 @@ def _cached(name: str, compile_: Callable[[], object], say: Say) -> Any:
     return msgpack.unpackb(_packed[name])
 
 
+def _file_name(group: Group) -> str:
+    return f"{_cache_name()}.{group}"
+
+
 def _cache_name() -> str:
-    """Return the name of the cache file. It contains a hash of everything that the machine code depends on."""
-    checksum = hashlib.sha256()
-    for module in (*_SOURCES, *_TOOLS):
-        checksum.update(_as_imported(module))
+    """Return how the names of the cache files begin. That contains a hash of everything that the machine code depends on."""
     versions = (sys.version, np.__version__, llvmlite.__version__, _numba_version())
     machine = (llvm.get_process_triple(), llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten())
-    options = sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
-    offsets = (object_code.DATA_OFFSET, object_code.SHAPE_OFFSET, object_code.STRIDES_OFFSET)
-    checksum.update(repr((versions, machine, options, offsets)).encode())
-    return f"machine-code.{checksum.hexdigest()[:24]}"
+    depends_on = (sources.checksum(), versions, machine, _numba_options(), object_code.OFFSETS)
+    return f"machine-code.{hashlib.sha256(repr(depends_on).encode()).hexdigest()[:24]}"
 
 
-def _as_imported(module: str) -> bytes:
-    """Return the source text of a module. An import hook may replace that of the file, as for a mutant. Such a process
-    must neither load the code of the file's text, nor store its own code under that name."""
-    spec: Any = importlib.util.find_spec(module)
-    text: bytes = spec.loader.get_data(spec.origin)
-    return text
+def _numba_options() -> list[tuple[str, str]]:
+    """Return the environment variables with which the user may have changed what numba makes."""
+    return sorted((name, value) for name, value in os.environ.items() if name.startswith("NUMBA_"))
 
 
 def _numba_version() -> str:

@@ -10,10 +10,13 @@ import ctypes
 import os
 import struct
 from collections.abc import Callable, Collection, Sequence
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 import llvmlite.binding as llvm
 import numpy as np
+
+from node.ranking.compiling.groups import Group, group_of
 
 Loop = Callable[..., int]
 
@@ -22,15 +25,16 @@ WORD_BYTES: Final = 8
 DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET = (object.__basicsize__ + WORD_BYTES * place for place in (0, 2, 3))
 """The offsets at which the machine code expects the addresses of an array's data, shape and strides (`PyArrayObject_fields`).
 They follow the header of every Python object, which is longer in free-threaded Python."""
+OFFSETS: Final = (DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET)
+
+THIS_PROCESSOR: Final = "host"
+"""In place of LLVM's name of a processor: the one on which the code is compiled, with all its features."""
 
 _NEVER_CALLED: Final = frozenset((
     "NRT_Free", "NRT_MemInfo_call_dtor", "numba_do_raise", "numba_gil_ensure", "numba_gil_release",
     "numba_runtime_build_excinfo_struct", "numba_unpickle",
 ))  # fmt: skip
 """numba's helpers for exceptions and for the memory that it owns. The code refers to them, but the loops need neither."""
-
-_MOST_INLINED: Final = 30
-"""Python passes more arguments than these as a tuple, and numba cannot inline such a call."""
 
 _engines: Final[list[Any]] = []
 """References that keep the machine code in memory."""
@@ -50,16 +54,35 @@ class ObjectFile(NamedTuple):
     data: bytes
 
 
-def make() -> list[ObjectFile]:
-    """Compile all loops, which takes over 20 s. Raises BrokenAssumption, or whatever a numba with other internals raises."""
+def make(group: Group, processor: str) -> list[ObjectFile]:
+    """Compile some loops in this process. `processor`: LLVM's name for it, or THIS_PROCESSOR. Raises BrokenAssumption, or
+    whatever a numba with other internals raises."""
+    check()
+    return [make_one(name, processor) for name in loops_of(group)]
+
+
+def make_one(name: str, processor: str) -> ObjectFile:
+    """Like `make`, for one loop. Call `check` first."""
     from node.ranking.arithmetic.expiry_loops import LOOPS
 
-    check_layout()
-    _check_passing_of_arrays()
-    return [_compile(name, signature, function) for name, (signature, function) in LOOPS.items()]
+    return _compile(name, *LOOPS[name], processor)
+
+
+def loops_of(group: Group) -> list[str]:
+    """Return the names of a group's loops. Those with the most arguments come first, because they take longest to compile."""
+    from node.ranking.arithmetic.expiry_loops import LOOPS
+
+    names = [name for name in LOOPS if group_of(name) == group]
+    return sorted(names, key=lambda name: -LOOPS[name][1].__code__.co_argcount)
 
 
 # ----------------------------------------------------------------------------------------------------------- checks
+
+
+def check() -> None:
+    """Raise BrokenAssumption unless this numba and numpy give code that can be called as `link` does."""
+    check_layout()
+    _check_passing_of_arrays()
 
 
 def check_layout() -> None:
@@ -110,7 +133,7 @@ _QUESTIONS: Final = ("address", "rows", "columns", "row stride", "column stride"
 
 def _check_passing_of_arrays() -> None:
     """Raise BrokenAssumption unless code that is compiled and linked like the loops sees an array as numpy does."""
-    describe = link([_compile("describe", "int64(int32[:, ::1], int64)", _describe)])["describe"]
+    describe = link([_compile("describe", "int64(int32[:, ::1], int64)", _describe, THIS_PROCESSOR)])["describe"]
     table = np.arange(63, dtype=np.int32).reshape(9, 7)[4:]
     # The first wrong answer ends the check, so that no wrong address is followed.
     for question, subject in enumerate(_QUESTIONS):
@@ -131,24 +154,38 @@ def _check_external_names(module: Any) -> None:
 # -------------------------------------------------------------------------------------------------------- compiling
 
 
-def _compile(name: str, signature: str, function: Callable[..., Any]) -> ObjectFile:
+def _compile(name: str, signature: str, function: Callable[..., Any], processor: str) -> ObjectFile:
     """`signature`: the types of the function, in the notation of numba."""
     import numba
 
     types = eval(signature, dict(vars(numba.types)))
     # Only `entry` calls the loop. The entries for other callers would take long to compile.
     options: dict[str, Any] = {"error_model": "numpy", "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
-    # As a function of its own, the loop would be optimised and turned into machine code once more, for nothing.
-    loop = numba.njit(inline="always" if len(types.args) <= _MOST_INLINED else "never", **options)(function)
+    loop = numba.njit(**options)(function)
     plain = _by_address(name, loop, types.args, returns=types.return_type != numba.types.void)
     pointer = numba.types.CPointer(numba.int64)  # type: ignore[no-untyped-call]
     entry = numba.cfunc(numba.int64(pointer), error_model="numpy")(plain)
     module = llvm.parse_assembly(entry.inspect_llvm())
+    target = _target(module.triple, processor)
+    _optimise(module, entry.native_name, target)
     _check_external_names(module)
-    target = llvm.Target.from_triple(module.triple).create_target_machine(
-        cpu=llvm.get_host_cpu_name(), features=llvm.get_host_cpu_features().flatten(), opt=3, jit=True
-    )
     return ObjectFile(name, entry.native_name, [hasattr(kind, "ndim") for kind in types.args], target.emit_object(module))
+
+
+def _target(triple: str, processor: str) -> Any:
+    features = ""
+    if processor == THIS_PROCESSOR:
+        processor, features = llvm.get_host_cpu_name(), llvm.get_host_cpu_features().flatten()
+    return llvm.Target.from_triple(triple).create_target_machine(cpu=processor, features=features, opt=3, jit=True)
+
+
+def _optimise(module: Any, entry: str, target: Any) -> None:
+    """Optimise a loop as a whole. Only `entry` is called from outside, so LLVM may merge all other functions into that one."""
+    for value in (*module.functions, *module.global_variables):
+        if not value.is_declaration and value.name != entry:
+            value.linkage = "internal"
+    passes = llvm.create_pass_builder(target, llvm.create_pipeline_tuning_options(speed_level=3))
+    passes.getModulePassManager().run(module, passes)
 
 
 def _by_address(name: str, loop: Any, kinds: Sequence[Any], returns: bool) -> Any:
@@ -168,6 +205,7 @@ def _by_address(name: str, loop: Any, kinds: Sequence[Any], returns: bool) -> An
     return known[name]
 
 
+@cache
 def _reader(kind: Any) -> Any:
     """Return a function for use in compiled code. It returns the array of numba type `kind` whose numpy object is at a given
     address."""

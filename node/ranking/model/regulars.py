@@ -88,12 +88,14 @@ def _pace(rows: Any) -> int:
 def _moves_like_others(user: int, rows: Any) -> bool:
     """A *move* is two different items that a user takes one after the other. Return whether the moves of this user are also made
     by others, at least half as often as the others share moves among themselves."""
-    rows = rows[np.argsort(rows >> _SLOT_BITS, kind="stable")]
+    # With each row's position in place of its item, an ordinary sort keeps the order of a user's rows. A stable one is slower.
+    positions = np.sort((rows & ~SLOT) | np.arange(len(rows))) & SLOT
+    rows = rows[positions]
     users, items = rows >> _SLOT_BITS, rows & SLOT
     moves = items[:-1] << _SLOT_BITS | items[1:]
     is_move = (users[:-1] == users[1:]) & (items[:-1] != items[1:])
     is_own = users[1:] == user
-    own = np.unique(moves[is_move & is_own])
+    own, _ = np.unique(moves[is_move & is_own], return_counts=True)  # without counts, numpy takes a slower way
     others, repeats = np.unique(moves[is_move & ~is_own], return_counts=True)
     shared = len(np.intersect1d(own, others, assume_unique=True))
     return shared >= LEAST_SHARED_MOVES and 2 * shared * int(repeats.sum()) >= int(repeats[repeats > 1].sum()) * len(own)

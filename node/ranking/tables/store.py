@@ -27,8 +27,9 @@ import numpy.typing as npt
 
 from consensus.marks import sometimes
 from node.ranking.arithmetic import layout
-from node.ranking.arithmetic.layout import CHANGED, FOR_DIGEST, MARK_SHIFT, Bytes, Int64s
+from node.ranking.arithmetic.layout import MARK_SHIFT, Bytes, Int64s
 from node.ranking.compiling import compiled
+from node.ranking.tables.change_log import ChangeLog
 
 Array = npt.NDArray[Any]
 
@@ -249,6 +250,7 @@ class Table:
         """What a compiled loop passes to `touch`."""
         self.capacity = 0
         self._marks: Bytes = np.zeros(0, np.uint8)
+        self._change_log: ChangeLog | None = None
         self.has_logs = False
         """Whether there are undo logs. A table is asked that before each batch of commands."""
         self._logs: list[tuple[weakref.ref[_Lease], _UndoLog]] = []
@@ -272,7 +274,7 @@ class Table:
 
     def append(self, count: int = 1) -> None:
         """Add rows of zeros, for which there must be room. They need not be touched until the table is frozen."""
-        self._marks[self.rows >> MARK_SHIFT : ((self.rows + count - 1) >> MARK_SHIFT) + 1] = CHANGED
+        self._marks[self.rows >> MARK_SHIFT : ((self.rows + count - 1) >> MARK_SHIFT) + 1] = 1
         self.rows += count
 
     def touch(self, row: int) -> None:
@@ -285,7 +287,9 @@ class Table:
             for row in rows.tolist():
                 compiled.touch_row(self.guard, row)
         else:
-            self._marks[rows >> MARK_SHIFT] = CHANGED
+            self._marks[rows >> MARK_SHIFT] = 1
+            if self._change_log is not None:
+                self._change_log.add(rows)
 
     def erase(self, rows: Int64s) -> None:
         """Set some rows to zero."""
@@ -306,19 +310,26 @@ class Table:
             _release(values.raw, rows, self.rows)
         self.rows = rows
         if rows:  # the digest must hash the last group of blocks again, because that may have lost some
-            self._marks[(rows - 1) >> MARK_SHIFT] = CHANGED
+            self._marks[(rows - 1) >> MARK_SHIFT] = 1
 
     def touch_all(self) -> None:
-        """Let the next digest hash all rows. This does not permit changing them."""
-        self._marks[: -(-self.rows >> MARK_SHIFT)] = CHANGED
+        """Let all rows count as changed. This does not permit changing them."""
+        self._marks[: -(-self.rows >> MARK_SHIFT)] = 1
+        if self._change_log is not None:
+            self._change_log.add_all()
 
-    def take_changes(self, block: int, reader: int = FOR_DIGEST) -> Int64s:
-        """Return the blocks of `block` rows in which something was touched since this reader's last call."""
+    def log_changes(self) -> ChangeLog:
+        """Begin a log of the rows that are touched from now on. It takes the place of an earlier one."""
+        self._change_log = ChangeLog(self.guard)
+        return self._change_log
+
+    def take_changes(self, block: int) -> Int64s:
+        """Return the blocks of `block` rows in which something was touched since the last call."""
         blocks, marks = -(-self.rows // block), block >> MARK_SHIFT
         changed = np.zeros(blocks * marks, np.uint8)
         used = self._marks[: len(changed)]
-        np.bitwise_and(used, reader, out=changed[: len(used)])
-        used &= CHANGED ^ reader
+        changed[: len(used)] = used
+        used[:] = 0
         return changed.view(f"u{marks}").nonzero()[0]  # reads all marks of a block as one integer
 
     def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:

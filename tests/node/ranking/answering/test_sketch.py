@@ -9,10 +9,11 @@ import numpy as np
 import pytest
 
 from node.ranking import commands, queries
-from node.ranking.answering import ranker
+from node.ranking.answering import ranker, sketch
 from node.ranking.answering.sketch import Sketch
 from node.ranking.arithmetic.layout import BLOCK, LIMIT, ONE
 from node.ranking.commands import LIVE, MAX_ROWS, SERVING, Status
+from node.ranking.compiling import compiled
 from node.ranking.machine import RankingMachine
 from node.ranking.queries import Rank
 from node.ranking.settings import ModelSettings
@@ -79,14 +80,15 @@ class Model:
             assert self.rankings(asked, 0) == self.rankings(asked, math.inf)
         asked = replace(wanted, k=5, exclude_seen=True, session=[best[0], *self.some(2)])
         assert self.rankings(asked, 0) == self.rankings(asked, math.inf)
+        self.patch.setattr(ranker, "SKETCHED_ITEMS", 0)  # so that the sketch follows the next commands
 
     def check_bounds(self):
         """Without neighbours, no item's score may exceed the bound of its block."""
-        state, (sketch,) = self.machine._state, self.machine._ranker._sketches.values()
+        state, (made,) = self.machine._state, self.machine._ranker._sketches.values()
         slots = {item: slot for slot, item in enumerate(state.item_ids[: state.item_count].tolist())}
         rows, live = state.user_slots.find(list(range(USERS))), state.live()
         for user, bounds in enumerate(
-            sketch.bounds(rows, state.ring, state.total, live.users, live, state.settings, state.membership(live))
+            made.bounds(rows, state.ring, state.total, live.users, live, state.settings, state.membership(live))
         ):
             for first in range(0, ITEMS, 700):
                 asked = queries.rank(user, 700, candidates=list(range(first, first + 700)))
@@ -196,9 +198,83 @@ def test_users_that_are_asked_together_share_passes_of_limited_work(sketched, mo
 
 def test_a_long_series_of_rankings_takes_up_a_sketch_that_was_incomplete_at_its_start(sketched):
     made, passes = sketched
-    made.learn(3000)
+    made.machine._state.tables["items"].touch_all()
     list(made.machine.rank_each(Rank(None, 3, None, False, SERVING, False), [0] * 30))
     assert 20 < sum(passes) < 30
+
+
+@pytest.fixture
+def written(sketched, monkeypatch):
+    """The names of the loops that have written to the sketch, each with the number of its blocks or rows."""
+    calls = []
+    for name in ("sketch_blocks", "sketch_rows"):
+
+        def noted(which, *rest, name=name, loop=getattr(compiled, name)):  # noqa: B008
+            calls.append((name, len(which)))
+            return loop(which, *rest)
+
+        monkeypatch.setattr(compiled, name, noted)
+    return calls
+
+
+def test_learning_keeps_the_sketch_complete_so_that_a_ranking_writes_nothing(sketched, written):
+    made, passes = sketched
+    made.learn(100)
+    assert "sketch_rows" in dict(written)
+    written.clear()
+
+    made.machine.query(queries.rank(0, 3))
+
+    assert written == []
+    assert passes == [1]
+
+
+def test_learning_leaves_the_sketch_alone_when_rankings_have_ceased(sketched, written):
+    made, _ = sketched
+    made.learn(sketch.MOST_UNUSED_CHANGES * ITEMS // 10)  # most interactions change 17 rows
+    written.clear()
+
+    made.learn(100)
+
+    assert written == []
+    made.compare()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_bounds_hold_after_single_rows_were_written(seed, monkeypatch):
+    made = Model(seed, monkeypatch, neighbour_weight=0, recent_weight=4096, half_life=100)
+    made.learn(3000)
+    made.compare()
+    changes = [
+        lambda: made.learn(5),
+        lambda: made.set("item", made.some(3), [-ONE // 64, ONE // 64]),  # fits the steps of most blocks
+        lambda: made.set("item", made.some(3), [-LIMIT, LIMIT]),  # fits none
+        lambda: made.set("bias", made.some(3), [8 * ONE]),
+        lambda: made.apply(commands.observe([(user, made.some(1)[0], 5) for user in range(USERS)])),
+        lambda: made.apply(commands.observe([(user, 7) for user in range(100, 300)])),  # a hit, over several half-lives
+    ]
+    for change in changes:
+        change()
+        made.machine.query(queries.rank(0, 1))
+        made.check_bounds()
+
+
+def test_a_block_allows_for_a_row_that_has_become_wider_than_all_others(monkeypatch):
+    made = Model(1, monkeypatch, neighbour_weight=0, recent_weight=0)
+    made.learn(600)
+    made.set("bias", list(range(ITEMS)), [0])
+    made.set("item", list(range(ITEMS)), [0])
+    outliers = made.machine._state.item_ids[:ITEMS:BLOCK].tolist()
+    made.apply(commands.set_factors("item", outliers, [[-LIMIT] + [0] * 15] * len(outliers)))
+    # The first factor sets the step of the context, and the others are just rounded down to zero.
+    made.set("history", list(range(ITEMS)), [0])
+    made.apply(commands.set_factors("user", list(range(USERS)), [[LIMIT] + [ONE // 2] * 15] * USERS))
+    made.compare()
+
+    wide = int(made.machine._state.item_ids[1])
+    made.apply(commands.set_factors("item", [wide], [[LIMIT // 2] + [LIMIT] * 15]))
+
+    made.check_bounds()
 
 
 def test_users_are_ranked_one_by_one_while_the_sketch_is_of_no_use(sketched, monkeypatch):

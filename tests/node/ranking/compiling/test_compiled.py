@@ -7,6 +7,7 @@ import importlib.metadata
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numba
@@ -20,9 +21,10 @@ from structlog.testing import capture_logs
 from node import cache
 from node.io.server import recovery
 from node.io.server.command import main as node_command
-from node.ranking import warm
+from node.ranking import RankingMachine, warm
 from node.ranking.arithmetic import loops
-from node.ranking.compiling import compiled, compiler, object_code
+from node.ranking.compiling import compiled, compiler, groups, object_code, packaged, sources, workers
+from node.ranking.compiling.groups import Group, group_of
 
 
 @pytest.mark.medium
@@ -42,7 +44,7 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
         lambda: monkeypatch.setattr(compiler.llvm, "get_process_triple", lambda: "another system"),
         lambda: monkeypatch.setattr(compiler.llvm, "get_host_cpu_name", lambda: "another processor"),
         lambda: monkeypatch.setenv("NUMBA_BOUNDSCHECK", "1"),
-        lambda: monkeypatch.setattr(object_code, "DATA_OFFSET", 0),
+        lambda: monkeypatch.setattr(object_code, "OFFSETS", ()),
     ]
     names = {compiler._cache_name()}
     for change in changes:
@@ -52,23 +54,24 @@ def test_the_name_of_the_cache_changes_with_whatever_changes_the_machine_code(mo
 
 
 def test_the_cache_depends_on_every_source_file_that_the_loops_import() -> None:
-    lines = [line for source in compiler._SOURCES for line in compiler._as_imported(source).decode().splitlines()]
+    lines = [line for source in sources.LOOP_MODULES for line in sources.as_imported(source).decode().splitlines()]
     imported = {line.split()[1] for line in lines if line.startswith("from node")}
-    assert imported == set(compiler._SOURCES) - {"node.ranking.arithmetic.expiry_loops"}
+    assert imported == set(sources.LOOP_MODULES) - {"node.ranking.arithmetic.expiry_loops"}
 
 
 @pytest.fixture
-def compilations(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[None]:
-    """Empties the cache. Each compilation takes the code that this process has, and adds an element to the list."""
-    code, calls = compiler._object_files(print), []
+def compilations(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Group]:
+    """Empties the cache. Each compilation takes the code that this process has, and adds its group to the list."""
+    warm()
+    code, calls = {group: compiler._object_files(print, group) for group in Group}, []
     monkeypatch.setattr(compiler, "_packed", {})
     monkeypatch.setattr(compiler, "_loaded", {})
-    monkeypatch.setattr(object_code, "make", lambda: calls.append(None) or code)
+    monkeypatch.setattr(workers, "make", lambda group, processor: calls.append(group) or code[group])
     monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path / "cache"]))
     return calls
 
 
-def test_compiling_is_announced_on_standard_error_and_happens_once(compilations: list[None], capsys: Any) -> None:
+def test_compiling_is_announced_on_standard_error_and_happens_once(compilations: list[Group], capsys: Any) -> None:
     warm()
     printed = capsys.readouterr()
     assert (printed.out, printed.err.split()[0]) == ("", "compiling")
@@ -76,25 +79,112 @@ def test_compiling_is_announced_on_standard_error_and_happens_once(compilations:
     compiler._loaded.clear()
     warm()
     assert capsys.readouterr() == ("", "")
-    assert len(compilations) == 1
+    assert compilations == list(Group)
 
 
-def test_a_node_says_in_its_log_that_it_compiles(compilations: list[None], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_says_in_its_log_that_it_compiles(compilations: list[Group], monkeypatch: pytest.MonkeyPatch) -> None:
     with capture_logs() as logs:
         monkeypatch.setattr(recovery, "log", structlog.get_logger())  # the module's own may be bound to another test's log
         recovery.make_machine("ranking")
-    assert [(line["event"], line["note"].split()[0]) for line in logs] == [("compiling", "compiling"), ("compiling", "compiled")]
+    assert [(line["event"], line["note"].split()[0]) for line in logs[:2]] == [
+        ("compiling", "compiling"),
+        ("compiling", "compiled"),
+    ]
+    assert compilations == [Group.BASIC, Group.OCCASIONAL]
+
+
+def test_a_node_compiles_nothing_more_if_a_drill_has_compiled_what_it_needs(compilations):
+    warm(groups=[Group.BASIC])
+    compiler._packed.clear()  # as in the node's process
+    compiler._loaded.clear()
+
+    recovery.make_machine("ranking")
+
+    assert compilations == [Group.BASIC]
+
+
+def test_a_loop_that_was_left_out_is_compiled_at_its_first_use(compilations, monkeypatch):
+    warm(groups=[Group.BASIC])
+    monkeypatch.delattr(compiled, "observe")
+
+    assert callable(compiled.observe)
+    assert compilations == [Group.BASIC, Group.FIRST_MODEL]
+
+
+def test_a_snapshot_of_the_first_model_gets_its_loops_before_it_is_installed(compilations):
+    machine = RankingMachine()
+
+    machine.prepare_restore(machine.snapshot())
+
+    assert compilations == [Group.BASIC, Group.FIRST_MODEL]
+
+
+def test_the_groups_name_only_loops_that_exist():
+    assert {*groups._FIRST_MODEL, *groups._OCCASIONAL} < loops.LOOPS.keys() == compiled.__annotations__.keys()
+
+
+@pytest.fixture
+def package(compilations, monkeypatch, tmp_path):
+    """An installation that has brought the model's code."""
+    monkeypatch.setattr(packaged.platform, "machine", lambda: "x86_64")
+    monkeypatch.setattr(packaged, "COMPILED_FOLDER", tmp_path)
+    packaged.write(tmp_path)
+    compilations.clear()
+
+
+def with_features(monkeypatch, features):
+    monkeypatch.setattr(packaged, "llvm", SimpleNamespace(get_host_cpu_features=lambda: dict.fromkeys(features, True)))
+
+
+def test_packaged_code_spares_the_compiler_and_the_cache(package, compilations, monkeypatch, tmp_path):
+    with_features(monkeypatch, packaged.FEATURES)
+
+    warm()
+
+    assert compilations == []
+    assert not (tmp_path / "cache").exists()
+
+
+def test_packaged_code_is_not_used_on_a_processor_that_lacks_any_of_its_features(package, monkeypatch):
+    for lacking in packaged.FEATURES:
+        with_features(monkeypatch, set(packaged.FEATURES) - {lacking})
+        assert packaged.read(Group.BASIC) is None
+
+
+def test_packaged_code_is_not_used_for_other_sources(package, monkeypatch):
+    with_features(monkeypatch, packaged.FEATURES)
+    monkeypatch.setattr(sources, "checksum", lambda: "of a mutant")
+
+    assert packaged.read(Group.BASIC) is None
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_workers_compile_each_loop_of_a_group_once():
+    files = workers.make(Group.FIRST_MODEL, object_code.THIS_PROCESSOR)
+
+    assert [file.name for file in files] == sorted(name for name in loops.LOOPS if group_of(name) == Group.FIRST_MODEL)
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("owner", "name", "value"), [(sources, "checksum", lambda: "of a mutant"), (sys, "executable", "/no/such/python")]
+)
+def test_workers_that_cannot_make_the_right_code_leave_it_to_their_caller(owner, name, value, monkeypatch):
+    monkeypatch.setattr(owner, name, value)
+
+    assert workers.make(Group.FIRST_MODEL, object_code.THIS_PROCESSOR) is None
 
 
 def test_the_node_command_fills_the_first_cache_folder_even_if_another_has_the_code(
-    compilations: list[None], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    compilations: list[Group], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     warm()
     compiler._packed.clear()
     monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path / "service", tmp_path / "cache"]))
     assert CliRunner().invoke(node_command, ["--compile"]).exit_code == 0
-    assert [path.name for path in (tmp_path / "service").iterdir()] == [compiler._cache_name()]
-    assert len(compilations) == 1
+    assert {path.name for path in (tmp_path / "service").iterdir()} == {compiler._file_name(group) for group in Group}
+    assert compilations == list(Group)
 
     monkeypatch.setattr(cache, "folders", lambda: iter([Path("/dev/null/cache")]))
     refused = CliRunner().invoke(node_command, ["--compile"])

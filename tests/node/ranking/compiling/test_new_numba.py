@@ -14,7 +14,8 @@ from numba.np import arrayobj
 
 from node import cache
 from node.ranking.arithmetic import store_loops
-from node.ranking.compiling import compiler, object_code, public_numba
+from node.ranking.compiling import compiler, object_code, public_numba, workers
+from node.ranking.compiling.groups import Group
 from node.ranking.compiling.object_code import BrokenAssumption
 
 ROOT = Path(__file__).parents[4]
@@ -24,7 +25,7 @@ NOTICE = "uses numba's public interface"
 
 def test_the_tested_versions_give_the_fastest_form():
     said = []
-    assert compiler._object_files(said.append) is not None, said
+    assert compiler._object_files(said.append, Group.BASIC) is not None, said
     assert store_loops._NO_ENTRY_FOR_C
     assert store_loops._NO_REFERENCE_COUNTS
 
@@ -88,13 +89,14 @@ def need_a_new_helper(monkeypatch):
 def test_after_a_change_of_internals_every_start_takes_the_public_interface_and_says_why(change, reason, monkeypatch, tmp_path):
     change(monkeypatch)
     compilations = []
+    monkeypatch.setattr(workers, "make", lambda group, processor: None)  # they would have this numba, too, and fail
     monkeypatch.setattr(cache, "folders", lambda: iter([tmp_path]))
     monkeypatch.setattr(public_numba, "make", lambda keep_lock: compilations.append(None) or {"file": b"code"})
     monkeypatch.setattr(public_numba, "load", lambda files, keep_lock: files)
     for _ in range(2):
         monkeypatch.setattr(compiler, "_packed", {})
         said = []
-        assert compiler._load(said.append) == {"file": b"code"}
+        assert compiler._load(said.append, Group.BASIC) == {"file": b"code"}
         (notice,) = [message for message in said if NOTICE in message]
         assert reason in notice
         assert numba.__version__ in notice
@@ -125,9 +127,12 @@ arrayobj.populate_array, numba.njit = changed_populate, strict_njit
 
 @pytest.mark.slow
 def test_with_such_a_numba_the_model_gives_the_same_bits_and_is_compiled_only_once(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text(NEW_NUMBA)  # so that the compiler's workers have it, too
+
     def run(program):
-        env = os.environ | {cache.VARIABLE: str(tmp_path), "XDG_CACHE_HOME": str(tmp_path), "PYTHONPATH": "tests/support"}
-        done = subprocess.run([sys.executable, "-c", NEW_NUMBA + program], cwd=ROOT, env=env, capture_output=True, text=True)
+        env = os.environ | {cache.VARIABLE: str(tmp_path), "XDG_CACHE_HOME": str(tmp_path)}
+        env["PYTHONPATH"] = f"tests/support:{tmp_path}"
+        done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, env=env, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         return done
 
