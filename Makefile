@@ -20,7 +20,7 @@ endif
 # Some machines forbid Python to keep what it has compiled; every start of a node would then take twice as long.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: repair help setup native drill test-unit test test-medium test-slow test-all test-browser check format bench bench-page bench-sickness bench-full docs clean
+.PHONY: repair help setup native wheel drill test-unit test test-medium test-slow test-all test-browser check format bench bench-page bench-sickness bench-full docs clean
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /: /' | sort
@@ -50,8 +50,11 @@ setup: $(READY) ## make the virtual environment, with all tools
 	@# For machines that forbid Python to keep bytecode. The targets of this file allow it, and need no more than they import.
 	@$(BIN)/python -W ignore -m compileall -qq -j 0 .venv/lib || true
 
-native: $(READY) ## compile the simulator's hot modules now (2 to 5 minutes); a long campaign does it by itself
+native: $(READY) ## compile the simulator's hot modules now (3 to 7 minutes); a long campaign does it by itself
 	$(BIN)/python -m sim.native build
+
+wheel: $(DRILLS) ## build a wheel in dist/ whose nodes and campaigns run compiled, for this Python and platform (4 to 8 minutes)
+	$(BIN)/python -m sim.native wheel dist
 
 PROTOCOL ?= raft
 
@@ -118,7 +121,7 @@ part = echo "== $(1), from $$(date +%T)"; $(BENCH) $(1) $(2) || failed="$$failed
 report = test -z "$$failed" || { echo "these parts failed:$$failed"; exit 1; }
 
 bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they are installed (about 40 minutes; QUICK=1: a trial of 5 minutes)
-	@echo "This takes $(if $(QUICK),about 5 minutes,about 40 minutes after compiling (once: 2 to 5 minutes)). Keep the machine idle."
+	@echo "This takes $(if $(QUICK),about 5 minutes,about 40 minutes after compiling (once: 3 to 7 minutes)). Keep the machine idle."
 	@echo "The figures go to $(BENCH_PAGE), the raw results to $(BENCH_RESULTS)."
 	@mkdir -p $(BENCH_RESULTS) $(if $(QUICK),$(BENCH_RESULTS)/reference $(BENCH_RESULTS)/images)
 	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted, as they always do in `learn`.
@@ -152,4 +155,4 @@ clean: ## remove what set-up and runs have left; clusters that are up are ended 
 	  while up; do sleep 0.1; done; \
 	done
 	-@if [ -x .venv/bin/ridethrough ]; then .venv/bin/ridethrough clean; fi
-	rm -rf .venv .cache runs clusters build
+	rm -rf .venv .cache runs clusters build dist

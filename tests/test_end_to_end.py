@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ridethrough import Consistency, LocalCluster
-from sim.native import node_program
+from sim.native import kind_of_nodes
 
 pytestmark = pytest.mark.process
 
@@ -67,7 +67,7 @@ def test_a_cluster_learns_without_one_domain_and_has_everything_after_a_blackout
         for node in cluster.nodes:
             with urllib.request.urlopen(f"{cluster.http_url(node)}/status", timeout=HANG_S) as answer:
                 status = json.load(answer)
-            assert (status["node"], status["compiled"]) == (node, "sim.native.node" in node_program())
+            assert (status["node"], status["compiled"]) == (node, (kind_of_nodes() == "compiled"))
     finally:
         cluster.close()
     assert cluster.verify().passed
@@ -79,4 +79,4 @@ def test_a_short_campaign_passes(protocol, seeds, tmp_path):
     assert result["seeds"] == seeds
     assert result["operations"]["acknowledged"] > 0
     assert any(result["faults"].values())
-    assert result["native"] == ("sim.native.node" in node_program())
+    assert result["native"] == (kind_of_nodes() == "compiled")

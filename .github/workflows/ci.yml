@@ -43,3 +43,28 @@ jobs:
       # Two days, because GitHub may start a scheduled run late, or drop it.
       - if: matrix.part == 'hunt'
         run: .ci/run --long hunt "$(git rev-list --first-parent --max-count 1 --before '2 days ago' HEAD)"
+
+  wheel:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    # The wheel runs compiled wherever the C library is at least as new as that of Debian 12.
+    container: python:${{ matrix.python }}-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: make wheel PYTHON=python${{ matrix.python }}
+      - name: Try the wheel in a new environment
+        working-directory: /tmp
+        run: |
+          python -m venv trial
+          trial/bin/pip install "$GITHUB_WORKSPACE"/dist/ridethrough-*.whl
+          trial/bin/ridethrough --version | grep compiled
+          trial/bin/ridethrough partition explore --seeds 20
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.python }}
+          path: dist/*.whl

@@ -21,6 +21,10 @@ if __name__ == "__main__":
     # By default, numpy starts a thread per core for matrix products. A node computes none.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
 
+    from node.io import compiled_modules
+
+    compiled_modules.choose_for_node(sys.argv[1:])
+
     from node.io.server.command import main
 
     main(prog_name="python -m node.io")

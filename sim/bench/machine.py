@@ -16,7 +16,7 @@ from typing import NotRequired, TypedDict
 
 from node.io.security import keys
 from node.version import VERSION
-from sim.native import node_program
+from sim.native import kind_of_nodes
 
 
 class HostDescription(TypedDict):
@@ -75,7 +75,7 @@ def describe_machine(folder: Path | None) -> HostDescription:
         **environment(),
         "python_build": _python_build(),
         "trio": metadata.version("trio"),
-        "nodes": "compiled" if "sim.native.node" in node_program() else "interpreted",
+        "nodes": kind_of_nodes(),
         "cores": os.cpu_count() or 1,
         "load_average": round(os.getloadavg()[0], 2),
         "fdatasync_us": sync_cost_us(folder),

@@ -46,8 +46,23 @@ COMPLETE: Final = "_RIDETHROUGH_COMPLETE"
 """The environment variable through which a shell asks click for completions."""
 
 
+def _show_version(context: click.Context, option: click.Parameter, is_given: bool) -> None:
+    if is_given and not context.resilient_parsing:
+        from sim import native
+
+        echo(f"ridethrough {VERSION} ({native.kind_of_nodes()})")
+        context.exit()
+
+
 @click.group(cls=TaskGroup, sections=SECTIONS, linux_only=["clean"])
-@click.version_option(VERSION, message="ridethrough %(version)s")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version, and whether nodes run compiled or interpreted.",
+)
 def ridethrough() -> None:
     """Run a replicated recommendation model that keeps learning and serving when some of its servers lose power.
 
@@ -102,7 +117,7 @@ def _load(tool: str, words: list[str]) -> ModuleType:
         from sim.cli.partition.native_choice import choose
 
         choose(words)
-    elif tool == "bench" and (_measures_plugin(words) or words[:1] == ["learn"]):  # `learn` measures what pip installs
+    elif tool == "bench" and _measures_plugin(words):
         from sim import native
 
         native.forgo()

@@ -4,7 +4,7 @@ simulator is about twice as fast.
 `python -m sim.native build` compiles them; `ridethrough partition explore` does so by itself if it is to simulate thousands of
 runs. `use()` makes the current process import the compiled modules. Call it before any of them is imported. `node_program()` is
 the command for a node that uses them. Compiled files are stored outside the packages, in a folder whose name depends on the
-sources, so an outdated build is never used.
+sources, so an outdated build is never used. `wheel.py` puts a build into a wheel, whose users need no compiler.
 
 Start with `finder.py`. This package may not import `sim.local` or the packages that run experiments.
 
@@ -28,6 +28,7 @@ We use mypyc because a rewrite in another language would not test the node's own
 nodes need.
 """
 
-from sim.native.finder import CHANGED, NATIVE, active, forgo, node_program, sources_changed, use
+from node.io.compiled_modules import active, sources_changed
+from sim.native.finder import CHANGED, INTERPRETED_NODE, NATIVE, forgo, kind_of_nodes, node_program, use
 
-__all__ = ["CHANGED", "NATIVE", "active", "forgo", "node_program", "sources_changed", "use"]
+__all__ = ["CHANGED", "INTERPRETED_NODE", "NATIVE", "active", "forgo", "kind_of_nodes", "node_program", "sources_changed", "use"]

@@ -6,7 +6,10 @@ needs is missing.
 
 from __future__ import annotations
 
+import contextlib
 import sys
+from collections.abc import Iterator
+from pathlib import Path
 
 import click
 
@@ -25,10 +28,26 @@ def main() -> None:
 @main.command("build")
 def build_() -> None:
     """Compile the present sources."""
-    try:
+    with _reporting_failures():
         echo(f"the native build is in {make()}")
+
+
+@main.command()
+@click.argument("folder", type=click.Path(file_okay=False, path_type=Path))
+def wheel(folder: Path) -> None:
+    """Build a wheel with compiled modules in FOLDER."""
+    from sim.native.wheel import make_wheel  # this loads LLVM, and modules that `status` must not find imported
+
+    with _reporting_failures():
+        echo(f"the wheel is {make_wheel(folder)}")
+
+
+@contextlib.contextmanager
+def _reporting_failures() -> Iterator[None]:
+    try:
+        yield
     except CannotCompile as error:
-        echo(f"not compiled: {error}. Simulations run without it, at half the speed", err=True)
+        echo(f"not compiled: {error}. Nodes and simulations run without that, at half the speed", err=True)
         sys.exit(CANNOT_COMPILE)
     except (CompileError, OSError) as error:
         echo(f"not compiled: {error}", err=True)

@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from node.installation import COMPILED_FOLDER
 from sim.installation import IS_CHECKOUT, ROOT
 from sim.native.constructors import write_constructors
 from sim.native.modules import MODULES, home, key, source
@@ -69,7 +70,7 @@ def build(root: Path = ROOT, watch: Callable[[int, int], None] = lambda done, al
         sources, made = staging / "sources", staging / "made"
         # The copy cannot be edited during the build, and does not contain the project's own build settings.
         for package in PACKAGES:
-            ignored = shutil.ignore_patterns("__pycache__")
+            ignored = shutil.ignore_patterns("__pycache__", COMPILED_FOLDER.name)
             shutil.copytree(root / package, sources / package, ignore=ignored)
         folder = builds / key(sources)
         for module in MODULES:
@@ -143,7 +144,7 @@ def make(advice: str = "") -> Path:
             say(f"  {seconds:4.0f} s  {message}", "\n")
 
     say(
-        f"compiling {len(MODULES)} modules of the simulator, once for these sources: 2 to 5 minutes on two cores"
+        f"compiling {len(MODULES)} modules of the simulator, once for these sources: 3 to 7 minutes on two cores"
         + (f" ({advice})" if advice else "")
     )
     try:

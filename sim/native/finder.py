@@ -1,19 +1,15 @@
-"""The import hook that loads compiled modules instead of the Python source. A process must install it before it imports any of
-them."""
+"""Chooses the compiled modules for this process and for the nodes that it starts: those that came with the installation, or else
+a build of the current sources. A process must choose before it imports any of them."""
 
 from __future__ import annotations
 
-import importlib.abc
-import importlib.machinery
-import importlib.util
 import sys
-import sysconfig
-from collections.abc import Sequence
 from pathlib import Path
-from types import ModuleType
-from typing import Any, Final
+from typing import Final
 
-from consensus.moved import add_old_names
+from node.installation import COMPILED_FOLDER
+from node.io import compiled_modules
+from node.io.compiled_modules import INTERPRETED, NativeFinder, active, sources_changed
 from sim import invocation
 from sim.installation import IS_CHECKOUT, ROOT, module_command
 from sim.native.modules import MODULES, home, key
@@ -22,48 +18,9 @@ NATIVE: Final = "native"
 """Returned by `use` if compiled modules are loaded. Any other result begins with `interpreted: ` and gives the reason."""
 CHANGED: Final = "interpreted: this process runs changed sources"
 """Returned by `use` if a mutant is active. No build can be used then."""
+INTERPRETED_NODE: Final = [*module_command("node.io"), INTERPRETED]
+"""The beginning of the command that runs a node from the sources, even if there are compiled modules."""
 _forgone = False
-
-
-class _Loader(importlib.machinery.ExtensionFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
-        add_old_names()
-
-
-class NativeFinder(importlib.abc.MetaPathFinder):
-    """Finds the compiled modules in one folder."""
-
-    def __init__(self, folder: Path) -> None:
-        suffix = str(sysconfig.get_config_var("EXT_SUFFIX"))
-        self._files = {
-            path.relative_to(folder).as_posix().removesuffix(suffix).replace("/", "."): str(path)
-            for path in folder.rglob(f"*{suffix}")
-        }
-
-    @property
-    def complete(self) -> bool:
-        """Whether the folder contains every module that should be compiled."""
-        return all(module in self._files for module in MODULES)
-
-    def find_spec(
-        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> importlib.machinery.ModuleSpec | None:
-        found = self._files.get(fullname)
-        if found is None:
-            return None
-        loader: Any = _Loader(fullname, found)
-        return importlib.util.spec_from_file_location(fullname, found, loader=loader)
-
-
-def active() -> bool:
-    """Whether this process uses compiled modules."""
-    return any(isinstance(finder, NativeFinder) for finder in sys.meta_path)
-
-
-def sources_changed() -> bool:
-    """Whether this process runs a mutant, whose change compiled modules would hide."""
-    return any(getattr(finder, "changes_sources", False) for finder in sys.meta_path)
 
 
 def forgo() -> None:
@@ -73,16 +30,22 @@ def forgo() -> None:
 
 
 def node_program(root: Path = ROOT) -> list[str]:
-    """Returns the beginning of the command that runs a node. The node uses compiled modules if a build of the current sources
-    exists. It then handles about half as many updates again (docs/reference/benchmarks.md)."""
-    folder = home(root) / key(root)
-    if not _forgone and folder.is_dir() and NativeFinder(folder).complete:
-        return [*module_command("sim.native.node"), str(folder)]
-    return module_command("node.io")
+    """Returns the beginning of the command that runs a node, with compiled modules if there are any."""
+    if _forgone:
+        return INTERPRETED_NODE.copy()
+    folder = _usable_folder(root)
+    if folder is None or folder == COMPILED_FOLDER:  # a node finds that one by itself
+        return module_command("node.io")
+    return [*module_command("sim.native.node"), str(folder)]
+
+
+def kind_of_nodes() -> str:
+    """Returns whether `node_program` starts `compiled` or `interpreted` nodes."""
+    return "interpreted" if _forgone or _usable_folder(ROOT) is None else "compiled"
 
 
 def use(root: Path = ROOT) -> str:
-    """Import compiled modules from now on, if a build of the current sources exists. Does nothing if this process already uses
+    """Import compiled modules from now on, if there are any for the current sources. Does nothing if this process already uses
     them. Returns `native`, or `interpreted: ` and the reason."""
     if active():
         return NATIVE
@@ -91,16 +54,29 @@ def use(root: Path = ROOT) -> str:
     already_imported = next((module for module in MODULES if module in sys.modules), None)
     if already_imported is not None:
         return f"interpreted: {already_imported} was imported before sim.native.use()"
-    folder = home(root) / key(root)
-    if not folder.is_dir():
-        if folder.parent.is_dir() and any(folder.parent.iterdir()):
-            return f"interpreted: sources are newer than the native build; `{_how_to_build()}` builds it again"
-        return f"interpreted: there is no native build; `{_how_to_build()}` makes one"
-    finder = NativeFinder(folder)
-    if not finder.complete:
-        return f"interpreted: the native build in {folder} is incomplete; remove it, then `{_how_to_build()}`"
-    sys.meta_path.insert(0, finder)
+    folder = _usable_folder(root)
+    if folder is None:
+        return f"interpreted: {_why_no_build(root)}"
+    sys.meta_path.insert(0, NativeFinder(folder))
     return NATIVE
+
+
+def _usable_folder(root: Path) -> Path | None:
+    if root == ROOT and compiled_modules.is_packaged():
+        return COMPILED_FOLDER
+    folder = home(root) / key(root)
+    is_complete = NativeFinder(folder).files.keys() >= set(MODULES)
+    return folder if is_complete else None
+
+
+def _why_no_build(root: Path) -> str:
+    folder = home(root) / key(root)
+    if folder.is_dir():
+        return f"the native build in {folder} is incomplete; remove it, then `{_how_to_build()}`"
+    if folder.parent.is_dir() and any(folder.parent.iterdir()):
+        return f"sources are newer than the native build; `{_how_to_build()}` builds it again"
+    lack = compiled_modules.why_unusable() or "there is no native build"
+    return f"{lack}; `{_how_to_build()}` makes one"
 
 
 def _how_to_build() -> str:

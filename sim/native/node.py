@@ -7,7 +7,7 @@ import runpy
 import sys
 from pathlib import Path
 
-from sim.native.finder import NativeFinder
+from node.io.compiled_modules import NativeFinder
 
 if __name__ == "__main__":
     sys.meta_path.insert(0, NativeFinder(Path(sys.argv.pop(1))))

@@ -4,6 +4,7 @@ Must be started in a folder with a copy of the sources."""
 from __future__ import annotations
 
 import os
+import platform
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,6 +20,8 @@ SETTINGS = "[mypy]\nstrict = True\nfollow_untyped_imports = False\nignore_missin
 CORES = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else 1
 OPTIONS = ["-fvisibility=hidden", "-fno-plt"]
 """Options of the C compiler. Without them, each call in a shared library first jumps to a table of addresses."""
+PORTABLE = ["-march=x86-64"] if platform.machine() == "x86_64" else []
+"""A wheel must also run on older processors, whatever the C compiler of the machine that builds it assumes."""
 RARE = (
     "CPy_AddTraceback", "CPy_AttributeError", "CPy_TypeError", "CPy_TypeErrorTraceback", "CPyError_OutOfMemory",
     "CPyTagged_DecRef", "CPyTagged_IncRef",
@@ -72,7 +75,7 @@ def main() -> None:
         target_dir="c",
     )
     for extension in extensions:
-        extension.extra_compile_args = [*extension.extra_compile_args, *OPTIONS]
+        extension.extra_compile_args = [*extension.extra_compile_args, *OPTIONS, *PORTABLE]
     distribution = Distribution({"name": "native", "ext_modules": extensions})
     distribution.cmdclass["build_ext"] = FileByFile
     command = distribution.get_command_obj("build_ext")

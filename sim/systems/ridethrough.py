@@ -33,6 +33,7 @@ from node.storage.journal import Journal
 from node.storage.segment import Identity
 from node.version import VERSION
 from sim.installation import module_command
+from sim.native import INTERPRETED_NODE
 from sim.systems.system import TIMEOUT_S, Command, Node, Refused, System
 
 _CLUSTER: Final = "0" * 16
@@ -71,7 +72,7 @@ class Ridethrough(System):
     def command(self, node: Node, cluster: Sequence[Node]) -> Command:
         with _configuring.own():
             _configure(node, cluster)
-        return [*module_command("node.io"), "--config", node.config / CONFIG]
+        return [*INTERPRETED_NODE, "--config", node.config / CONFIG]
 
     def connect(self, node: Node) -> SharedClient:
         socket.create_connection((node.host, node.port), TIMEOUT_S).close()  # the client itself would wait for the node

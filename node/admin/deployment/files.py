@@ -45,6 +45,7 @@ from node.admin.folder import (
     with_hash,
     with_model,
 )
+from node.installation import COMPILED_FOLDER
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE
@@ -537,6 +538,9 @@ def copy_program(target: Path) -> None:
     project = Path(__file__).parents[3]
     for name in ("consensus", "node"):
         shutil.copytree(project / name, target / name, ignore=_not_for_a_node)
+    if COMPILED_FOLDER.is_dir():
+        # A node uses these files if its host has the same Python and kind of processor, and otherwise its sources.
+        shutil.copytree(COMPILED_FOLDER, target / COMPILED_FOLDER.relative_to(project), ignore=shutil.ignore_patterns("sim"))
     # A user's protocol or machine imports its names from there.
     (target / "ridethrough").mkdir()
     for name in ("__init__.py", "_packages.py", "kv.py", "ranking.py"):
@@ -552,10 +556,11 @@ def copy_program(target: Path) -> None:
 def _not_for_a_node(folder: str, names: list[str]) -> list[str]:
     """Return the names that are no sources, and `node.admin`, which imports libraries that a node does not have."""
     paths = [Path(folder) / name for name in names]
+    left_out = (Path(__file__).parents[1], COMPILED_FOLDER)
     return [
         path.name
         for path in paths
-        if path.name == "__pycache__" or path == Path(__file__).parents[1] or not (path.suffix == ".py" or path.is_dir())
+        if path.name == "__pycache__" or path in left_out or not (path.suffix == ".py" or path.is_dir())
     ]
 
 

@@ -28,6 +28,7 @@ import trio
 from consensus.raft import SafetyViolation
 from node import cache
 from node.disk import DiskError
+from node.io import compiled_modules
 from node.io.config.config import ConfigError, Log, NodeConfig
 from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
@@ -103,6 +104,12 @@ async def serve(node: Node, reopen_log: Callable[[], None] = lambda: None) -> No
     help="Only declare that the disk of this stopped BFT node was lost or restored from a copy. At its next start, the "
     "node fetches the state from the other members.",
 )
+@click.option(
+    compiled_modules.INTERPRETED,
+    is_flag=True,
+    expose_value=False,  # `node.io.__main__` has acted on it
+    help="Run the Python sources, even if the installation has compiled modules.",
+)
 def main(path: Path | None, check: bool, only_compile: bool, lost: bool) -> None:
     if only_compile and (path is not None or check or lost):
         raise click.UsageError("--compile takes no other option")
@@ -137,10 +144,10 @@ def compile_model() -> None:
         fail(2, f"this user has no home folder; set {cache.VARIABLE} to a folder for the compiled model")
     try:
         folder.mkdir(parents=True, exist_ok=True)  # first, so that a wrong path is reported before half a minute of work
-        compiler.store(folder)
+        is_stored = compiler.store(folder)
     except OSError as error:
         fail(2, f"{folder}: cannot store the compiled model ({error.strerror or error}); set {cache.VARIABLE} to another folder")
-    echo(f"the compiled ranking model is in {folder}")
+    echo(f"the compiled ranking model is in {folder}" if is_stored else "this installation has the compiled ranking model")
 
 
 def check_http_certificates(config: NodeConfig) -> None:
@@ -196,6 +203,8 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     log = structlog.get_logger()
     for warning in warnings:
         log.warning("config", warning=warning)
+    if reason := compiled_modules.why_unusable():
+        log.warning("interpreted", note=f"{reason}, so this node runs the Python sources, which are slower")
     # The threads for HTTP and for the disk must release the interpreter lock after half a millisecond, because the main
     # thread sends heartbeats.
     sys.setswitchinterval(0.0005)

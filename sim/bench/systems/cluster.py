@@ -55,10 +55,9 @@ from sim.bench.systems.system import (
     timer,
 )
 from sim.exception_groups import first
-from sim.installation import module_command
 from sim.local.folder.ports import HOST, find_row
 from sim.local.process import NodeProcess
-from sim.native import node_program
+from sim.native import INTERPRETED_NODE, node_program
 
 READ_TIMEOUT_MS: Final = 10_000
 """How long a read may take. Reads that time out are not part of the latencies, so a short limit would hide slow reads."""
@@ -326,7 +325,7 @@ def running(folder: Path, nodes: int, size: int, protocol: str, timing: dict[str
 def servers_of(folder: Path, members: Sequence[config.Member], protocol: str) -> Servers:
     """Returns the processes of a cluster that `write_cluster` has created."""
     # A user's protocol cannot inherit from compiled classes.
-    program = module_command("node.io") if is_plugin(protocol) else node_program()
+    program = INTERPRETED_NODE if is_plugin(protocol) else node_program()
     return Servers(folder, {member.id: [*program, "--config", str(folder / member.id / "config.toml")] for member in members})
 
 

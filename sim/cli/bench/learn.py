@@ -53,9 +53,8 @@ def learn(
 ) -> None:  # fmt: skip
     """Measure how many interactions a second three nodes learn and make durable.
 
-    The nodes and the client are interpreted, as pip installs them, even if there is a compiled build. The command takes about
-    a quarter of an hour, 4 GB of memory and 6 GB of disk space. The exit code is 1 if an interaction or a repetition failed, or
-    if all repetitions are void."""
+    The command takes about a quarter of an hour, 4 GB of memory and 6 GB of disk space. The exit code is 1 if an interaction or a
+    repetition failed, or if all repetitions are void."""
     check_files(files, as_json)
     if to is not None:
         check_page(to, SECTION, as_json)

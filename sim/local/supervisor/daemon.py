@@ -50,7 +50,7 @@ from sim.local.process import gone, is_alive
 from sim.local.supervisor.earlier_requests import EarlierRequests
 from sim.local.supervisor.node_processes import Command
 from sim.local.supervisor.supervisor import Supervisor
-from sim.native import node_program
+from sim.native import INTERPRETED_NODE, node_program
 from sim.system_calls import adopt_orphans
 
 STATE_FILE: Final = "supervisor.json"
@@ -400,7 +400,7 @@ def node_command(template: list[str], folder: Path) -> Command:
 
 
 ADVERSARY: Final = module_command("sim.local.adversary")
-DEFAULT_COMMAND: Final = [*module_command("node.io"), "--config", "{config}"]
+DEFAULT_COMMAND: Final = [*INTERPRETED_NODE, "--config", "{config}"]
 """Runs a node from the sources, without compiled modules."""
 
 

@@ -17,7 +17,6 @@ from trio.testing import MockClock
 
 from node.ranking import commands, queries
 from node.ranking.commands import Status
-from sim import native
 from sim.bench import trained, workers
 from sim.bench.learn import results
 from sim.bench.learn.measure import IN_FLIGHT, Maintenance, Writer, applied_by_all
@@ -26,7 +25,6 @@ from sim.bench.learn.workload import Site
 from sim.bench.systems.system import BenchError
 from sim.bench.trained import SavedModel
 from sim.cli.bench.learn import learn
-from sim.cli.launch import _load
 
 RUN = Run(
     users=3000, items=1000, state_bytes=2_000_000, batch=256, repetition=1, compiled=False, seconds=10.0, learned=10_000,
@@ -100,16 +98,6 @@ def test_a_span_may_not_end_between_two_snapshots() -> None:
     ends = [maintenance.note(statuses(indexes)) for indexes in ((20, 20), (20, 25), (30, 30))]
 
     assert ends == [True, False, True]
-
-
-def test_the_command_forgoes_a_compiled_build(monkeypatch: pytest.MonkeyPatch) -> None:
-    chosen: list[str] = []
-    monkeypatch.setattr(native, "forgo", lambda: chosen.append("interpreted"))
-    monkeypatch.setattr(native, "use", lambda: chosen.append("compiled"))
-
-    _load("bench", ["learn"])
-
-    assert chosen == ["interpreted"]
 
 
 def test_void_runs_are_named_and_left_out_of_the_figure() -> None:

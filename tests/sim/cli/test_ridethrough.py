@@ -16,6 +16,7 @@ import pytest
 from node.version import VERSION
 from sim import invocation
 from sim.cli.launch import TOOLS
+from sim.native import kind_of_nodes
 
 ROOT = Path(__file__).parents[3]
 BIN = Path(sys.executable).parent
@@ -37,7 +38,7 @@ def test_the_help_lists_every_tool_and_each_script_launches_its_own() -> None:
 
 
 def test_the_version_is_that_of_the_project() -> None:
-    assert run(PROGRAM, "--version").stdout == f"ridethrough {VERSION}\n"
+    assert run(PROGRAM, "--version").stdout == f"ridethrough {VERSION} ({kind_of_nodes()})\n"
     built = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["dynamic"]["version"]
     assert built == {"attr": "node.version.VERSION"}
     assert f"\n## {VERSION}" in (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")

@@ -12,11 +12,12 @@ from pathlib import Path
 import pytest
 from work import lines_executed
 
+from node.io.compiled_modules import NativeFinder
 from sim.installation import ROOT
 from sim.local.process import is_alive, wait_gone
 from sim.native import build as building
 from sim.native import finder as finders
-from sim.native.finder import NativeFinder, use
+from sim.native.finder import use
 from sim.native.modules import MODULES, WATCHED, home, key, source
 from sim.selfcheck.mutants.import_hook import Finder
 from sim.virtual import subjects
