@@ -149,6 +149,12 @@ class Usage:
     """One per process."""
     idle: float
     """Cores of the machine that had nothing to do."""
+    kernel: float = 0.0
+    """The kernel's own threads. They finish the syncs of the load, and no process is charged for that."""
+
+    def others(self, cores: int) -> float:
+        """Returns the cores that other programs used, on a machine with this many."""
+        return max(0.0, cores - self.idle - self.kernel - self.client - sum(self.servers))
 
 
 BUSY: Final = 0.9

@@ -163,7 +163,7 @@ def summarise(setting: Setting, load: Load, repetition: int, seconds: float, mea
         void=why_void(usage, setting.cores_per_server, late),
         client_cores=round(usage.client, 3),
         server_cores=round(servers, 3),
-        other_cores=round(max(0.0, setting.cores - usage.client - servers - usage.idle), 3),
+        other_cores=round(usage.others(setting.cores), 3),
         machine=setting.machine,
         **{name: round(value, 2) for name, value in more.items()},
     )

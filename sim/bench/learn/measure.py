@@ -196,7 +196,7 @@ async def _run(cluster: OwnCluster, client: Client, site: Site, *, batch: int, r
         error=max(writer.errors, key=writer.errors.__getitem__, default=""),
         client_cores=round(usage.client, 3),
         server_cores=round(sum(usage.servers), 3),
-        other_cores=round(max(0.0, (os.cpu_count() or 1) - usage.client - sum(usage.servers) - usage.idle), 3),
+        other_cores=round(usage.others(os.cpu_count() or 1), 3),
         void=no_maintenance or why_void(usage, cluster.cores_per_server),
     )
 

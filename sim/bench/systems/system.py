@@ -185,20 +185,39 @@ def _idle() -> float:
     return (int(fields[4]) + int(fields[5])) / _TICKS
 
 
+def _kernel_threads() -> list[int]:
+    """Returns the ids of the kernel's own threads, which are the children of kthreadd. A container does not see them."""
+    try:
+        if Path("/proc/2/comm").read_bytes() != b"kthreadd\n":
+            return []
+        return [int(pid) for pid in Path("/proc/2/task/2/children").read_bytes().split()]
+    except OSError:
+        return []
+
+
 class Meter:
     """Measures the use of processors between two moments."""
 
     def __init__(self, client: int, servers: Sequence[int]) -> None:
         """Begin to measure. `client` and `servers` are process ids."""
-        self._pids = (client, *servers)
-        self._before = (time.perf_counter(), _idle(), [_used(pid) for pid in self._pids])
+        self._client = client
+        self._servers = servers
+        self._kernel = _kernel_threads()
+        self._used = {pid: _used(pid) for pid in (client, *servers, *self._kernel)}
+        self._idle = _idle()
+        self._began = time.perf_counter()
 
     def read(self) -> Usage:
         """Returns the use of processors since this object was created."""
-        began, idle, used = self._before
-        seconds = max(time.perf_counter() - began, 1e-3)
-        now = [max(0.0, _used(pid) - before) / seconds for pid, before in zip(self._pids, used, strict=True)]
-        return Usage(now[0], tuple(now[1:]), (_idle() - idle) / seconds)
+        seconds = max(time.perf_counter() - self._began, 1e-3)
+        idle = (_idle() - self._idle) / seconds
+        cores = {pid: max(0.0, _used(pid) - before) / seconds for pid, before in self._used.items()}
+        return Usage(
+            client=cores[self._client],
+            servers=tuple(cores[pid] for pid in self._servers),
+            idle=idle,
+            kernel=sum(cores[pid] for pid in self._kernel),
+        )
 
 
 class Timer:

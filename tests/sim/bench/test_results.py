@@ -65,6 +65,12 @@ def test_a_summary_contains_percentiles_and_the_processor_time_of_client_servers
     assert (run.client_cores, run.server_cores, run.other_cores) == (0.2, 1.1, 0.1)
 
 
+def test_the_kernel_threads_that_serve_the_syncs_are_no_other_programs() -> None:
+    busy = Usage(client=0.1, servers=(0.4, 0.4, 0.4), idle=0.3)
+    assert page.noise([busy.others(cores=2)])
+    assert not page.noise([replace(busy, kernel=0.35).others(cores=2)])
+
+
 @pytest.mark.parametrize(
     ("own", "result"), [((101_000.0, 102_000.0), "met"), ((50_000.0, 50_000.0), "missed by 50%"), ((), "not measured")]
 )
