@@ -50,6 +50,8 @@ _BATCH_S: Final = 0.005
 _MESSAGE_BYTES_WITH_BATCHES: Final = 64 << 20
 """More than any batch has. The library splits an entry that exceeds this setting, by default 64 KiB, and version 0.3.17 can take
 a part in the middle for the last one, which crashes the followers."""
+_EXPECT_BATCHES: Final = "expect batches"
+"""Tells a node to use that setting. All nodes need it, because any may become the leader during a load."""
 _SETTLE_S: Final = 1.0
 """A leader must have led for this long before the load begins. A new cluster sometimes replaces its first leader almost
 immediately, and then loses commands."""
@@ -85,6 +87,9 @@ class PySyncObj:
         `RunningCluster.measure`. Raises BenchError."""
         if load.failover:
             raise BenchError("the load runs inside the leader, so the leader cannot be killed")
+        if load.batch > 1:
+            for control in self._controls:
+                _ask(control, _EXPECT_BATCHES, START_S)
         leader = self._leader()
         if load.operation == READ and not self._filled:
             _ask(leader, (fill(min(READ_KEYS, keys_for(self._size))), self._size), START_S)
@@ -159,10 +164,11 @@ def serve(socket: str, journal: str, address: str, *others: str) -> None:
                     return
                 if question is None:
                     control.send(node._isLeader() and node.isReady())
+                elif question == _EXPECT_BATCHES:
+                    node.conf.appendEntriesBatchSizeBytes = _MESSAGE_BYTES_WITH_BATCHES
+                    control.send(None)
                 else:
                     recorder, size = question
-                    if recorder.load.batch > 1:
-                        node.conf.appendEntriesBatchSizeBytes = _MESSAGE_BYTES_WITH_BATCHES
                     drive(node.doTick, store, recorder, size)
                     control.send(recorder)
 
