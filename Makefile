@@ -124,7 +124,7 @@ bench: $(DRILLS) ## all benchmarks, beside etcd, NATS and PySyncObj where they a
 	@echo "This takes $(if $(QUICK),about 5 minutes,about 40 minutes after compiling (once: 3 to 7 minutes)). Keep the machine idle."
 	@echo "The figures go to $(BENCH_PAGE), the raw results to $(BENCH_RESULTS)."
 	@mkdir -p $(BENCH_RESULTS) $(if $(QUICK),$(BENCH_RESULTS)/reference $(BENCH_RESULTS)/images)
-	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted, as they always do in `learn`.
+	@# Nodes use the compiled modules where there are any. Without a compiler, they run interpreted.
 	-$(if $(QUICK),,$(BIN)/python -m sim.native build)
 	@failed=; \
 	$(foreach name,$(BENCH_PARTS),$(call part,$(name),$(OPTIONS_$(name)) --page $(BENCH_PAGE) --out $(BENCH_RESULTS)/$(name).json)) \
