@@ -200,7 +200,7 @@ for group in sys.argv[1:]:
     sys.argv = ["ridethrough", *group.split(), "--help"]
     with contextlib.suppress(SystemExit):
         main()
-heavy = {"numba", "numpy", "trio", "node.ranking.compiling.compiled", "sim.virtual.world"}
+heavy = {"numba", "numpy", "trio", "llvmlite", "sim.virtual.world"}
 print(sorted(heavy & set(sys.modules)), file=sys.stderr)
 
 def load_all(group):
@@ -210,7 +210,7 @@ def load_all(group):
             load_all(command)
 
 load_all(ridethrough)
-print(sorted({"numba", "node.ranking.compiling.compiled"} & set(sys.modules)), file=sys.stderr)
+print(sorted({"numba", "llvmlite"} & set(sys.modules)), file=sys.stderr)
 """
 
 
