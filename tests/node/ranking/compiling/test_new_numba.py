@@ -147,4 +147,4 @@ def test_with_such_a_numba_the_model_gives_the_same_bits_and_is_compiled_only_on
     # These restore snapshots, and so pass arrays of other origins. numba refuses those that differ from a loop's signature.
     names = ("test_machine", "test_model_2", "test_model_3", "answering/test_sketch", "model/test_snapshots", "tables/test_store")
     tests = [f"tests/node/ranking/{name}.py" for name in names]
-    run(f"import pytest; sys.exit(pytest.main({tests}))")
+    run(f"import sys, pytest; sys.exit(pytest.main({tests}))")
