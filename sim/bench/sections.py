@@ -143,7 +143,9 @@ def table(columns: Sequence[str], body: Sequence[Sequence[str]]) -> str:
 
 def bullets(*items: str) -> str:
     """Returns a list in Markdown."""
-    return "\n".join(f"- {escape.markdown(item)}" for item in items)
+    # The nodes' logs help whoever runs the command, but not the reader of the page.
+    without_logs = [item.partition(" Last log lines:")[0] for item in items]
+    return "\n".join(f"- {escape.markdown(item)}" for item in without_logs)
 
 
 def joined(*parts: str) -> str:

@@ -45,9 +45,7 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
     conditions, measured = page.conditions_of(result, runs), {run.system for run in runs}
     differences = [f"- **{sections.proper_name(name)}** {text}" for name, text in _DIFFERENCES.items() if name in measured]
     rows, remark = _competitor_rows(runs)
-    # The nodes' logs help whoever runs the command, but not the reader of the page.
-    problems = [problem.partition(" Last log lines:")[0] for problem in result["problems"]]
-    notes = [*result["missing"].values(), *problems, *page.warnings(runs)]
+    notes = [*result["missing"].values(), *result["problems"], *page.warnings(runs)]
     if failures := [f"{run.system}, {run.load}" for run in runs if run.failed]:
         count = sum(run.failed for run in runs)
         notes.append(f"{counted(count, 'operation')} failed, in these loads: {'; '.join(dict.fromkeys(failures))}.")

@@ -19,6 +19,7 @@ from sim.bench.loads import Load, LoadRecorder, Usage
 from sim.bench.page import plot
 from sim.bench.results import Run, Setting, compare, figures, parse_runs, summarise
 from sim.bench.statistics import mean_interval, paired_ratio, percentile, ratio
+from sim.bench.systems import system
 from sim.bench.systems.system import BenchError, LoadResults
 from sim.bench.targets import ALONE, BUNDLED_DARK, MANY_UPDATES, TARGETS, Target, bft_costs
 from sim.cli.bench import command
@@ -63,6 +64,17 @@ def test_a_summary_contains_percentiles_and_the_processor_time_of_client_servers
     run = make_run()
     assert (run.p10_ms, run.p90_ms, run.max_ms) == (10.0, 90.0, 100.0)
     assert (run.client_cores, run.server_cores, run.other_cores) == (0.2, 1.1, 0.1)
+
+
+def test_the_meter_counts_the_time_of_the_kernel_threads(monkeypatch) -> None:
+    used_s = {1: 0.0, 20: 0.0, 30: 0.0}
+    monkeypatch.setattr(system, "_used", used_s.__getitem__)
+    monkeypatch.setattr(system, "_kernel_threads", lambda: [30])
+    meter = system.Meter(client=1, servers=[20])
+    used_s.update({20: 1.0, 30: 2.0})
+    usage = meter.read()
+    assert usage.client == 0
+    assert usage.kernel == 2 * usage.servers[0] > 0
 
 
 def test_the_kernel_threads_that_serve_the_syncs_are_no_other_programs() -> None:
@@ -183,10 +195,12 @@ def test_runs_can_be_written_to_json_csv_and_parquet_and_read_back(tmp_path: Pat
 @pytest.mark.simulation
 def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     runs = [*make_runs("raft", 50_000.0, 51_000.0), *make_runs("etcd", 10_000.0, 10_100.0)]
-    result = {"environment": MACHINE, "settings": SETTINGS, "machines": {}, "missing": {}, "problems": ["no power"]}
+    problems = ["no power. Last log lines: n1: Traceback"]
+    result = {"environment": MACHINE, "settings": SETTINGS, "machines": {}, "missing": {}, "problems": problems}
     text = targets_section.render(result, runs, ["../images/benchmarks.svg"])
     assert "| 1,000 updates in flight | our Raft | 50,500 ± 6,400 |" in text
     assert "- no power" in text
+    assert "Traceback" not in text
     for name in ("plot.svg", "plot.pdf"):
         plot(runs, tmp_path / name, page.caption(result, runs))
     drawn = (tmp_path / "plot.svg").read_text()
