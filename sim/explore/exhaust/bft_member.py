@@ -173,6 +173,7 @@ class HonestMember(BftCore):
     def _reset_rounds(self) -> None:
         self.evidence._found.clear()
         self.pacemaker.view_changes = self.pacemaker.given_up = self.pacemaker.hasty = 0
+        self.pacemaker.resends = 0
         self.pacemaker.busy_since = NEVER
         self.votes._rounds.clear()
         self.votes._made.clear()

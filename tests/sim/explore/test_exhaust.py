@@ -142,18 +142,21 @@ def test_each_of_the_two_blocks_of_a_byzantine_leader_is_committed_in_some_runs(
     assert {entry_payload(entry) for entry in first} == {*PAYLOADS}
 
 
-def test_a_bft_member_does_not_count_repeated_messages() -> None:
+def test_a_bft_member_counts_neither_repeated_messages_nor_time_outs() -> None:
     """Otherwise the search would never end. `HonestMember.reset` must forget every statistic that the core keeps."""
     search = Search(SCOPES["equivocation"])
     nodes, messages, _, _ = search.first()
 
-    def after(state: int, message: int) -> int:
-        state = search.table.step(state, message).state
+    def after(state: int, what: str | int) -> int:
+        state = search.table.step(state, what).state
         return search.table.step(state, SYNC).state if search.table.facts[state].writes else state
 
     for first, second in permutations(bits(messages & search.table.sent_to[0]), 2):
         once = after(after(nodes[0], first), second)
         assert after(after(once, first), second) == once
+    for node in nodes:
+        gave_up = after(after(node, TIMEOUT), TIMEOUT)
+        assert after(gave_up, TIMEOUT) == gave_up
 
 
 def test_the_time_limit_also_ends_the_search_of_a_core_that_counts_repeated_messages(monkeypatch: pytest.MonkeyPatch) -> None:
