@@ -18,8 +18,8 @@ def image(tmp_path_factory):
 
 @pytest.fixture
 def hosts(image, tmp_path):
-    """Four hosts that are switched off."""
-    with closing(Hosts(tmp_path, image, 4)) as made:
+    """Five hosts that are switched off."""
+    with closing(Hosts(tmp_path, image, 5)) as made:
         yield made
 
 

@@ -1,5 +1,5 @@
 """Follows the guides for one operator through the life of a cluster, under load: it is deployed with an earlier release,
-upgraded, loses power and a disk, gets new certificates, and is backed up and recovered."""
+upgraded, loses power and a disk, gets new certificates and a new member, and is backed up and recovered."""
 
 import json
 import shutil
@@ -59,7 +59,10 @@ def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts
     hosts.boot(1, 2, 3, 4)
     deploy_the_release(operator, tmp_path / "release")
     with application.writing(CLUSTER):
-        for step in (upgrade, lose_power, log_to_a_file, go_back_after_a_failed_start, lose_a_disk, renew_certificates):
+        steps = [upgrade, lose_power, log_to_a_file, go_back_after_a_failed_start, lose_a_disk, renew_certificates]
+        if protocol == "bft":  # with Raft, the lost disk has brought a new member
+            steps.append(change_the_committee)
+        for step in steps:
             step(operator, application)
             operator.wait_caught_up()
             application.wait_for_writes()
@@ -173,7 +176,7 @@ def lose_a_disk(operator, application):
         hosts.operate(operator.install(2) + " --declare-lost")
         wait_until(lambda: operator.statuses().get("n2", {}).get("facts", {}).get("rejoined_round"), "n2 has rejoined", 300)
     else:
-        printed = hosts.operate(command(HOSTS, "ridethrough cluster replace n2"))
+        printed = hosts.operate(command(HOSTS, "ridethrough cluster replace n2 --host"))
         hosts.operate(next(line for line in printed.splitlines() if "scp -r" in line))
         members = command(HOSTS, "ridethrough cluster members")
         wait_until(lambda: "n2" not in hosts.operate(members), "n4 has replaced n2", 300)
@@ -197,6 +200,23 @@ def renew_certificates(operator, application):
         assert hosts.service(number, "MainPID") == process
 
 
+def change_the_committee(operator, application):
+    hosts = operator.hosts
+    hosts[2].lose_disk()
+    hosts.boot(2, 5)
+    printed = hosts.operate(command(HOSTS, "ridethrough cluster replace n2 --new-key"))
+    hosts.operate(next(line for line in printed.splitlines() if "scp -r" in line))
+    wait_until(lambda: operator.statuses()["n1"]["facts"]["epoch"] == 2, "n5 has replaced n2", 300)
+    hosts.operate(command(HOSTS, "ridethrough cluster remove n2"))
+    operator.numbers = [1, 3, 4, 5]
+    for number in operator.numbers:
+        assert hosts.on_host(number, "ls /var/lib/ridethrough/committees")
+    # Now every write needs the new member.
+    hosts[3].cut_power()
+    application.wait_for_writes()
+    hosts.boot(3)
+
+
 def back_up(operator):
     hosts = operator.hosts
     backup = command(BACKUP, "ridethrough cluster backup backups/tuesday")
@@ -212,8 +232,7 @@ def recover_on_the_same_hosts(operator):
     hosts = operator.hosts
     recover = command(BACKUP, f"ridethrough cluster recover backups/monday {RESTORED}").replace("monday", "tuesday")
     hosts.operate(recover + (f"{FOURTH_HOST} --trust {CLUSTER}" if operator.protocol == "bft" else ""))
-    if operator.protocol == "raft":
-        operator.numbers = [1, 2, 3]
+    operator.numbers = [1, 2, 3, 4] if operator.protocol == "bft" else [1, 2, 3]
     installations = [operator.install(number, BACKUP, RESTORED) for number in operator.numbers]
     assert "add --replace" in hosts.refusal(installations[0].removesuffix("--replace"))
     hosts.side_by_side(hosts.operate, installations)
