@@ -40,6 +40,7 @@ NOT_RUN: Final = {
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
     r'crash-test --(setup "\$script|system \S*valkey)': "needs other programs; tests/sim/crash_answers tests most of them",
+    r"^make wheel": "needs a C compiler, which the sandbox hides; tests/install/test_compiled_wheel.py builds and installs one",
     r"^make test": "would run this test again",
 }
 """Commands that are not run -> why."""
