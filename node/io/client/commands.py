@@ -50,12 +50,14 @@ class PendingCommand:
     The class is kept small, because clients create tens of thousands of these per second."""
 
     __slots__ = (
-        "_event", "attempts", "awaiting", "callback", "chain", "command", "deadline", "done", "error", "index", "last_problem",
-        "maybe_applied", "place", "reports", "result", "sent_at", "seq", "session",
+        "_event", "attempts", "awaited_since", "awaiting", "callback", "chain", "command", "deadline", "done", "error", "index",
+        "last_problem", "maybe_applied", "place", "reports", "result", "sent_at", "seq", "session",
     )  # fmt: skip
 
     sent_at: float
     """When the latest copy was sent."""
+    awaited_since: float
+    """When the first of the copies was sent that `awaiting` has not answered."""
     index: int
     place: int
     chain: bytes

@@ -150,6 +150,8 @@ class RaftWrites(Commands):
                 if pending.awaiting is not None:
                     pending.maybe_applied = True
                 if queued:
+                    if pending.awaiting is not channel:
+                        pending.awaited_since = now
                     pending.awaiting = channel
                     pending.attempts += 1
                     pending.sent_at = now
@@ -291,12 +293,13 @@ class RaftWrites(Commands):
             self._wake()
 
     def _note_progress(self, channel: Channel, seqs: list[int]) -> None:
-        """Note that these commands are answered, and how long the first of them has taken."""
+        """Note that these commands are answered, and how long the first of them has taken. A connection keeps its order, so
+        the answer is to the earliest copy. Timed from a later one, a slow cluster would look quick."""
         now = self._progress_at = self._sender.now()
         self._answered_seq = seqs[-1]
         first = self._in_flight.get(seqs[0])
-        if first is not None and first.awaiting is channel and now - first.sent_at > self._answer_timeout.quick_s:
-            self._answer_timeout.note(now - first.sent_at, now)
+        if first is not None and first.awaiting is channel and now - first.awaited_since > self._answer_timeout.quick_s:
+            self._answer_timeout.note(now - first.awaited_since, now)
 
     def on_refused(self, channel: Channel, message: Refused) -> None:
         """A node refused commands, or a request for a session."""

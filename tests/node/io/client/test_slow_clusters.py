@@ -185,6 +185,20 @@ def test_a_request_without_an_outcome_does_not_stretch_the_time_out() -> None:
     assert timeout.seconds(0.0, now=50.0) == 1.0
 
 
+async def test_a_raft_client_learns_from_an_outcome_that_arrives_just_after_its_copy(
+    autojump_clock: MockClock, world: PeerWorld
+) -> None:
+    async with client_of(world) as client:
+        await client.submit(b"x")
+        delay_all(world, 1.3, Submit)
+        attempts = []
+        for _ in range(10):
+            attempts.append((await client.submit(b"x")).attempts)
+            await trio.sleep(3)
+
+    assert attempts == [2] + 9 * [1]
+
+
 async def test_a_bft_client_sends_few_of_its_rare_slow_writes_twice(autojump_clock: MockClock, signed_world: SignedWorld) -> None:
     async with signed_peers.client_of(signed_world) as client:
         delay_all(signed_world, 1.5, SignedOpen, SignedSubmit)  # longer than the configured time-out
