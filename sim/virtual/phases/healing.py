@@ -235,7 +235,9 @@ class Healing:
         def progress() -> bool:
             return not attack.silent() and all(client.done > before[client.name] for client in world.clients)
 
-        if not self.wait(progress):
+        patience = self.patience_with_faults()
+        limit = f"{patience / 1e6:g} s"
+        if not self.wait(progress, patience):
             if self.divergence_has_spread():
                 return 0
             silent = attack.silent()
@@ -243,10 +245,10 @@ class Healing:
                 raise Violation(
                     "any reads",
                     f"{', '.join(silent)}: while a hostile client was active, no read was answered for "
-                    f"{self._limit}, although such reads need no other node",
+                    f"{limit}, although such reads need no other node",
                     silent,
                 )
-            headline = f"no progress within {self._limit}, although {', '.join(healthy)} are healthy and connected"
+            headline = f"no progress within {limit}, although {', '.join(healthy)} are healthy and connected"
             state = world.explain()
             raise Stuck("\n".join([headline, *self._find_obstacle(troubles, progress), state]))
         took = world.timeline.now - began
@@ -455,6 +457,14 @@ class Healing:
             if takes_part is not None and host.judged and not host.lost and host.name in world.members
             if host.replica is None or not takes_part(host.replica.core, since)
         ]
+
+    def patience_with_faults(self) -> int:
+        """Returns how long a healthy quorum may take to make progress beside faults that begin now. If the disks of a quorum were
+        lately slow, Raft's leaders wait longer before they make way, and so the limit grows in the same proportion."""
+        world = self._world
+        cores = [world.core(name) for name in world.names]
+        stretches = [core.timeouts.stall / core.timing.stall for core in cores if isinstance(core, RaftCore)]
+        return int(world.plan.patience * max(stretches, default=1.0))
 
     def wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
         """Run until `done()` is true, which is checked every five milliseconds. Returns False if that takes longer than `limit`

@@ -189,7 +189,7 @@ class LastingRounds:
                 since, term, before = world.timeline.now, self._term(), [client.done for client in world.clients]
             return have_written() and world.timeline.now - since >= REST_US
 
-        self._demand(have_written, "no progress", world.plan.patience)
+        self._demand(have_written, "no progress", self._healing.patience_with_faults())
         self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT_US)
 
     def _demand(self, done: Callable[[], bool], otherwise: str, limit: int) -> None:

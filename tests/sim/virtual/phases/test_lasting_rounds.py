@@ -6,9 +6,11 @@ import json
 import subprocess
 import sys
 from dataclasses import replace
+from itertools import pairwise
 
 import pytest
 
+from sim.explore.swarm import draw
 from sim.faults.fault import Fault, ScheduleError
 from sim.virtual.faults.members import is_sound
 from sim.virtual.oracles.raft_quorums import can_work, voters_of
@@ -59,6 +61,18 @@ def test_a_cluster_with_all_features_keeps_learners_and_passes_its_rounds() -> N
             break
     assert wanted <= seen
     assert [host.settings.priority for host in world.hosts.values()] == [1, 3, 1, 1, 1]
+
+
+@pytest.mark.medium
+def test_a_leader_whose_time_outs_have_grown_may_take_longer_to_make_way() -> None:
+    """Earlier faults have slowed down the disks of a quorum. Now the leader can commit only with a node whose disk is slow."""
+    plan = draw(1799073142629)
+    world = observed(plan)
+    result = world.run()
+
+    assert (result.outcome, result.text) == (OK, "")
+    written = sorted(one.returned for one in world.history if one.op == "write" and one.outcome == "ok")
+    assert max(later - earlier for earlier, later in pairwise(written) if earlier > plan.duration) > plan.patience
 
 
 @pytest.mark.parametrize("values", [{"priorities": [0]}, {"priorities": 2}, {"rounds": -1}, {"rounds": 1, "protocol": "bft"}])
