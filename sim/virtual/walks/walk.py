@@ -257,7 +257,8 @@ class Walk:
         self.rules.check_view(self.now, view)
         if casts_vote(before, view):
             self.rules.check_vote(view)
-            leaves_at_once = bool(out.now) and not out.wait
+            # A sole member asks nobody for a vote, so whatever it sends is about something else.
+            leaves_at_once = bool(out.now) and not out.wait and view.members != (view.node,)
             host.votes.append((0 if leaves_at_once else out.ticket, view))
         while host.votes and host.votes[0][0] <= host.synced:
             self.rules.votes.bind(host.votes.pop(0)[1])

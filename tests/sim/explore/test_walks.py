@@ -124,6 +124,12 @@ def test_two_leaders_of_one_term_are_both_in_the_story():
     assert "n2" in later
 
 
+@pytest.mark.medium
+def test_a_sole_member_may_lose_its_vote_although_it_has_sent_a_reminder():
+    """In a walk of this seed, n3 loses power before its vote is durable, and later votes for another server in that term."""
+    assert search.walk_seed(request_for("raft"), seed=1799080002615).failure is None
+
+
 def test_a_restarted_core_draws_other_random_numbers():
     """Some protocols tell their lives apart by a random nonce."""
     walk = Walk(Plan(0, PAXOS, nodes=3))
