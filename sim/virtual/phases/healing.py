@@ -38,6 +38,9 @@ QUERY_WAIT_US: Final = 100_000
 """Microseconds without an answer after which a query is repeated."""
 HEAD_START_US: Final = 500_000
 """Microseconds between the start of the attack and the first query."""
+STRETCHED_WAITS: Final = 8
+"""How many time-outs may pass in a row before a healthy quorum has a leader: three until the old one makes way, three until a
+server lends its entries, and two for the election."""
 
 
 class Stuck(RunFailed):
@@ -235,9 +238,8 @@ class Healing:
         def progress() -> bool:
             return not attack.silent() and all(client.done > before[client.name] for client in world.clients)
 
-        patience = self.patience_with_faults()
-        limit = f"{patience / 1e6:g} s"
-        if not self.wait(progress, patience):
+        if not self.wait_for_quorum(progress):
+            limit = f"{(world.timeline.now - began) / 1e6:g} s"
             if self.divergence_has_spread():
                 return 0
             silent = attack.silent()
@@ -430,8 +432,8 @@ class Healing:
         # An attempt that is under way ends first. The pause after it counts only if the battery does not lower the priority.
         rest = max(0, core.backoff.until - host.clock.read(world.timeline.now))
         if host.settings.priority:
-            rest = min(rest, core.timing.election)
-        limit = 2 * core.timing.election + rest
+            rest = min(rest, core.timeouts.ballot)
+        limit = 2 * core.timeouts.election + rest
         host.set_battery(True)
         if not self.wait(lambda: world.leader() not in (None, leader), limit):
             raise self._stuck(
@@ -458,13 +460,24 @@ class Healing:
             if host.replica is None or not takes_part(host.replica.core, since)
         ]
 
-    def patience_with_faults(self) -> int:
-        """Returns how long a healthy quorum may take to make progress beside faults that begin now. If the disks of a quorum were
-        lately slow, Raft's leaders wait longer before they make way, and so the limit grows in the same proportion."""
-        world = self._world
-        cores = [world.core(name) for name in world.names]
-        stretches = [core.timeouts.stall / core.timing.stall for core in cores if isinstance(core, RaftCore)]
-        return int(world.plan.patience * max(stretches, default=1.0))
+    def wait_for_quorum(self, done: Callable[[], bool]) -> bool:
+        """Like `wait`, for the progress of a healthy quorum beside nodes with lasting faults. Raft's servers remember that the
+        cluster was slow, and then wait longer for a leader or a rival that cannot succeed. The limit grows with these waits."""
+        stretch_us = self._stretch_us()
+        if self.wait(done):
+            return True
+        # A long sync that has just ended may have stretched them only since a quorum needs that disk.
+        stretch_us = max(stretch_us, self._stretch_us())
+        return stretch_us > 0 and self.wait(done, STRETCHED_WAITS * stretch_us)
+
+    def _stretch_us(self) -> int:
+        """Returns by how much a time-out of a Raft server is longer than configured, at most."""
+        longest = 0
+        for name in self._world.names:
+            core = self._world.core(name)
+            if isinstance(core, RaftCore):
+                longest = max(longest, core.timeouts.ballot - core.timing.election, core.timeouts.stall - core.timing.stall)
+        return longest
 
     def wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
         """Run until `done()` is true, which is checked every five milliseconds. Returns False if that takes longer than `limit`

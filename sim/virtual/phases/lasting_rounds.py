@@ -189,12 +189,16 @@ class LastingRounds:
                 since, term, before = world.timeline.now, self._term(), [client.done for client in world.clients]
             return have_written() and world.timeline.now - since >= REST_US
 
-        self._demand(have_written, "no progress", self._healing.patience_with_faults())
+        if not self._healing.wait_for_quorum(have_written):
+            raise self._stuck("no progress", world.timeline.now - since)
         self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT_US)
 
     def _demand(self, done: Callable[[], bool], otherwise: str, limit: int) -> None:
         if not self._healing.wait(done, limit):
-            raise Stuck(f"{otherwise} within {limit / 1e6:g} s ({self._faults})\n{self._world.explain()}")
+            raise self._stuck(otherwise, limit)
+
+    def _stuck(self, what: str, waited_us: int) -> Stuck:
+        return Stuck(f"{what} within {waited_us / 1e6:g} s ({self._faults})\n{self._world.explain()}")
 
     def _settled_leader(self) -> CoreView:
         """Wait for a leader that has committed an entry, and whose members do not change. A change that waits for a faulty node

@@ -6,7 +6,6 @@ import json
 import subprocess
 import sys
 from dataclasses import replace
-from itertools import pairwise
 
 import pytest
 
@@ -64,15 +63,19 @@ def test_a_cluster_with_all_features_keeps_learners_and_passes_its_rounds() -> N
 
 
 @pytest.mark.medium
-def test_a_leader_whose_time_outs_have_grown_may_take_longer_to_make_way() -> None:
-    """Earlier faults have slowed down the disks of a quorum. Now the leader can commit only with a node whose disk is slow."""
-    plan = draw(1799073142629)
-    world = observed(plan)
-    result = world.run()
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1799073142629, id="the leader can commit only with a node whose disk is slow"),
+        pytest.param(1799080004521, id="the only node with the whole log yields to a rival that is cut off"),
+        pytest.param(1799080004205, id="a stall that has just ended stretches the time-outs of a bare quorum"),
+        pytest.param(1799080004026, id="a leader on battery power has just made a survey"),
+    ],
+)
+def test_the_limits_for_progress_allow_for_time_outs_that_have_grown(seed: int) -> None:
+    result = observed(draw(seed)).run()
 
     assert (result.outcome, result.text) == (OK, "")
-    written = sorted(one.returned for one in world.history if one.op == "write" and one.outcome == "ok")
-    assert max(later - earlier for earlier, later in pairwise(written) if earlier > plan.duration) > plan.patience
 
 
 @pytest.mark.parametrize("values", [{"priorities": [0]}, {"priorities": 2}, {"rounds": -1}, {"rounds": 1, "protocol": "bft"}])
