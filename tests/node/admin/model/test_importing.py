@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from node.admin.model.importing import QUEUE_S, STALL_TIMEOUT_S, Importer, ImportStopped
+from node.admin.model.importing import QUEUE_S, STALL_TIMEOUT_S, WINDOW, Importer, ImportStopped
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
 from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, SessionLost
@@ -205,17 +205,19 @@ def test_an_answer_is_handled_without_waking_the_importing_task() -> None:
 
 
 def test_a_cancelled_import_sends_no_further_commands() -> None:
+    # With fewer rows, the task would go on reading, and notice the cancellation only when its thread has returned.
+    rows = ROWS[:1] * (2 * WINDOW * commands.MAX_ROWS)
     begun = []
 
     async def test(cluster: Queueing, importer: Importer) -> None:
         with trio.CancelScope() as scope:
             importer.watch = lambda *_: scope.cancel()
-            await importer.add(iter([ROWS]))
+            await importer.add(iter([rows]))
         begun.append(cluster.index)
 
     cluster = run_queueing(test)
 
-    assert cluster.recorded.total() < len(ROWS)
+    assert cluster.recorded.total() < len(rows)
     assert [cluster.index] == begun
 
 
