@@ -466,7 +466,7 @@ class Healing:
         stretch_us = self._stretch_us()
         if self.wait(done):
             return True
-        # A long sync that has just ended may have stretched them only since a quorum needs that disk.
+        # Time-outs can also grow during the wait: the new faults may make a quorum depend on a disk that was just slow.
         stretch_us = max(stretch_us, self._stretch_us())
         return stretch_us > 0 and self.wait(done, STRETCHED_WAITS * stretch_us)
 
