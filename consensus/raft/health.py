@@ -58,7 +58,7 @@ def _work_within(commit_time: int, pulse: Pulse) -> int:
 class Peer:
     """What a voter knows of another one."""
 
-    __slots__ = ("debt", "is_slow", "link", "pulse", "pulses", "silent_for")
+    __slots__ = ("debt", "is_slow", "least_debt", "link", "pulse", "pulses", "silent_for")
 
     def __init__(self) -> None:
         self.link = Link()
@@ -67,6 +67,8 @@ class Peer:
         self.pulses = 0  # how many have arrived
         self.silent_for = 0
         self.debt = 0
+        self.least_debt = 0
+        """While it is slow: what would be left of its debt if it had not been late since the debt was last at its limit."""
         self.is_slow = False
 
 
@@ -215,11 +217,16 @@ class Health:
         """Compare a peer with this server, and update its debt. `times`: voter that is heard -> its commit time."""
         own_time, its_time = times[self._state.node], times.get(name, NEVER)
         is_cut_off = its_time == NEVER and name != self._election.leader
+        if not peer.is_slow:
+            peer.least_debt = 0
+        else:
+            peer.least_debt = DEBT_LIMIT if peer.debt == DEBT_LIMIT else peer.least_debt - 1
         is_late = False
         if peer.pulse is not None and not is_cut_off and own_time != NEVER:
             if self._is_later(own_time, its_time):
                 # This server has its bad moments too. Where everybody has them, nobody must run up a debt by chance.
-                peer.debt -= 2 * LATE_COST
+                # But they do not clear a slow peer, whose sickness may only pause.
+                peer.debt = max(peer.debt - 2 * LATE_COST, peer.least_debt)
             elif self._is_later(its_time, own_time):
                 its_work = _work_within(its_time, peer.pulse) * own.pace // max(peer.pulse.pace, 1)
                 more_work = max(its_work - _work_within(own_time, own), 0)

@@ -29,6 +29,15 @@ def test_a_round_is_judged_and_passes(name):
     assert result.notes[f"{JUDGED}: {name}"] == 1
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", [1799080015265, 1799080015759])
+def test_jitter_on_the_links_of_the_others_does_not_clear_a_node_whose_sickness_pauses(seed):
+    result = observed(draw(seed)).run()
+
+    assert (result.outcome, result.text) == (OK, "")
+    assert result.notes[f"{JUDGED}: on and off"] == 1
+
+
 def test_the_oracle_finds_a_sick_leader_that_stays(monkeypatch):
     monkeypatch.setattr(Health, "_offer", lambda *arguments: None)
 
