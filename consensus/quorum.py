@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from consensus.core import NodeId
+from consensus.core import NEVER, NodeId
 
 Group = tuple[NodeId, ...]
 
@@ -56,6 +56,12 @@ def reached_by_quorum(groups: Sequence[Group], values: Mapping[NodeId, int]) -> 
     for group in groups[1:]:
         reached = min(reached, reached_by_majority([*map(values.__getitem__, group)]))
     return reached
+
+
+def time_of_quickest(groups: Sequence[Group], times: Mapping[NodeId, int]) -> int:
+    """Return the shortest time within which a quorum answers, or NEVER if the members in `times` are no quorum."""
+    # `reached_by_quorum` finds the highest value that a quorum has reached, so the times are negated.
+    return -reached_by_quorum(groups, {member: -times.get(member, NEVER) for group in groups for member in group})
 
 
 def reached_in_domains(values: Mapping[NodeId, int], domains: Mapping[NodeId, str], count: int) -> int:

@@ -363,8 +363,8 @@ class BftCore:
         self._health.tick(now, out)
         self._slowness.forget(self._health.slow)
         self.attendance.follow(waits.round)
-        if waits.round > before:
-            self.pacemaker.extend()
+        if waits.round != before:
+            self.pacemaker.follow_waits(now)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now

@@ -190,9 +190,9 @@ class Health:
         out.now += [(name, probe) for name in self._peers]
 
     def _try_links(self, now: int, out: Out) -> None:
-        """Begin a trial if a reply was too late for the configured round, or if a peer is under suspicion."""
+        """Begin a trial if a reply or the last trial was too late for the configured round, or a peer is under suspicion."""
         measured = [peer.round_trips for peer in self._peers.values() if peer.round_trips]
-        lateness = max([max(times) - min(times) for times in measured], default=0)
+        lateness = max([self._trials.transfer_time(now)] + [max(times) - min(times) for times in measured])
         if RESPONSES_A_ROUND * lateness > self._timing.round or any(peer.suspicion for peer in self._peers.values()):
             self._trials.begin(lateness, self.round_trips(), now, out)
 
@@ -209,7 +209,8 @@ class Health:
         times = sorted([0] + [peer.mean_time() for peer in measured])
         quorum = self._committee.quorum
         quorum_time = times[quorum - 1] if len(times) >= quorum else NEVER
-        margin = max(self._timing.margin, self._trials.excused_delay(now))
+        # On average, its own batches delay the replies of a healthy peer by half the time of one.
+        margin = max(self._timing.margin, self._trials.transfer_time(now) // 2)
         for peer in measured:
             peer.compare(quorum_time, margin)
 

@@ -69,10 +69,11 @@ class Pacemaker:
         self.resend_at = now + self._waits.resend
         self.resends = 0
 
-    def extend(self) -> None:
-        """Give the current round the duration that `waits` has just grown to, unless this node has given it up."""
-        began = min(self.busy_since, self.entered + self._timing.idle)
-        self.deadline = max(self.deadline, began + self.duration)
+    def follow_waits(self, now: int) -> None:
+        """Give the current round the duration that `waits` has just changed to, unless this node has given it up."""
+        self.resend_at = min(self.resend_at, now + self._waits.resend)
+        if self.deadline != NEVER:
+            self.deadline = min(self.busy_since, self.entered + self._timing.idle) + self.duration
 
     def hurry(self, now: int) -> None:
         """Bring the deadline forward, because there are client commands for the leader to propose now."""

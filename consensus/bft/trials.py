@@ -6,7 +6,8 @@ reply, a member sends each peer a fraction of that many bytes, followed by a pro
 *trial* shows that it would need as long itself to reach the quickest quorum.
 
 The trial begins after the late reply has arrived, so a single pause or partition cannot delay both. A cluster whose replies are
-all in time makes no trials. The result also keeps a member from being called slow merely because the clients write to it.
+all in time makes no trials. One that has stretched the time-outs is repeated, so that they shrink when the links recover. The
+result also keeps a member from being called slow merely because the clients write to it.
 """
 
 from __future__ import annotations
@@ -15,16 +16,15 @@ from typing import Final
 
 from consensus.bft.messages import ProbeReply
 from consensus.core import NEVER, NodeId, Out
-from consensus.patience import MEMORY_US
 
 LONG_BYTES: Final = 4096
 """A shorter batch is a few packets, whose time is lost in the variation of the round trips."""
 FRACTION: Final = 4
 """A batch is this many times as long as its trial. A shorter trial would cost less, but magnify that variation more."""
-INTERVAL_US: Final = MEMORY_US // 2
-"""The shortest time between two trials. They renew a time-out before it is forgotten."""
-VALID_US: Final = 1_000_000
-"""For how long a result stretches the time-outs. They at most double with each probe, so they need several."""
+INTERVAL_US: Final = 4_000_000
+"""The shortest time between two trials. It is twice the result if that is longer, so that trials take an eighth of a link."""
+BATCH_US: Final = 20_000_000
+"""For this long after a long batch, another one is expected."""
 
 
 class Trials:
@@ -33,7 +33,7 @@ class Trials:
     def __init__(self, quorum: int) -> None:
         self._quorum = quorum
         self._batch_bytes = 0
-        """The length of the longest batch since the latest trial."""
+        """The length of the longest recent batch."""
         self._batch_at = 0
         self._began_at = -NEVER
         self._lateness = 0
@@ -47,19 +47,21 @@ class Trials:
 
     def saw_batch(self, size: int, now: int) -> None:
         """Note a valid batch of `size` bytes, which may be this node's own."""
-        if size >= LONG_BYTES and (size >= self._batch_bytes or now >= self._batch_at + INTERVAL_US):
+        if size >= LONG_BYTES and (size >= self._batch_bytes or now >= self._batch_at + BATCH_US // 2):
             self._batch_bytes, self._batch_at = size, now
 
     def is_due(self, now: int) -> bool:
         """Whether a late reply would be a reason for a trial."""
-        has_recent_batch = self._batch_bytes > 0 and now < self._batch_at + INTERVAL_US
-        return has_recent_batch and now >= self._began_at + INTERVAL_US
+        has_recent_batch = self._batch_bytes > 0 and now < self._batch_at + BATCH_US
+        return has_recent_batch and now >= self._began_at + self._interval()
+
+    def _interval(self) -> int:
+        return min(max(INTERVAL_US, 2 * self._result), BATCH_US // 2)
 
     def begin(self, lateness: int, round_trips: dict[NodeId, int], now: int, out: Out) -> None:
         """Begin a trial with the peers in `round_trips`. The caller must send them a probe next."""
         ballast = ProbeReply(NEVER, 0, bytes(self._batch_bytes // FRACTION))  # every release ignores a reply from the future
         out.now += [(peer, ballast) for peer in round_trips]
-        self._batch_bytes = 0
         self._began_at = now
         self._lateness = lateness
         self._round_trips = round_trips
@@ -79,9 +81,5 @@ class Trials:
             self._round_trips = {}  # a late answer must not make the result valid again
 
     def transfer_time(self, now: int) -> int:
-        """Return how long a batch holds up the links, if a trial has just shown that; otherwise 0."""
-        return self._result if now < self._ended_at + VALID_US else 0
-
-    def excused_delay(self, now: int) -> int:
-        """Return by how much its own batches can delay the replies of a healthy peer: on average, by half the time of one."""
-        return self._result // 2 if now < self._ended_at + MEMORY_US else 0
+        """Return how long a batch holds up the links, or 0 if no recent trial has shown that."""
+        return self._result if now < self._ended_at + 2 * self._interval() else 0

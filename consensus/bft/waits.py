@@ -20,7 +20,7 @@ members need.
 
 If a dark domain leaves only a bare quorum, each of its members sets the time-outs, which is right if it is honest and slow. A
 liar among them is one fault too many, and could as well stop the cluster by silence. It can stretch the time-outs up to
-`Timing.longest`, without harm to safety. They are back within 40 s after the domain has returned.
+`Timing.longest`, without harm to safety. They are back within seconds after the domain has returned.
 """
 
 from __future__ import annotations

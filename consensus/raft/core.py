@@ -77,9 +77,6 @@ from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_co
 from consensus.raft.timing import SafetyViolation, Timing
 
 _NAMES: Final = tuple(role.name.lower() for role in Role)
-HOLD_BACK_TIMEOUTS: Final = 20
-"""A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
-first, and make way in turn."""
 BARRIER_TIMEOUTS: Final = 4
 """A follower waits for a read barrier for this many times `Timeouts.ballot`, which covers a round trip. A barrier needs up to
 three: one to the leader, one for the round that is already under way, and one for its own round."""
@@ -170,7 +167,7 @@ class RaftCore:
         self.state.start(now, out)
         self.health.start(now)
         self.election.started_at = now
-        self.election.announce(out)
+        self.election.announce(now, out)
         self.election.reset(now)
         out.changed = True
         self._set_deadline(now)
@@ -220,7 +217,7 @@ class RaftCore:
         if self.leading is not None:
             if now >= self.leading.deadline and not self.leading.tick(now, out):
                 if self.leading.makes_way:
-                    self.election.holds_back_until = now + HOLD_BACK_TIMEOUTS * self.timeouts.ballot
+                    self.election.made_way_at = now
                 self._become_follower(self.state.term, None, now, out)
         elif self.state.conflict_index:
             self.election.deadline = NEVER
@@ -239,12 +236,11 @@ class RaftCore:
         self._set_deadline(now)
 
     def _update_timeouts(self, now: int) -> None:
-        state, election, timeouts = self.state, self.election, self.timeouts
-        before = timeouts.ballot
-        timeouts.tick(self.node, state.log.membership, election.leader, self.health.sync_time(now), now)
-        if election.leader is None and election.deadline != NEVER:
-            # After a start, it is the first election that shows how slow the cluster is. It must not fail for that.
-            election.deadline += max(timeouts.ballot - before, 0)
+        election, health = self.election, self.health
+        before = self.timeouts.election
+        self.timeouts.tick(self.node, self.state.log.membership, election.leader, health.fresh_links(), health.sync_time(now), now)
+        if not self.state.conflict_index:
+            election.follow_timeouts(before)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         if self.leading is None:
@@ -425,7 +421,7 @@ class RaftCore:
             commit_domains=leading.domains.needed if leading else 1,
             round_trips=self.health.round_trips(),
             timeout=self.timeouts.election,
-            sync_time=self.timeouts.sync_time,
+            sync_time=self.timeouts.sync_time if self.health.has_written_lately(self._now) else 0,
             narrow_links=self._now < self.health.narrow_until,
         )
 
@@ -514,7 +510,6 @@ class RaftCore:
 
     def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
         self.health.on_echo(sender, message, now)
-        self.timeouts.on_echo(sender, message.sent_at, message.sync, now)
 
     def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
         self.reach.on_ping(sender, message, now, out)

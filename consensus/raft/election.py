@@ -7,7 +7,8 @@ on slow disks would start term after term, and never see the answers. So a candi
 on disk.
 
 In a slow cluster an election lasts far longer than the time after which the others would begin their own. So whoever takes part
-in one waits for it (`Timeouts.ballot`), and of two servers that ask for pre-votes at the same time, one yields.
+in one waits for it (`Timeouts.ballot`), and of two servers that ask for pre-votes at the same time, one yields. A server that
+only remembers a slow link holds up nobody: towards others, it goes by its present measurements (`Timeouts.silence`).
 """
 
 from __future__ import annotations
@@ -33,6 +34,9 @@ LEADER: Final = Role.LEADER
 RETRY_ROUND_TRIPS: Final = 4
 """Two candidates split the votes if they begin within half a round trip of each other. So distant ones spread their next attempts
 over this many round trips, and collide again in only a quarter of the cases."""
+HOLD_BACK_TIMEOUTS: Final = 20
+"""A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
+first, and make way in turn."""
 
 
 class Election:
@@ -43,23 +47,25 @@ class Election:
     """
 
     __slots__ = (
+        "_awaits_writes",
         "_node",
         "_rng",
         "_state",
         "_timing",
         "_votes",
+        "_wait_us",
+        "_waits_since",
         "_yielded_term",
         "announcements",
         "deadline",
         "heard_leader_at",
-        "holds_back_until",
         "is_slow",
         "leader",
         "leader_spoke_at",
         "lender",
+        "made_way_at",
         "resigned",
         "role",
-        "round_trip",
         "started_at",
         "timeouts",
     )
@@ -77,16 +83,17 @@ class Election:
         self.heard_leader_at = -NEVER  # time of the leader's last message, or of a part of one
         self.leader_spoke_at = -NEVER  # time of its last complete message
         self.started_at = 0
-        self.holds_back_until = 0
-        """Until then this server does not ask for votes, because it has made way for another."""
+        self.made_way_at = -NEVER
+        """When this server has last stepped down so that another one can be elected."""
         self.is_slow = False
         """Whether its peers call this server slow. It then lets them ask for votes first."""
-        self.round_trip = 0
-        """The round trip to a quorum, or 0 if it is not known."""
         self.resigned = False
         """Whether this server must not ask for votes, because of `resign`."""
         self.role = FOLLOWER
         self.leader: NodeId | None = None
+        self._waits_since = 0
+        self._wait_us = NEVER  # how long the election timeout is, apart from the writes
+        self._awaits_writes = False
         self.deadline = NEVER
 
     # ------------------------------------------------------------------------------------------------ roles
@@ -138,9 +145,24 @@ class Election:
         """Restart the election timeout with a new random length."""
         election = self.timeouts.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
-        self.deadline = now + election + int(self._rng.random() * election)
+        self._wait(now, election + int(self._rng.random() * election))
         if self.is_slow:
             self._let_others_first()
+
+    def _wait(self, now: int, wait_us: int) -> None:
+        self._waits_since, self._wait_us, self._awaits_writes = now, wait_us, False
+        self.deadline = now + wait_us
+
+    def follow_timeouts(self, election_before: int) -> None:
+        """Adapt the wait that is under way to new time-outs. It must not outlast a trouble. And after a start, it is the first
+        election that shows how slow the cluster is, and must not fail for that."""
+        self._wait_us = self._wait_us * self.timeouts.election // election_before
+        self._set_deadline()
+
+    def _set_deadline(self) -> None:
+        self.deadline = self._waits_since + self._wait_us
+        if self._awaits_writes:
+            self.deadline += self.timeouts.ballot - self.timeouts.election
 
     def _await_votes(self, now: int) -> None:
         """Restart the election timeout, and allow for the writes of an election that is under way."""
@@ -149,19 +171,21 @@ class Election:
 
     def _allow_for_writes(self) -> None:
         """Postpone the next `campaign` by the time that slow disks add to a vote. That is 0 in a quick cluster."""
-        self.deadline += self.timeouts.ballot - self.timeouts.election
+        self._awaits_writes = True
+        self._set_deadline()
 
     def _let_others_first(self) -> None:
         """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others ask for votes first."""
-        self.deadline += 2 * self.timeouts.election
+        self._wait_us += 2 * self.timeouts.election
+        self._set_deadline()
 
     def _retry_soon(self, now: int) -> None:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
         rival candidates. The random delay makes it unlikely that they collide again. An attempt that comes too early does no
         harm, because it begins with pre-votes, which do not disturb other servers."""
         election = self.timeouts.election
-        spread = max(election, RETRY_ROUND_TRIPS * min(self.round_trip, election))
-        self.deadline = now + self._timing.heartbeat + self._rng.randrange(spread)
+        spread = max(election, RETRY_ROUND_TRIPS * min(self.timeouts.round_trip, election))
+        self._wait(now, self._timing.heartbeat + self._rng.randrange(spread))
 
     # -------------------------------------------------------------------------------------------- campaigns
 
@@ -171,11 +195,11 @@ class Election:
         full and it has just lost its leader; or it may not lead (`PersistentState.may_lead`). A server that has resigned or holds
         back only shows how far its log is (`consensus.raft.lending`)."""
         state = self._state
-        if self.resigned or now < self.holds_back_until:
+        if self._holds_back(now):
             out.changed = out.changed or self.leader is not None
             self.leader = None
             self.reset(now)
-            self._send_pre_votes(self._other_voters(), out)
+            self._send_pre_votes(self._other_voters(), now, out)
             return
         if state.full and self.leader is not None:
             sometimes("no campaign yet: the disk is full, and others may have space")
@@ -206,18 +230,23 @@ class Election:
         voters = self._other_voters()
         # A server that is no voter may be the only one that can lend the entries which it has announced.
         lenders = [peer for peer in self.announcements.against(state.position, now) if peer not in voters]
-        self._send_pre_votes(voters + lenders, out)
+        self._send_pre_votes(voters + lenders, now, out)
         self._count_pre_votes(now, out)
 
-    def announce(self, out: Out) -> None:
+    def announce(self, now: int, out: Out) -> None:
         """Tell the voters how far the log is committed, after a start. The answers are not counted."""
         state = self._state
         if state.commit_index and not state.conflict_index and self._node in state.log.membership.names:
-            self._send_pre_votes(self._other_voters(), out)
+            self._send_pre_votes(self._other_voters(), now, out)
 
-    def _send_pre_votes(self, peers: list[NodeId], out: Out) -> None:
+    def _holds_back(self, now: int) -> bool:
+        return self.resigned or now - self.made_way_at < HOLD_BACK_TIMEOUTS * self.timeouts.ballot
+
+    def _send_pre_votes(self, peers: list[NodeId], now: int, out: Out) -> None:
         state = self._state
-        message = PreVote(state.term + 1, state.log.last_index, state.log.last_term, state.commit_index)
+        # A server that only shows its log asks for no term, so that nobody waits for an election that it will never begin.
+        term = 0 if self._holds_back(now) else state.term + 1
+        message = PreVote(term, state.log.last_index, state.log.last_term, state.commit_index)
         out.now.extend((peer, message) for peer in peers)
 
     def _count_pre_votes(self, now: int, out: Out) -> None:
@@ -280,7 +309,7 @@ class Election:
             return True  # a leader that loses contact with the majority steps down by itself (`LeaderState.tick`)
         # One heartbeat interval less than the shortest election timeout. Otherwise the first server to time out could be
         # refused by a peer that received the last heartbeat a moment later.
-        timeout_us = self.timeouts.election - self._timing.heartbeat
+        timeout_us = self.timeouts.silence - self._timing.heartbeat
         return self.leader is not None and now - self.heard_leader_at < timeout_us
 
     def _log_is_current(self, last_index: int, last_term: int) -> bool:
@@ -313,9 +342,17 @@ class Election:
         out.now.append((sender, PreVoteReply(message.term if granted else term, granted)))
         if self._must_ask_for_entries(sender, message, now):
             sometimes("a server that does not campaign asks for the entries that it lacks")
-            self._send_pre_votes([sender], out)
+            self._send_pre_votes([sender], now, out)
         elif self._must_announce(sender, message, now):
-            self._send_pre_votes([sender], out)
+            self._send_pre_votes([sender], now, out)
+        if not granted and self._waits_only_from_memory(now):
+            sometimes("a server that remembers a slow link campaigns, because a peer has lost the leader too")
+            self._wait(now, 0)
+
+    def _waits_only_from_memory(self, now: int) -> bool:
+        """Return whether this server might have given up its leader by now, if it did not remember an earlier trouble."""
+        remembers = self.timeouts.election > self.timeouts.silence
+        return remembers and self.leader is not None and not self.hears_leader(now)
 
     def _yield_to(self, rival: NodeId, message: PreVote, now: int, out: Out) -> None:
         """In a slow cluster, leave the next election to a server that has just got this one's pre-vote. Its vote request is a

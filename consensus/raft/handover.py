@@ -39,20 +39,24 @@ class Backoff:
     """Spaces a server's attempts to hand over, because each stops writes for a moment. It outlasts a term: a successor that fails
     has usually ended the leader's term, and the leader is elected again."""
 
-    __slots__ = ("_asked", "_pause", "_timeouts", "_timing", "until")
+    __slots__ = ("_asked", "_pause", "_paused_until", "_timeouts", "_timing")
 
     def __init__(self, timeouts: Timeouts) -> None:
         self._timeouts = timeouts
         self._timing = timeouts.timing
         self._asked: NodeId | None = None
         self._pause = self._timing.stall
-        self.until = 0
-        """No attempt begins before this time."""
+        self._paused_until = -NEVER
+
+    @property
+    def until(self) -> int:
+        """No attempt begins before this time. It allows for the election that the last one may have begun."""
+        return self._paused_until + self._timeouts.ballot
 
     def attempt(self, successor: NodeId, now: int) -> None:
         """Note that an attempt begins. It counts as failed until `follows` says otherwise."""
         self._asked = successor
-        self.until = now + self._timeouts.ballot + self._pause
+        self._paused_until = now + self._pause
         self._pause = min(2 * self._pause, max(LONGEST_PAUSE * self._timing.stall, self._timing.settle))
 
     def follows(self, leader: NodeId) -> None:
@@ -62,15 +66,15 @@ class Backoff:
 
     def reset(self) -> None:
         """Forget all failed attempts."""
-        self._asked, self._pause, self.until = None, self._timing.stall, 0
+        self._asked, self._pause, self._paused_until = None, self._timing.stall, -NEVER
 
 
 class Handover:
     """A leader's search for a better leader. `successor` is the member that it has asked to take over, else None."""
 
     __slots__ = (
-        "_able", "_answered", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due", "_health",
-        "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "_until", "pinned", "successor",
+        "_able", "_answered", "_asked_at", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due", "_health",
+        "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "pinned", "successor",
     )  # fmt: skip
 
     def __init__(self, state: PersistentState, timeouts: Timeouts, backoff: Backoff, health: Health) -> None:
@@ -90,8 +94,8 @@ class Handover:
         self._surveys: dict[NodeId, int] = {}
         """Peer -> how many surveys in a row it has been sent."""
         self._survey_at = 0
-        self._until = 0
-        """When the leader gives up waiting for its successor."""
+        self._asked_at = 0
+        """Since when the leader has been waiting for its successor."""
         self._chosen: NodeId | None = None
         self._chosen_until = 0
         self._by_operator = False
@@ -109,7 +113,7 @@ class Handover:
         `lacks_domains`: this leader cannot commit, so every able peer is better."""
         state = self._state
         if self.successor is not None:
-            if now < self._until:
+            if now < self._asked_at + self._timeouts.ballot:
                 # The first message may have been lost, or may have arrived before the last entries.
                 out.now.append((self.successor, self._request(self.successor)))
                 return
@@ -198,7 +202,7 @@ class Handover:
     def _ask(self, peer: NodeId, now: int, out: Out) -> None:
         sometimes("a leader asks a member with a higher priority to take over")
         self.successor, self._due = peer, []
-        self._until = now + self._timeouts.ballot
+        self._asked_at = now
         self._backoff.attempt(peer, now)
         out.now.append((peer, self._request(peer)))
 

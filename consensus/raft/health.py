@@ -26,10 +26,12 @@ from typing import Final
 
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
+from consensus.patience import LONGEST_US
 from consensus.raft.election import Election
+from consensus.raft.link import SILENT_PULSES, WINDOW, Link
 from consensus.raft.messages import Echo, Pulse
 from consensus.raft.persistent import PersistentState
-from consensus.raft.pulses import SILENT_PULSES, WINDOW, Estimates, Link
+from consensus.raft.pulses import Estimates
 from consensus.raft.reach import Domains
 from consensus.raft.rehearsal import Rehearsal
 from consensus.raft.replacements import Replacements
@@ -117,19 +119,26 @@ class Health:
         if peer is None or not self._election.started_at <= echo.sent_at <= now:
             return  # the pulse may be from before a restart, and so from another clock
         if echo.sent_at != self.rehearsal.sent_at or sender == self.rehearsal.leader:
-            peer.link.echoed(now - echo.sent_at, now)
+            peer.link.echoed(echo, now)
         elif peer.link.answers:
             self.rehearsal.echoed(sender, max(now - echo.sent_at - peer.link.shortest(), 0))
 
     def sync_time(self, now: int) -> int:
-        """Return how long this server's latest write has taken if it is recent, or the one in progress so far."""
-        return self._state.sync_time(now - WINDOW * self._timing.pulse, now)
+        """Return how long this server's latest write has taken, or the one in progress so far. A pause between writes does not
+        show that a disk has recovered, and on a narrow link the next entry may take many seconds to arrive."""
+        return self._state.sync_time(now - LONGEST_US, now)
+
+    def has_written_lately(self, now: int) -> bool:
+        return self._state.sync_time(now - WINDOW * self._timing.pulse, now) > 0
 
     def is_shunned(self, node: NodeId) -> bool:
         """Return whether this voter should lead only if no other can: it is slow, or a leader in its domain lately was."""
         if not self._timing.slow:
             return False
         return node in self.slow or self._replacements.is_banned(self._domains.of.get(node, node))
+
+    def fresh_links(self) -> dict[NodeId, Link]:
+        return {name: peer.link for name, peer in self._peers.items() if peer.link.is_fresh}
 
     def round_trips(self) -> dict[NodeId, int]:
         """Return peer -> the shortest of the latest round trips to it."""
@@ -158,8 +167,6 @@ class Health:
         self.slow = {name for pulse in pulses.values() for name in pulse.slow}
         self._replacements.tick()
         self._election.is_slow = state.node in self.slow and self._timing.slow > 0
-        round_trip = estimates.quorum_time(state.node, self.round_trips())
-        self._election.round_trip = 0 if round_trip == NEVER else round_trip
         self._offer(own, now)
 
         padded = replace(own, padding=padding) if padding else own

@@ -4,75 +4,18 @@ Every voter sends every other one a `Pulse` several times a second, and gets an 
 through the same main loop. So a round trip grows with whatever would delay a write: a late, narrow or lossy link, or a process
 that waits for its CPU. A pulse also carries what its sender has measured, so each voter knows all links and all disks.
 
-The *distance* of a link is the shortest round trip that it has had. It belongs to the link and not to a quorum, so it outlasts a
-change of the members. Both ends remember it, so it also outlasts a restart of one of them.
-
-`consensus.raft.health` draws the conclusions.
+`consensus.raft.link` keeps the measurements, and `consensus.raft.health` draws the conclusions.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Mapping
-from typing import Final
 
 from consensus import quorum
 from consensus.core import NEVER, NodeId
 from consensus.raft.membership import Membership
 from consensus.raft.messages import Pulse
 from consensus.raft.reach import Domains
-
-WINDOW: Final = 8
-"""A measurement is recent for this many pulses."""
-SILENT_PULSES: Final = 12
-"""What has not been measured again after this many pulses is forgotten. A silent peer has failed, and is not slow."""
-DISTANCE_US: Final = 24 * 3600 * 1_000_000
-"""A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
-
-
-class Link:
-    """The round trips to one peer. Times are in microseconds."""
-
-    __slots__ = ("_distance_at", "_round_trips", "_unanswered", "distance")
-
-    def __init__(self) -> None:
-        self._round_trips: deque[int] = deque(maxlen=WINDOW)
-        self._unanswered = 0
-        self.distance = NEVER
-        self._distance_at = 0
-
-    @property
-    def answers(self) -> bool:
-        """Whether echoes arrive, however late."""
-        return bool(self._round_trips)
-
-    def sent(self) -> None:
-        self._unanswered += 1
-        if self._unanswered >= SILENT_PULSES:
-            self._round_trips.clear()
-
-    def echoed(self, round_trip: int, now: int) -> None:
-        self._unanswered = 0
-        self._round_trips.append(round_trip)
-        self.distance = round_trip if now - self._distance_at > DISTANCE_US else min(self.distance, round_trip)
-        if 2 * round_trip <= 3 * self.distance:  # the record itself is seldom reached again
-            self._distance_at = now
-
-    def inherit_distance(self, pulse: Pulse, ways: Mapping[NodeId, int], now: int) -> None:
-        """Learn from the peer's pulse how quick this link was before a restart. If the link is new, it is no longer than a detour
-        over another voter. `ways`: voter -> its distance from this server, which is 0 for this server itself."""
-        for voter, distance in zip(pulse.peers, pulse.distances, strict=False):
-            if ways.get(voter, NEVER) + distance < self.distance:
-                self.distance, self._distance_at = ways[voter] + distance, now
-
-    def shortest(self) -> int:
-        """Return the shortest of the recent round trips, or NEVER if none is known."""
-        return min(self._round_trips, default=NEVER)
-
-    def latest(self) -> int:
-        """Return the longer one of the last two round trips. The peers measure at different moments, so with only one, a quorum
-        would hardly ever agree on a node that stalls often and briefly."""
-        return max(list(self._round_trips)[-2:], default=NEVER)
 
 
 class Estimates:

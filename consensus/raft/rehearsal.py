@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from consensus.core import NEVER, NodeId
+from consensus.raft.link import SILENT_PULSES
 from consensus.raft.messages import Pulse
-from consensus.raft.pulses import SILENT_PULSES
 
 MESSAGE_BYTES: Final = 64
 """About what a message needs on the wire besides its entries."""

@@ -41,12 +41,9 @@ REQUEST_ROUND_TRIPS: Final = 12
 def round_trip_to_quorum(view: CoreView, quorum_size: int | None) -> int:
     """Return the microseconds until a quorum has answered this node, or NEVER. `quorum_size`: None if majorities decide."""
     times = {member: 0 if member == view.node else view.round_trips.get(member, NEVER) for member in view.members}
-    for limit in sorted(times.values()):
-        near = [member for member, took in times.items() if took <= limit]
-        is_enough = len(near) >= quorum_size if quorum_size else quorum.is_quorum(view.quorums or (view.members,), near)
-        if is_enough:
-            return limit
-    return NEVER
+    if quorum_size:
+        return sorted(times.values())[quorum_size - 1]
+    return quorum.time_of_quickest(view.quorums or (view.members,), times)
 
 
 def advice_text(round_trip_us: int, advice: Mapping[str, int]) -> str:

@@ -73,7 +73,7 @@ class TracedRun:
         result = self.result
         row = {name: getattr(result, name) for name in ("outcome", "oracle", "text", "nodes", "at", "trace_hash")}
         row["virtual_us"] = result.at
-        names = ("messages", "dropped", "turns", "operations", "acknowledged", "recovery_us")
+        names = ("messages", "dropped", "turns", "operations", "acknowledged", "recovery_us", "failovers_us")
         row |= {name: getattr(result, name) for name in (*names, "bites", "details", "marks", "notes", "lost")}
         row["last_attack"] = result.steps
         row["walk"] = result.walk

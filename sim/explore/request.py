@@ -10,6 +10,7 @@ from typing import Final
 from node.io.config import plugins
 from sim.explore import hidden_forks
 from sim.explore.client_seeds import draw_for_project_client, has_project_client
+from sim.explore.failover_seeds import has_failover, with_failover
 from sim.explore.machines import usual_machine
 from sim.explore.slow_seeds import draw_slow_world, is_slow_world, suits_slow_worlds
 from sim.explore.swarm import Options, draw, drawable, usual_nodes
@@ -75,9 +76,10 @@ class Request:
         """Returns the plan for a seed. Raises FaultError for an unknown kind of fault."""
         if self.has_only_slow_worlds or (self._shares_seeds and is_slow_world(seed) and suits_slow_worlds(self.options)):
             return draw_slow_world(seed, self.options)
-        if self._shares_seeds and has_project_client(seed):
-            return draw_for_project_client(seed, self.options)
-        return self.uniform_plan(seed)
+        if not self._shares_seeds:
+            return self.uniform_plan(seed)
+        plan = draw_for_project_client(seed, self.options) if has_project_client(seed) else self.uniform_plan(seed)
+        return with_failover(plan) if has_failover(seed) else plan
 
     def uniform_plan(self, seed: int) -> Plan:
         """Like `plan`, but all seeds have the same kind of client, so that their plans can exchange faults and links."""
@@ -92,7 +94,7 @@ class Request:
 
     @property
     def _shares_seeds(self) -> bool:
-        """Whether some seeds get the project's client. Chosen faults and a user's own code may rely on the simulated one."""
+        """Whether some seeds get the project's client or a failover. Chosen faults and a user's own code may not expect that."""
         options = self.options
         chooses_faults = options.kinds or options.without or options.members or options.over_budget
         return options.protocol in ("raft", "bft") and not chooses_faults and not self.modules()

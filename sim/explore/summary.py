@@ -26,7 +26,7 @@ from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
 from sim.virtual import subjects
 from sim.virtual.oracles import slow_progress
-from sim.virtual.phases import sick_rounds
+from sim.virtual.phases import failover_rounds, sick_rounds
 from sim.virtual.plan import Plan
 from sim.virtual.records.result import ANSWERS_JUDGED, CONFLICTS, CRASH, LIVENESS, OK, VIOLATION, RunResult
 
@@ -35,10 +35,18 @@ EXIT_INTERRUPTED, EXIT_CLOSED = 130, 141
 EXITS: Final[Mapping[str, int]] = {OK: EXIT_OK, VIOLATION: EXIT_VIOLATION, LIVENESS: EXIT_LIVENESS, CRASH: EXIT_CRASH}
 """Outcome of a run -> exit code."""
 
-MANY_SICK_ROUNDS: Final = 30
-"""If this many rounds with sick nodes were skipped, some must also have been judged."""
+MANY_ROUNDS: Final = 30
+"""If this many rounds with sick nodes, or with a failover, were skipped, some must also have been judged."""
 MIN_RANKING_SEEDS: Final = 5
 """Of so many ranking seeds, one must reach the oracle. A single run may end earlier, for example because it has lost a quorum."""
+
+
+def _percentiles(times: list[int]) -> dict[str, int]:
+    ordered = sorted(times)
+    if not ordered:
+        return {}
+    chosen = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
+    return {name: ordered[min(len(ordered) - 1, int(share * len(ordered)))] for name, share in chosen.items()}
 
 
 @dataclass(slots=True, kw_only=True)
@@ -77,6 +85,8 @@ class Summary:
     acknowledged: int = 0
     recovery_us: list[int] = field(default_factory=list)
     """For each seed that required progress, the time from the repair of a majority until every client had made progress."""
+    failovers_us: list[int] = field(default_factory=list)
+    """See `RunResult.failovers_us`."""
     messages: int = 0
     dropped: int = 0
     virtual_us: int = 0
@@ -133,6 +143,7 @@ class Summary:
         self.acknowledged += result.acknowledged
         if result.recovery_us:
             self.recovery_us.append(result.recovery_us)
+        self.failovers_us += result.failovers_us
         self.messages += result.messages
         self.dropped += result.dropped
         self.virtual_us += result.at
@@ -175,8 +186,10 @@ class Summary:
             reasons.append("no operation was ever acknowledged")
         if self.machines["ranking"] >= MIN_RANKING_SEEDS and not self.notes[ANSWERS_JUDGED]:
             reasons.append("no answer of the ranking machine was ever judged")
-        if self.notes[sick_rounds.SKIPPED] >= MANY_SICK_ROUNDS and not self.notes[sick_rounds.JUDGED]:
+        if self.notes[sick_rounds.SKIPPED] >= MANY_ROUNDS and not self.notes[sick_rounds.JUDGED]:
             reasons.append("no round with sick nodes was ever judged")
+        if self.notes[failover_rounds.SKIPPED] >= MANY_ROUNDS and not self.failovers_us:
+            reasons.append("no failover was ever judged")
         if self.notes[slow_progress.SLOW_WORLDS] and not self.notes[slow_progress.STRETCHES_JUDGED]:
             reasons.append("the progress of a slow world was never judged")
         if self.drawn and not any(self.effects.values()):
@@ -242,11 +255,11 @@ class Summary:
     def recovery(self) -> dict[str, int]:
         """Returns percentiles, in microseconds, of the time from the repair of a majority until every client had made
         progress."""
-        times = sorted(self.recovery_us)
-        if not times:
-            return {}
-        chosen = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
-        return {name: times[min(len(times) - 1, int(share * len(times)))] for name, share in chosen.items()}
+        return _percentiles(self.recovery_us)
+
+    def failover(self) -> dict[str, int]:
+        """Returns the same percentiles of the time for which a power cut has stopped writes."""
+        return _percentiles(self.failovers_us)
 
     def as_json(self, replays: Mapping[int, str], folders: Mapping[int, str]) -> dict[str, Any]:
         """Returns the results for JSON output. `replays`, `folders`: command and report folder of each failing seed."""
@@ -274,6 +287,7 @@ class Summary:
             "dropped": self.dropped,
             "operations": {"total": sum(operations), "least": min(operations), "acknowledged": self.acknowledged},
             "recovery_us": self.recovery(),
+            "failover_us": self.failover(),
             "faults": self.faults(),
             "fault_details": dict(sorted(self.details.items())),
             "faults_drawn": dict(sorted(self.drawn.items())),

@@ -249,6 +249,9 @@ class Plan:
     walk: tuple[Step, ...] | None = None
     """If there is one, the run consists of these steps of bare cores (`sim.virtual.walks`). Of the other fields, it uses only
     those that determine the cores, such as `seed`, `protocol`, `nodes` and `timing`."""
+    failovers: Annotated[int, Whole(0, 1_000)] = 0
+    """Number of rounds after the first part in which a domain loses power soon after other troubles (only for the built-in
+    protocols, `sim.virtual.phases.failover_rounds`)."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -356,6 +359,8 @@ def _check(plan: Plan, reader: Reader) -> None:
     for name, value, usual in (("votes", plan.votes, 1), ("priorities", list(plan.priorities), []), ("rounds", plan.rounds, 0)):
         if value != usual and not raft:
             reader.problem(name, f"{shown(value)}: only with the protocol raft")
+    if plan.failovers and plan.protocol not in TIMINGS:
+        reader.problem("failovers", f"{plan.failovers}: only with the protocols raft and bft")
     if plan.sick_rounds and not (raft and plan.timing.get("pulse")):
         reader.problem("sick_rounds", "only with the protocol raft, and with a timing.pulse above 0, such as 50000")
     for place, one in enumerate(plan.schedule):

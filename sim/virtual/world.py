@@ -30,6 +30,7 @@ from sim.virtual.oracles.byzantine import AGREEMENT
 from sim.virtual.oracles.durability import DurableCommits, KeptPromises
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.standard import STANDARD, CommittedLog
+from sim.virtual.phases.failover_rounds import run_failover_rounds
 from sim.virtual.phases.final_checks import check_run, check_stalled_run, check_state_records
 from sim.virtual.phases.forwarding_round import ForwardingRound
 from sim.virtual.phases.healing import Healing, Stuck
@@ -159,6 +160,8 @@ class World(BaseWorld):
             healing.check_lost_quorum()
         else:
             self._make_all_members()
+            if self.plan.failovers:
+                result.failovers_us = run_failover_rounds(self)
             quorum_phase_us = self.plan.quorum
             if quorum_phase_us > 0:
                 result.recovery_us = healing.check_quorum_progress()

@@ -362,7 +362,8 @@ class BftWrites(Commands):
         self._next_timing_bundle = 0
         """No command is sent to be timed before so many bundles were signed."""
         self._timed_s = 0.0
-        """How long the latest bundle took that an honest node had. 0 from when the next command is sent to be timed."""
+        """How long the latest bundle took that an honest node had. 0 if that is too long ago."""
+        self._timed_at = 0.0
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -405,7 +406,8 @@ class BftWrites(Commands):
         self._is_slow = False
         self._next_timing_at = now + _TIMING_INTERVAL_S
         self._next_timing_bundle = self.bundles.signatures + _UNTIMED_BUNDLES
-        self._timed_s = 0.0  # or a node could keep an old time in force by refusing these bundles
+        if now - self._timed_at > self._timeout_s(now):
+            self._timed_s = 0.0  # or a node could keep an old time in force by refusing these bundles
         self._send(timed, preferred, now)
         self._send_again(timed, self._next_channels(timed.sent_to, now)[: self._need - 1], "to time the cluster", now)
 
@@ -611,10 +613,10 @@ class BftWrites(Commands):
         """Note how long a bundle has taken, now that it has an outcome."""
         took = now - bundle.shared_at
         if len(bundle.carriers) >= self._need:
-            self._timed_s = took
+            self._timed_s, self._timed_at = took, now
         if took > self._answer_timeout.quick_s:
             self._is_slow = True
-            self._answer_timeout.note(min(took, self._timed_s), now)
+        self._answer_timeout.note(min(took, self._timed_s), now)
         if self._vain_switches and took <= self._timeout_s(now):
             self._vain_switches = 0
 
@@ -796,15 +798,13 @@ class BftWrites(Commands):
             return
         attentive = now < self._next_check_at + _CHECK_INTERVAL_S  # else this process was busy, and answers may be unread
         self._next_check_at = now + _CHECK_INTERVAL_S
-        shared = [bundle.shared_at for bundle in self.bundles if len(bundle.carriers) >= self._need]
-        if shared:
-            self._answer_timeout.keep(now - min(shared), now)
+        first_timeout = self._timeout_s(now)  # also without a connection, so that an outage does not count as idleness
         preferred = self._preferred(now)
         if preferred is None:
             return
         if attentive and self.busy and preferred.link.suspect(now) and self._is_alone_silent(preferred, now):
             preferred = self._switch(now, f"{preferred.node} is silent") or preferred
-        self._retry_bundles(preferred, now)
+        self._retry_bundles(preferred, first_timeout, now)
 
     def _is_alone_silent(self, preferred: Channel, now: float) -> bool:
         """Whether another node answers, and the preferred one has been silent for longer than all nodes sometimes are."""
@@ -814,9 +814,8 @@ class BftWrites(Commands):
     def _timeout_s(self, now: float) -> float:
         return self._answer_timeout.seconds(self._links.round_trip_s(self._need), now)
 
-    def _retry_bundles(self, preferred: Channel, now: float) -> None:
+    def _retry_bundles(self, preferred: Channel, first_timeout: float, now: float) -> None:
         """Resend bundles that were refused or have been unanswered for too long, as far as the limit on retries allows."""
-        first_timeout = self._timeout_s(now)
         # Once more nodes were tried than may be Byzantine, the whole cluster is probably slow, and copies only add to its load.
         doublings = min(self._vain_switches // max(1, self._need - 1), _MAX_DOUBLINGS)
         for bundle in self.bundles:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
-from consensus.patience import LONGEST_US, Patience
+from consensus.patience import LONGEST_US, MEMORY_US, Patience
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -122,39 +122,32 @@ class PendingCommand:
 
 class AnswerTimeout:
     """How long a client waits for an outcome before it sends a request again. That is at least twice as long as requests have
-    lately taken (`consensus.patience`). Times are in seconds."""
+    lately taken (`consensus.patience`). Times are in seconds.
+
+    In a slow cluster, outcomes are seconds apart, and the time between them shows nothing. So the time-out shrinks only with
+    quicker outcomes, or when the client has had nothing to wait for."""
 
     def __init__(self, answer_ms: int) -> None:
         self.quick_s = answer_ms / 2000
-        """A request that takes no longer than this need not be noted."""
+        """A request that takes no longer than this stretches nothing."""
         self._patience = Patience(answer_ms * 1000, LONGEST_ANSWER_US)
-        self._grows_at = 0.0
+        self._used_at = 0.0
 
     def note(self, took_s: float, now: float) -> None:
         """Note how long a request took."""
         patience = self._patience
-        before_us = patience.timeout
+        is_stretched = patience.timeout > patience.configured
         needed_us, now_us = int(2e6 * took_s), int(now * 1e6)
-        # After a single stall, many late outcomes arrive together. They count as one, and so at most double the time-out.
-        if now < self._grows_at:
-            needed_us = min(needed_us, before_us)
         patience.needed(needed_us, now_us)
-        if before_us > patience.configured:
-            # The slowness lasts. Outcomes are then seconds apart, and one doubling for each would take too long.
-            patience.needed(needed_us, now_us)
-        if patience.timeout > before_us:
-            self._grows_at = now + before_us / 2e6
-
-    def keep(self, waited_s: float, now: float) -> None:
-        """Note that a request has waited this long so far. That stretches nothing, because it may never get an outcome. But it
-        keeps the time-out from shrinking during an outage, after which a slow cluster is no quicker than before."""
-        patience = self._patience
-        patience.needed(min(int(2e6 * waited_s), patience.timeout), int(now * 1e6))
+        if is_stretched:
+            patience.needed(needed_us, now_us)  # one doubling for each of the rare outcomes would take too long
 
     def seconds(self, round_trip_s: float, now: float) -> float:
-        """Returns the time-out for the first copy of a request."""
+        """Returns the time-out for the first copy of a request. A client asks for it regularly while it waits."""
         patience = self._patience
-        patience.relax(int(now * 1e6))
+        if now - self._used_at > MEMORY_US / 1e6:
+            patience.relax(int(now * 1e6))
+        self._used_at = now
         distance_s = min(_WRITE_ROUND_TRIPS * round_trip_s, LONGEST_ANSWER_US / 1e6)
         return max(patience.timeout / 1e6, patience.configured / 1e6 + distance_s)
 

@@ -298,7 +298,7 @@ class RaftWrites(Commands):
         now = self._progress_at = self._sender.now()
         self._answered_seq = seqs[-1]
         first = self._in_flight.get(seqs[0])
-        if first is not None and first.awaiting is channel and now - first.awaited_since > self._answer_timeout.quick_s:
+        if first is not None and first.awaiting is channel:
             self._answer_timeout.note(now - first.awaited_since, now)
 
     def on_refused(self, channel: Channel, message: Refused) -> None:

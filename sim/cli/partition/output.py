@@ -169,6 +169,11 @@ def _activity(summary: Summary) -> list[str]:
             f"After a quorum was repaired, the median recovery took {seconds(recovery['p50'])}, and the slowest "
             f"{seconds(recovery['max'])}."
         )
+    if failover := summary.failover():
+        lines.append(
+            f"A domain lost power soon after other faults {len(summary.failovers_us):,} times. The median pause of the writes "
+            f"was {seconds(failover['p50'])}, and the longest {seconds(failover['max'])}."
+        )
     if notes["diverged"]:
         # A state that differs for any other reason is a violation, and the run fails.
         lines.append(

@@ -200,6 +200,7 @@ def _reset(core: RaftCore, ticket: int) -> None:
     core.reach.answered.clear()
     core.election.lender.loans.clear()  # they only space out repetitions in time, which stands still in a search
     state._synced_at = state._sync_took = core.health.rehearsal.received_bytes = 0  # no pulse is sent in a search
+    core.election._awaits_writes = False  # the time-outs are fixed in a search
     core.election.announcements.heard.clear()  # they only refuse votes, so no run is left out without them
     core.election.announcements.sent_at.clear()
     if core._offered[0] < state.term:

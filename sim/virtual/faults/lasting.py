@@ -14,6 +14,7 @@ from typing import Final
 from sim.faults.fault import Fault
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import ActiveFault
+from sim.virtual.faults.sickness import Sickness
 from sim.virtual.net.network import Condition
 
 
@@ -81,6 +82,14 @@ TROUBLES: Final[tuple[Callable[[BaseWorld, str, Sequence[str]], str], ...]] = (
 def add_permanent_fault(world: BaseWorld, name: str, healthy: Sequence[str], rng: Random) -> str:
     """Start a random fault of `TROUBLES` on a node. Returns its description."""
     return rng.choice(TROUBLES)(world, name, healthy)
+
+
+def handicap(world: BaseWorld, name: str, sickness: Sickness, rng: Random) -> str:
+    """Make a node useless to a quorum, in a way that the others can notice. Returns the description."""
+    if rng.random() < 0.5:
+        return rng.choice((_no_power, _paused, _stalled))(world, name, ())
+    sickness.limit_towards(name)
+    return "receives less than the load"
 
 
 def make_sluggish(world: BaseWorld, name: str, rng: Random) -> str:

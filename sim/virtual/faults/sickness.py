@@ -37,10 +37,11 @@ _LABEL: Final = "sickness"
 class Sickness:
     """Makes nodes slow, until `cure` is called."""
 
-    def __init__(self, world: BaseWorld, rng: Random) -> None:
+    def __init__(self, world: BaseWorld, rng: Random, cost_us: int = 0) -> None:
+        """`cost_us`: what a steady sickness adds. If it is 0, it is drawn from `COST_US`."""
         self._world = world
         self._rng = rng
-        self._cost_us = rng.randint(*COST_US)
+        self._cost_us = cost_us or rng.randint(*COST_US)
         self._shaped: list[tuple[Link, Shaper]] = []
         self._counted_bytes = 0
 
@@ -64,9 +65,18 @@ class Sickness:
         """Limit the rate of each link from these nodes to their peers."""
         for name in nodes:
             for link in self._world.hosts[name].sender.links.values():
-                shaper = Shaper(self._count)
-                shaper.limit(_LABEL, bytes_per_s)
-                self._shape(link, shaper)
+                self._limit(link, bytes_per_s)
+
+    def limit_towards(self, name: str) -> None:
+        """Make the links from its peers to a node narrow."""
+        for link in self._world.network.peer_links():
+            if link.dest == name:
+                self._limit(link, NARROW_BYTES_PER_S)
+
+    def _limit(self, link: Link, bytes_per_s: int) -> None:
+        shaper = Shaper(self._count)
+        shaper.limit(_LABEL, bytes_per_s)
+        self._shape(link, shaper)
 
     def measure_bytes_per_s(self, name: str, duration_us: int) -> int:
         """Let a healthy cluster run for a while, and return the mean rate of the links from a node to its peers."""

@@ -7,7 +7,6 @@ from typing import Any, ClassVar, Final
 
 from consensus.bft.messages import Probe, Proposal, Timeout
 from consensus.bft.timing import SLOW_US, Timing
-from consensus.bft.waits import RESPONSES_A_ROUND
 from sim.check.audit.bft_leaders import read_header
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
@@ -18,6 +17,8 @@ SETTLING_PROBES: Final = 56
 CLEARLY_LATE_US: Final = 50_000
 QUICK_RESPONSE_US: Final = 1_000_000
 """Over quick links, a healthy member answers within this time, even after a few lost packets."""
+ROUND_RESPONSES: Final = 3
+"""The manual promises that a round lasts no longer than this many responses of the honest members."""
 EXCUSED_ROUNDS: Final = 4
 """So soon after a time-out, a slow member may lead, because nothing may have been committed since."""
 
@@ -88,7 +89,7 @@ class SlowMembers(Oracle):
         slowest_response = QUICK_RESPONSE_US + sum([fault.params["late"] for fault in faults])
         assert host.replica is not None
         timeout = host.replica.core.observe().timeout
-        if timeout > max(self._round_us, RESPONSES_A_ROUND * slowest_response):
+        if timeout > max(self._round_us, ROUND_RESPONSES * slowest_response):
             self.violated(f"{host.name} gives a round {timeout / 1e6:.1f} s, although the honest members are quick", host.name)
 
     def _check_healthy(self, host: Host, message: Any) -> None:

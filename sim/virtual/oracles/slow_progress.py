@@ -44,8 +44,8 @@ JUDGED_PAUSES: Final = 5
 FULLEST: Final = 0.25
 """Nothing is demanded if the load needs more than this share of a link."""
 MINUTE_US: Final = 60 * MILLION
-SHRINKING_US: Final = 45 * MILLION
-"""The manual promises that the time-outs are as configured again 40 s after a slowness has been noticed to end."""
+SHRINKING_US: Final = 10 * MILLION
+"""The manual promises that the time-outs are as configured again this long after a slowness has ended."""
 
 
 class Bounds:

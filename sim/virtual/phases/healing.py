@@ -12,6 +12,7 @@ from typing import Final
 from consensus.bft.mempool import IGNORED_US
 from consensus.bft.roster import Roster
 from consensus.raft import RaftCore
+from consensus.raft import Timing as RaftTiming
 from node.io.config.plugins import is_plugin
 from node.protocol import Consistency
 from sim.check.history import Operation
@@ -38,9 +39,8 @@ QUERY_WAIT_US: Final = 100_000
 """Microseconds without an answer after which a query is repeated."""
 HEAD_START_US: Final = 500_000
 """Microseconds between the start of the attack and the first query."""
-STRETCHED_WAITS: Final = 8
-"""How many time-outs may pass in a row before a healthy quorum has a leader: three until the old one makes way, three until a
-server lends its entries, and two for the election."""
+HANDOVER_TIMEOUTS: Final = 3
+"""A handover may take two of the configured election time-outs, after one for an attempt that was already under way."""
 
 
 class Stuck(RunFailed):
@@ -238,7 +238,7 @@ class Healing:
         def progress() -> bool:
             return not attack.silent() and all(client.done > before[client.name] for client in world.clients)
 
-        if not self.wait_for_quorum(progress):
+        if not self.wait(progress):
             limit = f"{(world.timeline.now - began) / 1e6:g} s"
             if self.divergence_has_spread():
                 return 0
@@ -425,15 +425,10 @@ class Healing:
         world = self._world
         leader = world.leader()
         able = world.able_to_serve()
-        core = world.core(leader) if leader is not None else None
-        if leader is None or not isinstance(core, RaftCore) or able in ([], [leader]):
+        if leader is None or not isinstance(world.core(leader), RaftCore) or able in ([], [leader]):
             return
         host = world.hosts[leader]
-        # An attempt that is under way ends first. The pause after it counts only if the battery does not lower the priority.
-        rest = max(0, core.backoff.until - host.clock.read(world.timeline.now))
-        if host.settings.priority:
-            rest = min(rest, core.timeouts.ballot)
-        limit = 2 * core.timeouts.election + rest
+        limit = HANDOVER_TIMEOUTS * RaftTiming(**world.plan.timing).election
         host.set_battery(True)
         if not self.wait(lambda: world.leader() not in (None, leader), limit):
             raise self._stuck(
@@ -459,25 +454,6 @@ class Healing:
             if takes_part is not None and host.judged and not host.lost and host.name in world.members
             if host.replica is None or not takes_part(host.replica.core, since)
         ]
-
-    def wait_for_quorum(self, done: Callable[[], bool]) -> bool:
-        """Like `wait`, for the progress of a healthy quorum beside nodes with lasting faults. Raft's servers remember that the
-        cluster was slow, and then wait longer for a leader or a rival that cannot succeed. The limit grows with these waits."""
-        stretch_us = self._stretch_us()
-        if self.wait(done):
-            return True
-        # Time-outs can also grow during the wait: the new faults may make a quorum depend on a disk that was just slow.
-        stretch_us = max(stretch_us, self._stretch_us())
-        return stretch_us > 0 and self.wait(done, STRETCHED_WAITS * stretch_us)
-
-    def _stretch_us(self) -> int:
-        """Returns by how much a time-out of a Raft server is longer than configured, at most."""
-        longest = 0
-        for name in self._world.names:
-            core = self._world.core(name)
-            if isinstance(core, RaftCore):
-                longest = max(longest, core.timeouts.ballot - core.timing.election, core.timeouts.stall - core.timing.stall)
-        return longest
 
     def wait(self, done: Callable[[], bool], limit: int = 0) -> bool:
         """Run until `done()` is true, which is checked every five milliseconds. Returns False if that takes longer than `limit`

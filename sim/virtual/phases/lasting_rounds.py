@@ -189,8 +189,7 @@ class LastingRounds:
                 since, term, before = world.timeline.now, self._term(), [client.done for client in world.clients]
             return have_written() and world.timeline.now - since >= REST_US
 
-        if not self._healing.wait_for_quorum(have_written):
-            raise self._stuck("no progress", world.timeline.now - since)
+        self._demand(have_written, "no progress", world.plan.patience)
         self._demand(at_rest, "the elections have not come to an end", REST_TIMEOUT_US)
 
     def _demand(self, done: Callable[[], bool], otherwise: str, limit: int) -> None:

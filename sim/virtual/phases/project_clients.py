@@ -24,6 +24,8 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.clients.dialling import Dialler
 from sim.virtual.determinism.streams import between
 from sim.virtual.determinism.trio_clock import TimelineClock
+from sim.virtual.oracles.oracle import Violation
+from sim.virtual.phases.failover_rounds import STEADY_PAUSES_US, FailoverRounds
 from sim.virtual.phases.healing import Healing, Stuck
 from sim.virtual.plan import UNSUITED
 from sim.virtual.records.result import RunResult
@@ -76,6 +78,7 @@ class _Clients:
 
     def __init__(self, world: BaseWorld) -> None:
         self._world = world
+        self._is_hurried = False
 
     def now(self) -> int:
         return self._world.timeline.now
@@ -109,6 +112,7 @@ class _Clients:
             Healing(self._world).heal()
             if not self._world.has_lost_too_many():
                 await self._check_progress(clock, diallers, result)
+                await self._check_failovers(clock, result)
             for dialler in diallers:
                 dialler.active = False
 
@@ -134,6 +138,20 @@ class _Clients:
             while len(self._world.history) < plan.operations:
                 await trio.sleep(0.05)
 
+    async def _check_failovers(self, clock: TimelineClock, result: RunResult) -> None:
+        def hurry(is_hurried: bool) -> None:
+            self._is_hurried = is_hurried
+
+        if self._world.members_change():
+            return  # a change that is still under way may leave any number of voters
+        rounds = FailoverRounds(self._world, hurry)
+        try:
+            for wait_us in rounds.steps():
+                await trio.sleep(wait_us / 1e6)
+        except Violation as violation:
+            clock.stop(violation)
+        result.failovers_us = rounds.outages_us
+
     async def _run_client(self, dialler: Dialler, number: int) -> None:
         """Run one client: send a few commands together, often with a query, await the outcomes, pause, repeat."""
         load = self._world.plan.load
@@ -150,7 +168,8 @@ class _Clients:
                     if rng.random() < load.queries:
                         consistency = rng.choice(tuple(Consistency))
                         nursery.start_soon(self._query, client, workload.query(), consistency)
-                await trio.sleep(between(rng, load.pause) / 1e6)
+                pauses_us = STEADY_PAUSES_US if self._is_hurried and number == 1 else load.pause
+                await trio.sleep(between(rng, pauses_us) / 1e6)
 
     async def _run_steady_client(self, dialler: Dialler, number: int) -> None:
         """Run one client whose load does not depend on the answers (`Load.steady_bytes`). It gives no write up during the run."""

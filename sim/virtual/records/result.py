@@ -95,6 +95,8 @@ class RunResult:
     """If the run failed: what happened during the last attack of the fault `aimed`, in sentences."""
     walk: list[str] = field(default_factory=list)
     """For a walk with a trace: its steps, in sentences."""
+    failovers_us: list[int] = field(default_factory=list)
+    """For each power cut that `Plan.failovers` has judged, the longest time without an acknowledged write, in microseconds."""
 
     @property
     def passed(self) -> bool:

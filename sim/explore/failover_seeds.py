@@ -1,0 +1,24 @@
+"""Which seeds of a campaign cut a domain's power soon after other faults (`sim.virtual.phases.failover_rounds`)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from sim.virtual.plan import Plan
+
+EVERY: Final = 5
+"""One seed in this many has such a cut. These include all seeds of `sim.explore.client_seeds`."""
+MEASURING_US: Final = 150_000
+"""Real nodes measure their links this often."""
+
+
+def has_failover(seed: int) -> bool:
+    """Whether a seed of a default campaign has such a cut."""
+    return seed % EVERY == EVERY - 1
+
+
+def with_failover(plan: Plan) -> Plan:
+    """Returns the plan with one such cut, and with time-outs that follow the cluster, as those of real nodes do."""
+    key = "pulse" if plan.protocol == "raft" else "probe"
+    return replace(plan, failovers=1, timing={key: MEASURING_US, **plan.timing})
