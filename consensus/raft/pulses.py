@@ -55,6 +55,8 @@ class Estimates:
         # The functions of `quorum` find the highest value that a quorum has reached, so the times are negated.
         negated = {voter: 0 if voter == node else -answers.get(voter, NEVER) for voter in self._membership.voters}
         reached = quorum.reached_by_quorum(self._membership.quorums, negated)
+        # A quorum may depend on the one link to a voter with several votes, and stragglers on one link show no sick node.
+        reached = max(reached, quorum.reached_by_majority(list(negated.values())))
         if self._domains.needed > 1:
             reached = min(reached, quorum.reached_in_domains(negated, self._domains.of, self._domains.needed))
         return -reached

@@ -13,7 +13,7 @@ from consensus.raft import RaftCore, Timing
 from consensus.raft.health import Health
 from consensus.raft.membership import read_texts
 from consensus.raft.messages import Echo, Pulse
-from consensus.raft.pulses import DISTANCE_US, Link
+from consensus.raft.link import DISTANCE_US, Link
 
 MS, SECOND = 1000, 1_000_000
 
