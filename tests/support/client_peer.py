@@ -65,6 +65,8 @@ class PeerWorld:
             if peer.silent:
                 await trio.sleep_forever()
             raise HandshakeError(f"{member.id}: cannot connect: scripted")
+        if peer.round_trip_s:
+            await trio.sleep(2 * peer.round_trip_s)  # TCP and TLS
         near, far = trio.testing.memory_stream_pair()
         assert self.nursery is not None
         self.nursery.start_soon(peer.serve, FrameStream(far))
@@ -106,11 +108,13 @@ class Peer:
         self.reachable = True
         self.silent = False
         """Whether it accepts messages but never replies. If it is not `reachable` either, connecting to it never ends."""
+        self.round_trip_s = 0.0
+        """Everything that the node sends arrives this much later."""
         self.dials = 0
         self.heard: list[Any] = []
         self.scripts: dict[type, Script] = {}
         self.streams: list[FrameStream] = []
-        self._outboxes: list[tuple[FrameStream, trio.MemorySendChannel[bytes]]] = []
+        self._outboxes: list[tuple[FrameStream, trio.MemorySendChannel[tuple[float, bytes]]]] = []
 
     def push(self, message: Any) -> None:
         """Send a message to all connected clients. A silent node sends nothing."""
@@ -119,7 +123,7 @@ class Peer:
     def push_raw(self, body: bytes) -> None:
         if not self.silent:
             for _, outbox in self._outboxes:
-                outbox.send_nowait(body)
+                outbox.send_nowait((trio.current_time(), body))
 
     async def cut_connections(self) -> None:
         """Close all connections."""
@@ -127,7 +131,7 @@ class Peer:
             await stream.aclose()
 
     async def serve(self, stream: FrameStream) -> None:
-        send, receive = trio.open_memory_channel[bytes](1_000_000)
+        send, receive = trio.open_memory_channel[tuple[float, bytes]](1_000_000)
         self.streams.append(stream)
         self._outboxes.append((stream, send))
         try:
@@ -139,15 +143,17 @@ class Peer:
                         if self.silent:
                             continue
                         for answer in self.answer(message):
-                            send.send_nowait(wire.encode(answer))
+                            send.send_nowait((trio.current_time(), wire.encode(answer)))
                 nursery.cancel_scope.cancel()
         finally:
             self.streams.remove(stream)
             self._outboxes.remove((stream, send))
             await stream.aclose()
 
-    async def _write(self, stream: FrameStream, receive: trio.MemoryReceiveChannel[bytes]) -> None:
-        async for body in receive:
+    async def _write(self, stream: FrameStream, receive: trio.MemoryReceiveChannel[tuple[float, bytes]]) -> None:
+        async for sent_at, body in receive:
+            if self.round_trip_s:
+                await trio.sleep_until(sent_at + self.round_trip_s)
             try:
                 await stream.send([body])
             except (trio.BrokenResourceError, trio.ClosedResourceError):

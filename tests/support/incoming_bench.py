@@ -67,6 +67,7 @@ class IncomingBench:
         )
         self._next = CLIENT
         nursery.start_soon(self.incoming._check_clients)
+        monkeypatch.setattr(module, "_await_first_byte", self._await_first_byte)
         monkeypatch.setattr(module, "accept", self._accept)
         for level in ("warning", "error"):
             monkeypatch.setattr(module.log, level, self._line, raising=False)
@@ -82,10 +83,13 @@ class IncomingBench:
     def _line(self, event: str, **fields: Any) -> None:
         self.lines.append(f"{event}: {fields.get('reason', '')}")
 
-    async def _accept(self, stream: Any, context: Any, *, cluster: str) -> FrameStream:
+    async def _await_first_byte(self, stream: Any) -> None:
         await trio.lowlevel.checkpoint()
         if stream.who is None:
             await trio.sleep_forever()
+
+    async def _accept(self, stream: Any, context: Any, *, cluster: str) -> FrameStream:
+        await trio.lowlevel.checkpoint()
         if isinstance(stream.who, str):
             await trio.aclose_forcefully(stream)
             raise HandshakeError(stream.who)

@@ -15,6 +15,7 @@ and notebooks.
 from __future__ import annotations
 
 import itertools
+import math
 import random
 import ssl
 import threading
@@ -27,6 +28,7 @@ import trio
 
 from consensus.bft.lineage import Lineage
 from consensus.bft.roster import Roster
+from consensus.patience import LONGEST_US
 from node.io import fork
 from node.io.client import arguments, forked_loop
 from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
@@ -60,7 +62,6 @@ from node.io.client.types import (
 from node.io.config import committees
 from node.io.config.config import Member, TlsFiles
 from node.io.net.frames import FrameStream, connect
-from node.io.net.link_timeouts import LONGEST_DIAL_S
 from node.io.net.reactor import run_timer
 from node.io.security.credentials import Credentials
 from node.methods.calls import Call
@@ -330,7 +331,7 @@ class Client:
 
     async def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
         """Returns the status that a node reports about itself. Raises NodeUnavailable if it does not answer, or is not a member
-        (any more)."""
+        (any more). Here and in the other requests to one node, `timeout_s` does not count the round trips of a slow link."""
         answer: Status = await self._request(node, StatusRequest, timeout_s)
         return cast(StatusFields, answer.status)
 
@@ -401,7 +402,9 @@ class Client:
         link = self._links.by_name.get(node)
         if link is None:
             raise NodeUnavailable(f"{node} is not a member of the cluster")
-        with trio.move_on_after(timeout_s) as scope:
+        # A node that is not connected gets as long as the nearest one needs. So a dead node is soon known where links are quick.
+        round_trip_s = self._links.round_trip_s(1) if link.channel is None else link.round_trip
+        with trio.move_on_after(timeout_s + min(2 * round_trip_s, LONGEST_US / 1e6)) as scope:
             while link.channel is None:
                 await self._changed.wait()
             channel = link.channel
@@ -676,9 +679,10 @@ def _ignore(*arguments: object) -> None:
 
 def _dial_with(tls: Credentials | ssl.SSLContext, cluster: str, dial_s: float) -> Dial:
     async def dial(member: Member) -> FrameStream:
+        # The link limits the time of each attempt.
         return await connect(
             member.address.host, member.address.port, tls,
-            cluster=cluster, expect_node=member.id, timeout_s=max(dial_s, LONGEST_DIAL_S), lookup_s=dial_s / 2,
+            cluster=cluster, expect_node=member.id, timeout_s=math.inf, lookup_s=dial_s / 2,
         )  # fmt: skip
 
     return dial

@@ -153,8 +153,12 @@ class Link:
         self.round_trip = 0.0
         """The same for heartbeats alone, which wait for no quorum."""
         self.last_error = "not connected yet"
+        self.is_unanswered = True
+        """Whether `last_error` only says that the node has not answered. It may then be far away, and not down."""
         self.highest_term = -1
         """The highest term that this node has announced, over any connection."""
+        self._greeted_at = 0.0
+        """When the client sent its last `Hello`."""
         self._lacks_trust = False
         self._is_dismissed = False
         self._failures = 0
@@ -214,6 +218,7 @@ class Link:
 
     def _dial_failed(self, error: Exception) -> float:
         self._note("dial_failed", str(error), lacks_trust=isinstance(error, CertificateRefused))
+        self.is_unanswered = isinstance(error, TimeoutError)
         if isinstance(error, OtherNode):
             self._other(Member(error.name, self.member.domain, self.member.address))
         return self._next_pause_s()
@@ -223,7 +228,7 @@ class Link:
         return backoff(self._rng, self._settings.reconnect_min_ms, self._settings.reconnect_max_ms, self._failures - 1)
 
     def _note(self, kind: str, detail: str, *, lacks_trust: bool = False) -> None:
-        self.last_error = detail
+        self.last_error, self.is_unanswered = detail, False
         self._lacks_trust = lacks_trust
         self._events(Event(trio.current_time(), kind, self.member.id, detail))
 
@@ -233,7 +238,7 @@ class Link:
         outbox = Outbox(frames, self._settings.outbox_bytes, flush_soon=self._sender.flush_soon, flush_bytes=LONG_FLUSH_BYTES)
         channel = Channel(self, outbox)
         channel.put(Hello(self._version, self._cluster, self._role))
-        self.heard = trio.current_time()
+        self.heard = self._greeted_at = trio.current_time()
         valid = True
         try:
             async with trio.open_nursery() as nursery:
@@ -305,6 +310,7 @@ class Link:
                 self._version = message.version  # an older node closes this connection, and accepts the next one
                 return
             self.channel = channel
+            self.round_trip = self.round_trip or self.heard - self._greeted_at  # a request may be sent before a pong has come
             self._events(Event(trio.current_time(), "connected", self.member.id, ""))
             self._up(channel)
         elif kind is not Leader or self.channel is not None:
@@ -315,7 +321,7 @@ class Link:
         """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `timeouts.silence_s`, although the link
         is not `slow`, cancel `scope`, which ends the connection."""
         ping, grace = self._settings.ping_ms / 1000, self._settings.silence_ms / 4000
-        alive = self.heard + dial_s  # the first answer needs a whole round trip, as the handshake did
+        alive = self.heard + 2 * dial_s  # the first answer needs a whole round trip, as the handshake did, and round trips vary
         while True:
             now = trio.current_time()
             channel.put(Ping(int(now * 1e6)))
@@ -329,7 +335,9 @@ class Link:
             self.heard = max(self.heard, frames.read_at)
             is_sending = frames.is_slow()
             self.slow, self._was_pinged = is_sending or self._was_pinged, False
-            alive = trio.current_time() if is_sending else max(alive, self.heard)
+            if self.channel is channel:
+                alive = min(alive, trio.current_time())  # the first answer has come
+            alive = max(alive, trio.current_time() if is_sending else self.heard)
             silence = self.timeouts.silence_s
             if trio.current_time() - alive >= silence:
                 channel.end_reason = f"silent for {silence * 1000:.0f} ms"

@@ -138,8 +138,8 @@ EventHook = Callable[[Event], None]
 class Settings:
     """Timeouts and limits of a client. Names ending in `_ms` are milliseconds.
 
-    `silence_ms`, `dial_ms`, `answer_ms` and the two waits before resending are those for a quick cluster. They grow with the
-    times that the client measures, and are back within 40 s when the cluster is quick again."""
+    `silence_ms`, `answer_ms` and the two waits before resending are those for a quick cluster. They grow with the
+    times that the client measures, and are back within seconds when the cluster is quick again."""
 
     ping_ms: int = 100
     """Interval between heartbeats to each node."""

@@ -1,21 +1,22 @@
 """The time-outs of a link, which keeps a connection open to one node: for opening it, and for silence on it. Clients and nodes
-use the same rules. Both time-outs start at their configured values, and follow the measured round trips (`consensus.patience`).
+use the same rules. The limit for silence follows the measured round trips (`consensus.patience`). Connecting needs no such
+memory, because attempts with short and with long limits run side by side.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final, TypeVar
 
 import trio
 
-from consensus.patience import Patience
+from consensus.patience import LONGEST_US, Patience
 from node.io.net.frames import Frames, HandshakeError
+from node.io.security.tls import HANDSHAKE_TIMEOUT_S
 
-LONGEST_SILENCE_S: Final = 5.0
-"""The limit for silence does not grow beyond this. It need not cover long messages, because their parts are signs of life."""
-LONGEST_DIAL_S: Final = 8.0
-"""No attempt to connect takes longer, unless that is configured."""
+LONG_DIALS_S: Final = frozenset({8.0, HANDSHAKE_TIMEOUT_S})
+"""For each of these limits, one attempt to connect may go on beside the newer ones. The shorter limit is for a node that gets
+power again behind a slow link: it need not wait until an attempt that began during the outage has used up the longer one."""
 
 F = TypeVar("F", bound=Frames)
 
@@ -24,8 +25,8 @@ class LinkTimeouts:
     """See the module docstring. Times are in seconds, by trio's clock."""
 
     def __init__(self, *, silence_s: float, dial_s: float) -> None:
-        self._silence = Patience(round(silence_s * 1e6), round(LONGEST_SILENCE_S * 1e6))
-        self._dial = Patience(round(dial_s * 1e6), round(LONGEST_DIAL_S * 1e6))
+        self._silence = Patience(round(silence_s * 1e6), LONGEST_US)
+        self._dial_s = dial_s
 
     @property
     def silence_s(self) -> float:
@@ -33,58 +34,48 @@ class LinkTimeouts:
         return self._silence.timeout / 1e6
 
     def note_round_trip(self, seconds: float, now: float) -> None:
-        """Note how long the answer to a ping has taken."""
-        took_us, now_us = int(seconds * 1e6), int(now * 1e6)
-        self._silence.needed(2 * took_us, now_us)
-        self._dial.needed(3 * took_us, now_us)  # TCP and TLS need one round trip each
+        """Note how long the answer to a ping has taken. A lost packet stops a connection for more than one round trip."""
+        self._silence.needed(int(2 * seconds * 1e6), int(now * 1e6))
 
     async def connect(self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float]) -> tuple[F, float]:
-        """Call `dial` until it returns a connection. Returns that, and how long its attempt took. `failed` is called with the
-        HandshakeError or OSError of each failed attempt, and returns the pause before the next one.
+        """Call `dial` until it returns a connection. Returns that, and how long its attempt took. `failed` returns the pause
+        before the next attempt. It is called with the HandshakeError or OSError of a failed attempt, or with a TimeoutError if
+        the node has only been silent.
 
         An attempt that takes too long may have met a node without power, or a link that has become slow. The first case needs
-        a new attempt soon, and the second needs more time. So one late attempt goes on beside the new ones."""
+        a new attempt soon, and the second needs more time. So some late attempts go on beside the new ones."""
         opened: list[tuple[F, float]] = []
+        errors: list[Exception] = []
+        limits_in_use: set[float] = set()
+
+        async def attempt(ended: trio.Event) -> None:
+            limit_s = max([self._dial_s, *(LONG_DIALS_S - limits_in_use)])
+            limits_in_use.add(limit_s)
+            began = trio.current_time()
+            with trio.move_on_after(limit_s):
+                try:
+                    opened.append((await dial(), trio.current_time() - began))
+                    nursery.cancel_scope.cancel()
+                except (HandshakeError, OSError) as error:
+                    errors.append(error)
+            limits_in_use.discard(limit_s)
+            ended.set()
+
         try:
             async with trio.open_nursery() as nursery:
-                late: _Attempt[F] | None = None
                 while not opened:
-                    self._dial.relax(int(trio.current_time() * 1e6))
-                    timeout_s = self._dial.timeout / 1e6
-                    attempt = _Attempt(dial, timeout_s)
-                    nursery.start_soon(attempt.run, opened, nursery.cancel_scope)
-                    with trio.move_on_after(timeout_s):
-                        await attempt.ended.wait()
+                    ended = trio.Event()
+                    nursery.start_soon(attempt, ended)
+                    with trio.move_on_after(self._dial_s):
+                        await ended.wait()
                     await trio.lowlevel.checkpoint_if_cancelled()
-                    if late is None or late.ended.is_set():
-                        late = attempt
-                    else:
-                        attempt.scope.cancel()
-                    await trio.sleep(failed(attempt.error))
+
+                    # On a slow link, it is an earlier attempt that learns why the node refuses.
+                    error = errors[-1] if errors else TimeoutError(f"no connection within {self._dial_s * 1000:.0f} ms")
+                    errors.clear()
+                    await trio.sleep(failed(error))
             self._silence.relax(int(trio.current_time() * 1e6))
             return opened.pop(0)
         finally:
             for frames, _ in opened:  # two attempts have succeeded at once, or the caller is cancelled
                 await frames.aclose()
-
-
-class _Attempt(Generic[F]):
-    """One attempt to connect. `error` says why it has not succeeded so far."""
-
-    def __init__(self, dial: Callable[[], Awaitable[F]], timeout_s: float) -> None:
-        self.error: Exception = HandshakeError(f"no connection within {timeout_s * 1000:.0f} ms")
-        self.ended = trio.Event()
-        self.scope = trio.move_on_after(max(timeout_s, LONGEST_DIAL_S))
-        self._dial = dial
-
-    async def run(self, opened: list[tuple[F, float]], all_attempts: trio.CancelScope) -> None:
-        began = trio.current_time()
-        with self.scope:
-            try:
-                frames = await self._dial()
-            except (HandshakeError, OSError) as error:
-                self.error = error
-            else:
-                opened.append((frames, trio.current_time() - began))
-                all_attempts.cancel()
-        self.ended.set()

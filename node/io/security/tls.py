@@ -19,12 +19,15 @@ from typing import Any, Final
 
 import trio
 
+from consensus.patience import LONGEST_US
 from node.io import fork
 from node.io.security.certificates import CertificateError, Identity, check_issuer, identity_from_uris
 from node.io.security.direct import PORTION_BYTES, READ_BYTES, RECORD_BYTES, Direct
 from node.io.security.tls_files import key_of
 
-HANDSHAKE_TIMEOUT_S: Final = 3.0
+HANDSHAKE_TIMEOUT_S: Final = LONGEST_US / 1e6
+"""The longest time for opening a connection, which takes two round trips. It does not protect a node from strangers, who could
+simply connect again. The limit on the number of unfinished connections does that."""
 _CURVE: Final = "prime256v1"
 """Curve of the key exchange, which every implementation of TLS 1.3 has."""
 _NO_CHECK_TIME: Final = ssl.VerifyFlags(0x200000)

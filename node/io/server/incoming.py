@@ -34,7 +34,7 @@ from node.io.net.reactor import Reactor
 from node.io.security.certificates import Identity
 from node.io.security.credentials import Credentials, valid_from
 from node.io.security.names import is_name
-from node.io.security.tls import close_after_reading
+from node.io.security.tls import HANDSHAKE_TIMEOUT_S, close_after_reading
 from node.io.server.http_thread import MAX_CALLERS
 from node.io.server.peers import STILL_READING, STILL_READING_SINCE
 from node.protocol import (
@@ -63,17 +63,18 @@ from node.protocol import (
 )
 from node.shares import Shares
 
-GREETING_S: Final = 5.0
+GREETING_S: Final = HANDSHAKE_TIMEOUT_S
 """Longest time from accepting a connection until its Hello has arrived, including the TLS handshake."""
 MAX_GREETING: Final = 64
-"""Maximum number of connections that have not sent their Hello yet. When there is one more, the oldest of them is closed. So a
-client that opens many connections and sends nothing cannot keep others out. Connections of members are closed last."""
+"""Maximum number of connections that have not sent their Hello yet. When there is one more, one of them is closed
+(`_least_promising`). So a stranger who opens many connections and sends nothing cannot keep others out."""
 MAX_CLOSING: Final = 16
 """Maximum number of refused connections that stay open for a moment, so that the other side can read the reason. Further ones are
 closed at once. The same limit holds for clients that lose their place to another."""
 PEER_SILENCE_S: Final = 3.0
-"""A connection of a peer is closed if nothing has arrived on it for this long. Peers send a ping every 0.1 s. A peer that loses
-power does not close its connections."""
+"""A connection of a peer is closed if nothing has arrived on it for this long, plus twice the time that its greeting took: a lost
+packet stops it for more than a round trip. Peers send a ping every 0.1 s. A peer that loses power does not close its
+connections."""
 CLIENT_SILENCE_S: Final = 30.0
 """A client's connection is closed if nothing has arrived on it for this long."""
 PONGS_BYTES: Final = 64 << 10
@@ -96,6 +97,17 @@ _CLIENT_KINDS: Final = frozenset({*range(40, 44), 46, 48, *range(60, 70), 95, 96
 log = structlog.get_logger()
 
 
+@dataclass(slots=True, eq=False)
+class _Greeting:
+    """A connection that has not sent its Hello yet. Cancelling `scope` closes it."""
+
+    scope: trio.CancelScope
+    is_from_member: bool
+    """Whether it comes from the address of a peer."""
+    is_silent: bool = True
+    """Whether no byte has arrived on it yet."""
+
+
 @dataclass(slots=True)
 class PeerConnection:
     """A connection that a peer has opened. `outbox` takes the answers to its pings, and cancelling `scope` closes it."""
@@ -103,6 +115,7 @@ class PeerConnection:
     frames: FrameStream
     outbox: Outbox
     version: int
+    silence_s: float
     scope: trio.CancelScope
 
 
@@ -162,8 +175,8 @@ class IncomingConnections:
         self._hosts = {member.id: member.address.host for member in config.peers}
         """The address that each peer last connected from. Before its first connection: its configured host, which may be a host
         name and then matches no address."""
-        self._greeting: dict[trio.CancelScope, bool] = {}
-        """Connections that have not sent their Hello yet, oldest first -> whether they come from a peer's address."""
+        self._greeting: list[_Greeting] = []
+        """Connections that have not sent their Hello yet, oldest first."""
         self._peer_connections: dict[tuple[str, str], PeerConnection] = {}  # (peer, role) -> its newest connection
         self.clients: dict[ClientConnection, None] = {}
         """Open connections of clients, oldest first."""
@@ -213,18 +226,22 @@ class IncomingConnections:
             await trio.aclose_forcefully(tcp)
 
     async def _serve(self, tcp: trio.abc.Stream) -> None:
-        greeted, host = None, _remote_host(tcp)
-        with trio.CancelScope(deadline=trio.current_time() + GREETING_S) as scope:
+        greeted, host, began = None, _remote_host(tcp), trio.current_time()
+        with trio.CancelScope(deadline=began + GREETING_S) as scope:
             if len(self._greeting) >= MAX_GREETING:
-                longest = min(self._greeting, key=self._greeting.__getitem__)
-                del self._greeting[longest]
-                longest.cancel()
+                displaced = _least_promising(self._greeting)
+                self._greeting.remove(displaced)
+                displaced.scope.cancel()
                 self._rate_limited(log.warning, "too_many_greetings", "", most=MAX_GREETING)
-            self._greeting[scope] = host in self._hosts.values()
+            greeting = _Greeting(scope, is_from_member=host in self._hosts.values())
+            self._greeting.append(greeting)
             try:
+                await _await_first_byte(tcp)
+                greeting.is_silent = False
                 greeted = await self._exchange_hellos(tcp)
             finally:
-                self._greeting.pop(scope, None)
+                if greeting in self._greeting:
+                    self._greeting.remove(greeting)
         if scope.cancelled_caught:
             late = trio.current_time() >= scope.deadline
             reason = (
@@ -242,7 +259,8 @@ class IncomingConnections:
             if hello.role in ("peer", "bulk"):
                 peer = frames.identity.name
                 self._hosts[peer] = host
-                reason = await self._serve_peer(frames, peer, hello, messages)
+                silence_s = round(PEER_SILENCE_S + 2 * (trio.current_time() - began), 1)
+                reason = await self._serve_peer(frames, peer, hello, messages, silence_s)
             else:
                 owner = _request_owner(frames.identity, hello.role)
                 reason = await self._serve_client(frames, owner, messages)
@@ -336,7 +354,7 @@ class IncomingConnections:
 
     # ------------------------------------------------------------------------------------------------- peers
 
-    async def _serve_peer(self, frames: FrameStream, peer: str, hello: Hello, messages: list[Any]) -> str:
+    async def _serve_peer(self, frames: FrameStream, peer: str, hello: Hello, messages: list[Any], silence_s: float) -> str:
         """Read a peer's messages until the connection ends. Returns why this node must close it, or an empty string. The role in
         `hello` is what the peer uses the connection for, `peer` (the consensus protocol) or `bulk` (snapshots and tunnels). If
         the peer has an older connection with the same role, that one is closed, because it has probably failed."""
@@ -351,7 +369,7 @@ class IncomingConnections:
         frames.receiving = lambda: self._still_reading(peer, frames.read_at)
         outbox = Outbox(frames, PONGS_BYTES, flush_soon=self._reactor.flush_soon)
         with trio.CancelScope() as scope:
-            connection = self._peer_connections[peer, role] = PeerConnection(frames, outbox, hello.version, scope)
+            connection = self._peer_connections[peer, role] = PeerConnection(frames, outbox, hello.version, silence_s, scope)
             try:
                 return await self._read_peer(connection, peer, role, messages)
             finally:
@@ -401,7 +419,7 @@ class IncomingConnections:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(outbox.run)
             try:
-                reason = await listen(frames, self._reactor, handle, PEER_SILENCE_S, messages)
+                reason = await listen(frames, self._reactor, handle, connection.silence_s, messages)
             except FrameError as error:
                 reason = f"bad frame: {error}"
             nursery.cancel_scope.cancel()
@@ -503,6 +521,26 @@ class IncomingConnections:
             if not isinstance(error, NoMemoryLeft):
                 self._mistakes.add(connection.account.owner, INVALID_FRAME_MISTAKES)
             return f"bad frame: {error}"
+
+
+async def _await_first_byte(tcp: trio.abc.Stream) -> None:
+    """Wait until the other side has sent something, or has closed the connection."""
+    if isinstance(tcp, trio.SocketStream):
+        await trio.lowlevel.wait_readable(tcp.socket)
+
+
+def _least_promising(greetings: list[_Greeting]) -> _Greeting:
+    """Returns the connection that must make room for a new one. Those from the addresses of members come last.
+
+    However slow a link is, the first bytes of a handshake follow the opening of the connection at once. So silent connections go
+    first. But they keep up to half of the places, because every connection is silent for a moment."""
+    candidates = [one for one in greetings if not one.is_from_member] or greetings
+    silent = [one for one in candidates if one.is_silent]
+    if 2 * len(silent) >= len(candidates):
+        return silent[0]
+    # Not the oldest. If a crowd of clients connects over slow links, each would be closed just before it has finished.
+    shaking_hands = [one for one in candidates if not one.is_silent]
+    return shaking_hands[len(shaking_hands) // 2]
 
 
 def _formats(agreed: SharedSettings) -> tuple[int, int]:

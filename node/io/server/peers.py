@@ -37,9 +37,10 @@ from node.protocol import Goodbye, Hello, Ping, Pong, SharedSettings
 PING_S: Final = 0.1
 """Time between two pings."""
 SILENCE_S: Final = 0.4
-"""A connection on which nothing was received for this long is replaced, unless it `is_slow` (`node.io.net.frames`)."""
+"""A connection on which nothing was received for this long is replaced, unless it `is_slow` (`node.io.net.frames`). The time
+grows with the round trips."""
 DIAL_S: Final = 1.0
-"""The time for opening a connection. This time and `SILENCE_S` are those of a quick link, and grow on a slow one."""
+"""If opening a connection takes longer, another attempt begins (`node.io.net.link_timeouts`)."""
 FIRST_BACKOFF_S: Final = 0.02
 LONGEST_BACKOFF_S: Final = 0.5
 """Longest pause between two attempts to connect. The pauses are random, and their limit doubles from `FIRST_BACKOFF_S` up to
@@ -181,7 +182,8 @@ class PeerLink:
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
             outbox.put(wire.encode_for(self._agreed(), self.version))
-        self._heard = trio.current_time() + dial_s  # the first answer needs a whole round trip, as the handshake did
+        # The first answer needs a whole round trip, as the handshake did, and round trips vary.
+        self._heard = trio.current_time() + 2 * dial_s
         why = ["closed"]  # a list, so that the tasks can replace the text
         try:
             async with trio.open_nursery() as nursery:

@@ -48,7 +48,6 @@ from node.io.logs import RateLimitedLog
 from node.io.net import frames as framing
 from node.io.net.client_connection import ClientConnection
 from node.io.net.intake import Intake, Pace
-from node.io.net.link_timeouts import LONGEST_DIAL_S
 from node.io.net.memory import Memory
 from node.io.net.reactor import Reactor, run_timer
 from node.io.security.certificates import Identity as Owner
@@ -583,7 +582,7 @@ class Node:
     async def _dial(self, member: Member) -> framing.FrameStream:
         return await framing.connect(
             member.address.host, member.address.port, self._tls,
-            cluster=self.config.cluster, expect_node=member.id, timeout_s=LONGEST_DIAL_S, lookup_s=DIAL_S / 2,
+            cluster=self.config.cluster, expect_node=member.id, lookup_s=DIAL_S / 2,
         )  # fmt: skip
 
     def _round_trip(self, peer: str, seconds: float) -> None:

@@ -4,6 +4,7 @@ whether it is one of them."""
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -39,8 +40,9 @@ FIRST_S: Final = 0.3
 """Time from the start to the first question. Usually, a leader is known by then."""
 ASK_EVERY_S: Final = 2.0
 """Time between two questions to the same member."""
-QUESTION_S: Final = 4.0
-"""The time limit of a question. It takes three round trips, with the new connection, and each may take a second."""
+QUESTION_LIMITS_S: Final = (30.0, 4.0, 4.0, 4.0, 4.0, 4.0)
+"""The time limits of successive questions to a member. A question takes four round trips, with the new connection. Only some may
+wait for a slow link, because those to a member without power would pile up."""
 MAX_ANSWER_BYTES: Final = 256 << 10
 MAX_READS: Final = 8
 """Limits on what is read in answer to one question, because a Byzantine member could go on sending other messages."""
@@ -83,10 +85,6 @@ async def watch_members(config: NodeConfig, replica: Replica, peers: Peers, tls:
     """Keep connections to the members that this node's log names. When a change of the members has removed this node, call
     `leave` and return. Returns at once if the protocol is not Raft."""
     known: tuple[str, ...] = ()
-    # A new member may ask for votes before this node's log names it. The first answer is lost, because it only opens the
-    # connection. So this must stay open until the member asks again: at most for twice the election timeout. It also stays open
-    # for a removed member, which thus learns of its removal.
-    unused_s = 2 * config.timing.election_ms / 1000 + WATCH_S
     core: Any = replica.core
     while config.protocol == RAFT:
         view = replica.view
@@ -96,6 +94,10 @@ async def watch_members(config: NodeConfig, replica: Replica, peers: Peers, tls:
             tls.set_members({*known, *(member.id for member in config.members)})
             peers.connect([name for name in known if name != config.node])
         elif known:
+            # A new member may ask for votes before this node's log names it. The first answer is lost, because it only opens the
+            # connection. So this must stay open until the member asks again: at most for twice the present election timeout. It
+            # also stays open for a removed member, which thus learns of its removal.
+            unused_s = 2 * max(config.timing.election_ms / 1000, view.timeout / 1e6) + WATCH_S
             # The leader may be a new member, of which this node's log does not know yet.
             peers.keep({*known, view.leader or ""}, unused_s)
         if core.is_removed:
@@ -129,18 +131,18 @@ class RemovalWatch:
 
     async def run(self) -> None:
         """Watch until cancelled."""
-        ask_at = 0.0
+        ask_at, limits_s = 0.0, itertools.cycle(QUESTION_LIMITS_S)
         await trio.sleep(FIRST_S)
         async with trio.open_nursery() as nursery:
             while True:
                 if self._has_leader():
                     self._told = ""
                 elif not self._told and self._is_in_own_log() and trio.current_time() >= ask_at:
-                    ask_at = trio.current_time() + ASK_EVERY_S
+                    ask_at, limit_s = trio.current_time() + ASK_EVERY_S, next(limits_s)
                     names = [*self._core.state.log.membership.names, *(member.id for member in self._config.members)]
                     for name in dict.fromkeys(names):
                         if name != self._config.node and (member := self._find(name)) is not None:
-                            nursery.start_soon(self._ask, member)
+                            nursery.start_soon(self._ask, member, limit_s)
                 self._update()
                 await trio.sleep(WATCH_S)
 
@@ -155,8 +157,8 @@ class RemovalWatch:
         unnamed = "" if self._is_in_own_log() else "this node is not a member: it has not joined yet, or it was removed"
         self._status[NOT_A_MEMBER] = self._told or unnamed or None
 
-    async def _ask(self, member: Member) -> None:
-        answer = await _status_of(member, self._dial, self._config.cluster)
+    async def _ask(self, member: Member, limit_s: float) -> None:
+        answer = await _status_of(member, self._dial, self._config.cluster, limit_s)
         reason = "" if answer is None else self._sign_of_removal(member.id, answer)
         if reason and not self._told and not self._has_leader():
             self._told = reason
@@ -210,6 +212,7 @@ class RevocationWatch:
     async def run(self) -> None:
         """Watch until cancelled."""
         ask_at, judged = trio.current_time() + ASK_EVERY_S, self._certificate()
+        limits_s = itertools.cycle(QUESTION_LIMITS_S)
         async with trio.open_nursery() as nursery:
             while True:
                 if self._is_fresh() or self._certificate() != judged:
@@ -217,15 +220,15 @@ class RevocationWatch:
                     self._refusing.clear()
                     ask_at = trio.current_time() + ASK_EVERY_S
                 elif trio.current_time() >= ask_at:
-                    ask_at = trio.current_time() + ASK_EVERY_S
+                    ask_at, limit_s = trio.current_time() + ASK_EVERY_S, next(limits_s)
                     for member in self._config.members if self._committee is None else self._committee.members():
                         if member.id != self._config.node:
-                            nursery.start_soon(self._ask, member)
+                            nursery.start_soon(self._ask, member, limit_s)
                 self._update()
                 await trio.sleep(WATCH_S)
 
-    async def _ask(self, member: Member) -> None:
-        answer = await _status_of(member, self._dial, self._config.cluster)
+    async def _ask(self, member: Member, limit_s: float) -> None:
+        answer = await _status_of(member, self._dial, self._config.cluster, limit_s)
         if isinstance(answer, Goodbye) and answer.reason == revoked_text(f"node/{self._config.node}"):
             self._refusing.add(member.id)
         elif answer is not None:
@@ -243,9 +246,11 @@ class RevocationWatch:
         self._status[NOT_A_MEMBER] = reason
 
 
-async def _status_of(member: Member, dial: Callable[[Member], Awaitable[FrameStream]], cluster: str) -> Status | Goodbye | None:
+async def _status_of(
+    member: Member, dial: Callable[[Member], Awaitable[FrameStream]], cluster: str, limit_s: float
+) -> Status | Goodbye | None:
     """Ask a member for its status, as a client would. Returns its answer, or None if there is none."""
-    with trio.move_on_after(QUESTION_S), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
+    with trio.move_on_after(limit_s), contextlib.suppress(HandshakeError, FrameError, trio.BrokenResourceError):
         async with contextlib.aclosing(await dial(member)) as frames:
             # The oldest version, because the member may run an earlier release.
             await frames.send([wire.encode(Hello(wire.OLDEST, cluster, "client"))])

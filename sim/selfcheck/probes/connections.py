@@ -81,7 +81,7 @@ async def silent_strangers(target: Target) -> str:
                 nursery.start_soon(read, stream)
                 # The kernel's queue for this port is short, and a client that finds it full waits for seconds.
                 await trio.sleep(0.003)
-            # After 5 s a node closes silent connections in any case. If it took long to open them, measure again.
+            # After 20 s a node closes silent connections in any case. If it took long to open them, measure again.
             late = trio.current_time() - began > seconds
             with trio.move_on_after(seconds):
                 while opened - ended > most:

@@ -9,6 +9,7 @@ from trio.testing import MockClock
 
 from node.io.client.client import BadCommand, ClientError, Event, NotDone, OutcomeUnknown, open_client
 from node.io.client.commands import LONGEST_COMMAND
+from node.io.config.config import Member
 from node.io.net.frames import FrameStream
 from node.protocol import Outcome, Ping, Query, Submit, UnreachableMembers
 
@@ -148,3 +149,32 @@ async def test_an_empty_list_of_members_and_duplicate_members_are_refused(autoju
         with pytest.raises(ValueError, match="different ids"):
             async with open_client(members, cluster=CLUSTER, dial=world.dial):
                 pass
+
+
+@pytest.mark.parametrize("round_trip_s", [2.2, 6])
+async def test_a_new_client_connects_once_and_asks_for_a_status_over_slow_links(
+    autojump_clock: MockClock, world: PeerWorld, round_trip_s: float
+) -> None:
+    events: list[Event] = []
+    for peer in world.peers.values():
+        peer.round_trip_s = round_trip_s
+
+    async with open_client(world.members, cluster=CLUSTER, dial=world.dial, events=events.append) as client:
+        await client.wait_connected(timeout_s=3 * round_trip_s + 0.1)
+        assert await client.status("n1") == {"node": "n1"}
+        await client.submit(b"x")
+
+        assert not [event for event in events if event.kind == "disconnected"]
+
+
+async def test_a_slow_handshake_does_not_delay_noticing_the_next_power_cut(autojump_clock: MockClock, world: PeerWorld) -> None:
+    async def dial_paused_node(member: Member) -> FrameStream:
+        await trio.sleep(10)
+        return await world.dial(member)
+
+    async with open_client(world.members, cluster=CLUSTER, dial=dial_paused_node) as client:
+        await client.wait_connected(timeout_s=11)
+        world.peers["n1"].silent = True
+        await trio.sleep(0.5)
+
+        assert "n1" not in client.connected

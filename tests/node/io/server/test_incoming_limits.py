@@ -54,6 +54,74 @@ async def test_silent_connections_from_other_hosts_replace_each_other_and_not_th
     assert bench.from_peers == [("n2", [PreVote(1, 1, 1)])]
 
 
+@pytest.mark.parametrize("round_trip_s", [2.2, 6, 10])
+async def test_a_flood_of_silent_connections_does_not_close_a_slow_handshake(
+    autojump_clock: MockClock, bench: IncomingBench, round_trip_s: float
+) -> None:
+    client = bench.connect(CLIENT)
+    for _ in range(4 * MAX_GREETING):
+        await trio.sleep(round_trip_s / (4 * MAX_GREETING))
+        bench.connect(None)
+
+    await client.greet()
+    await trio.sleep(0.01)
+
+    assert len(bench.incoming.clients) == 1
+
+
+async def test_of_a_crowd_of_slow_handshakes_the_first_ones_finish(autojump_clock: MockClock, bench: IncomingBench) -> None:
+    crowd = []
+    for _ in range(4 * MAX_GREETING):
+        crowd.append(bench.connect(CLIENT))
+        await trio.sleep(0.01)
+
+    assert not any(one.closed for one in crowd[: MAX_GREETING // 2 - 1])
+
+
+async def test_handshakes_that_never_finish_leave_new_connections_time_for_their_first_byte(
+    autojump_clock: MockClock, bench: IncomingBench
+) -> None:
+    for _ in range(MAX_GREETING):
+        bench.connect(CLIENT)
+    await trio.sleep(0.01)
+
+    new = [bench.connect(None) for _ in range(MAX_GREETING // 2)]
+    await trio.sleep(0.01)
+
+    assert not any(one.closed for one in new)
+
+
+async def test_a_socket_counts_as_silent_until_a_byte_has_arrived() -> None:
+    near, far = trio.socket.socketpair()
+    arrived = trio.Event()
+
+    async def wait() -> None:
+        await module._await_first_byte(trio.SocketStream(far))
+        arrived.set()
+
+    with near, far, trio.fail_after(30):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(wait)
+            await trio.testing.wait_all_tasks_blocked()
+            assert not arrived.is_set()
+            await near.send(b"x")
+
+        assert await far.recv(1) == b"x", "the handshake still finds it"
+
+
+async def test_a_peer_whose_greeting_was_slow_may_be_silent_while_a_lost_packet_is_repeated(
+    autojump_clock: MockClock, bench: IncomingBench
+) -> None:
+    peer = bench.connect(PEER)
+    await trio.sleep(6)
+    await peer.greet("peer")
+
+    await trio.sleep(12)
+    assert not peer.closed
+    await trio.sleep(5)
+    assert peer.closed
+
+
 async def test_clients_beyond_the_limit_are_refused_until_another_one_leaves(
     autojump_clock: MockClock, bench: IncomingBench
 ) -> None:

@@ -275,16 +275,18 @@ async def test_connections_follow_the_members(autojump_clock: MockClock) -> None
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(("election_ms", "stretched_us"), [(12_000, 0), (200, 12_000_000)])
 async def test_a_new_member_that_is_not_in_the_log_yet_gets_votes_however_long_the_timeouts_are(
-    autojump_clock: MockClock,
+    autojump_clock: MockClock, election_ms: int, stretched_us: int
 ) -> None:
     async with trio.open_nursery() as nursery:
         far = Far(nursery, None)
         far.script = far.answer
         peers = Peers(lambda peer, role: far.link(role), nursery)
-        replica = SimpleNamespace(view=SimpleNamespace(members=("n1",), leader=None), core=SimpleNamespace(is_removed=False))
+        view = SimpleNamespace(members=("n1",), leader=None, timeout=stretched_us)
+        replica = SimpleNamespace(view=view, core=SimpleNamespace(is_removed=False))
         tls = SimpleNamespace(set_members=lambda members: None)
-        config = replace(CONFIG, timing=Timing(heartbeat_ms=5_000, election_ms=12_000))
+        config = replace(CONFIG, timing=Timing(election_ms=election_ms))
         nursery.start_soon(watch_members, config, replica, peers, tls, lambda: None)
         votes = [RequestVoteReply(term, True) for term in range(1, 5)]
         for vote, pause in zip(votes, (5, 17, 24, 24), strict=True):

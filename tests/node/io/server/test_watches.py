@@ -57,6 +57,23 @@ async def test_only_a_committed_removal_or_a_revocation_counts_and_only_until_a_
     assert status[NOT_A_MEMBER] is None
 
 
+async def test_a_node_learns_of_its_removal_over_a_slow_link(
+    nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def dial(_: Member) -> FrameStream:
+        await trio.sleep(24)  # four round trips of 6 s
+        near, far = trio.testing.memory_stream_pair()
+        await FrameStream(far).send([wire.encode(Status(1, WITHOUT))])
+        return FrameStream(near)
+
+    core, status = RaftCore("n1", ["n1", "n2", "n3"], random.Random(1)), {}
+    nursery.start_soon(RemovalWatch(CONFIG, core, status, lambda _: CONFIG.members[1], dial, lambda: 0).run)
+
+    await trio.sleep(25)
+
+    assert status[NOT_A_MEMBER]
+
+
 def test_a_node_whose_own_log_does_not_name_it_is_outside_from_its_start() -> None:
     status: dict[str, Any] = {}
     RemovalWatch(CONFIG, RaftCore("n1", ["n2", "n3"], random.Random(1)), status, None, None, None)
