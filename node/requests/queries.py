@@ -14,7 +14,7 @@ outage, and late requests leave the queue cheaply anyway.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from heapq import heapify, heappop, heappush
 from typing import Any, Final, Protocol, TypeVar
@@ -33,6 +33,8 @@ RETRY_US: Final = 20_000
 """Microseconds to wait after a refused barrier before asking for the next one."""
 OVERLAP_US: Final = 50_000
 """When a barrier has been in progress for this many microseconds, the next one no longer waits for it."""
+BARRIER_STEPS: Final = 8
+"""Two barriers in a row take up to this many round trips and writes to disk, until the state has reached their index."""
 MAX_ASKED: Final = 16
 """Maximum number of barriers in progress."""
 MAX_TIMEOUT_US: Final = 60_000_000
@@ -662,6 +664,12 @@ class QueryScheduler:
 
 
 # ------------------------------------------------------------------------------------ what a refused client is told
+
+
+def barrier_delay_us(status: Mapping[str, Any]) -> int:
+    """Return by how much the links and disks of a quorum can delay two barriers, according to a node's status. The state is that
+    much older just before the second one returns, although nothing has failed."""
+    return BARRIER_STEPS * ((status.get("round_trip_us") or 0) + (status.get("sync_us") or 0))
 
 
 def queue_full(query: Query, capacity: int) -> QueryRefused:

@@ -10,7 +10,7 @@ class Limits:
     """Limits of a node's HTTP server. Requests that exceed them are refused. Only a few may wait in a queue (`queue`)."""
 
     body_bytes: int = 1 << 20
-    body_s: float = 5.0
+    body_s: float = 20.0
     """Longest time for a body to arrive."""
     arriving_bytes: int = 32 << 20
     """Maximum total size of the bodies that are still being received."""
@@ -30,8 +30,9 @@ class Limits:
     """Connections that may be open at once."""
     silent_s: float = 1.0
     """When all connections are in use, one whose client has been silent for this long is closed to make room for a new one."""
-    idle_s: float = 5.0
-    """If a client takes longer than this to read a response and send the next request, its connection is closed."""
+    idle_s: float = 20.0
+    """If a client takes longer than this to read a response and send the next request, its connection is closed. That takes
+    at least a round trip. Idle connections do not keep others out meanwhile, because of `silent_s`."""
     answer_s: float = 1.0
     """Longest wait for an answer that the replica gives without asking other nodes."""
     visible_s: float = 1.0

@@ -14,7 +14,7 @@ from typing import Any, Final
 from node.io.config.abilities import abilities_of
 from node.io.http.calls import UNMEASURED
 from node.io.http.ignored import IGNORED_HEADER, MAX_NAMES
-from node.io.http.parameters import CONSISTENCY, MAX_INDEX, SCHEMAS, integer_schema
+from node.io.http.parameters import CONSISTENCY, MAX_INDEX, MAX_TIMEOUT_MS, SCHEMAS, integer_schema
 from node.io.http.routes import manage, ranking, test_model
 from node.io.http.routes.models import MODELS
 from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
@@ -255,7 +255,7 @@ INDEX: Final = array(table({"name": MODEL_NAME, "version": TEXT, "state": {"cons
 
 # --------------------------------------------------------------------------------------------------------- writes
 
-DEADLINE: Final = integer_schema(1, 10_000, 2000, "limits how long the node tries, in milliseconds")
+DEADLINE: Final = integer_schema(1, MAX_TIMEOUT_MS, 2000, "limits how long the node tries, in milliseconds")
 _DEADLINE: Final = {"deadline_ms": DEADLINE}
 _VALUE: Final = integer_schema(-MAX_VALUE, MAX_VALUE, 1, "the weight; negative for a dislike") | {"not": {"const": 0}}
 _INTERACTION: Final = table({"user": _ID, "item": _ID}, {"value": _VALUE})

@@ -16,7 +16,8 @@ from node.protocol import Consistency
 from node.ranking.ids import EXPECTED, LARGEST_ID, Id, stored
 from node.ranking.queries import DEFAULT_NEWEST, MAX_K, MAX_NEWEST
 
-MAX_TIMEOUT_MS: Final = 10_000
+MAX_TIMEOUT_MS: Final = 60_000
+"""The longest time that a request may allow. A first write takes up to twelve round trips, and each may take seconds."""
 TEXT_IDS: Final = "text"
 _AGE_MS: Final = "[1-9][0-9]{0,5}|[12][0-9]{6}|3[0-5][0-9]{5}|3600000"
 """The ages that `bounded` accepts: 1 to 3,600,000 ms."""
@@ -136,7 +137,7 @@ def check_object(value: Any, where: str) -> dict[str, Any]:
 
 def read_deadline_ms(table: Mapping[str, Any]) -> int:
     """Returns the value `deadline_ms` of a write request, 2,000 if it is missing. Raises HttpError 400 if it is invalid."""
-    return check_integer(table.get("deadline_ms", 2000), "deadline_ms", 1, 10_000)
+    return check_integer(table.get("deadline_ms", 2000), "deadline_ms", 1, MAX_TIMEOUT_MS)
 
 
 # ------------------------------------------------------------------------------- parameters of reads and rankings

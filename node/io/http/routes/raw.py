@@ -65,7 +65,7 @@ async def _put(call: Call) -> Response:
     Raises HttpError 400 if the request is invalid, 503 or 507 if the command was not applied and never will be (507: no disk
     space, or the replicated state has reached its size limit), 500 if the state machine refused it, and 504 if the outcome is
     unknown."""
-    deadline_ms = _number(call, "deadline_ms", 2000, 10_000)
+    deadline_ms = _number(call, "deadline_ms", 2000, MAX_TIMEOUT_MS)
     result = await submit(call, kv.put(call.path["key"].encode(), call.body), deadline_ms)
     status, *details = msgpack.unpackb(result.result)
     if status != kv.OK:
@@ -87,7 +87,7 @@ async def _command(call: Call) -> Response:
 
     Raises HttpError 400 if the machine rejects the command as malformed or a parameter is invalid, 503 or 507 if the command was
     not applied and never will be, and 504 if the outcome is unknown."""
-    done = await submit(call, call.body, _number(call, "deadline_ms", 2000, 10_000))
+    done = await submit(call, call.body, _number(call, "deadline_ms", 2000, MAX_TIMEOUT_MS))
     headers = {"x-applied-index": str(done.index), "x-place": str(done.place), "x-chain": done.chain.hex()}
     return Response(done.result, 200, headers)
 

@@ -40,6 +40,15 @@ async def test_a_leader_that_no_quorum_has_confirmed_lately_is_not_ready_to_writ
     assert "2500 ms" in write.json["error"]
 
 
+@pytest.mark.parametrize("cause", ["round_trip_us", "sync_us"])
+@pytest.mark.parametrize(("age_s", "code"), [(3, 200), (11, 200), (30, 503)])
+async def test_a_node_of_a_slow_cluster_is_ready_to_write_between_two_barriers(cause: str, age_s: int, code: int) -> None:
+    node = FakeNode()
+    node.state |= {"tier": "stale", "age_us": age_s * 1_000_000, cause: 2_200_000}
+
+    assert (await request(App(node), "GET", "/readyz/write")).status == code
+
+
 @pytest.mark.parametrize(
     "wrong",
     [

@@ -360,7 +360,7 @@ def _row(**values: Any) -> dict[str, Any]:
         ("observe", _row(item=-1), "interactions[1].item"),
         ("observe", _row(rating=5), 'unknown key "interactions[1].rating"'),
         ("observe", _row(**{"\ud800": 5}), "unknown key"),
-        ("observe", {**_row(), "deadline_ms": 0}, "deadline_ms must be an integer from 1 to 10000"),
+        ("observe", {**_row(), "deadline_ms": 0}, "deadline_ms must be an integer from 1 to 60000"),
         ("observe", {**_row(), "deadline": 5}, 'unknown key "deadline"'),
         ("publish", {}, "version must be a non-empty string"),
         ("publish", {"version": "é"}, "printable ASCII"),
