@@ -191,7 +191,8 @@ class Replica:
         self._to_apply = backlog.entries
         sized = state.abilities.block_size
         self._apply_bytes = APPLY_BYTES_A_TURN if sized is None else min(APPLY_BYTES_A_TURN, sized.block_bytes // 2 + 1)
-        self._search = search = SnapshotSearch(digests, backlog, compaction)
+        self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
+        self._search = search = SnapshotSearch(digests, backlog, compaction, self._distance)
         self._repair = repair = Repair(disk, digests, backlog, compaction, search)
         members_at = abilities.past_members.members_at if abilities.past_members is not None else lambda index: view.members
         self._snapshots = SnapshotSchedule(
@@ -212,7 +213,6 @@ class Replica:
         self.tunnel_ends = TunnelEnds(clients)
         self._digest_schedule = DigestSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
-        self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
         self._limits = settings.proposed_limits()
         self._pass_view_to_batcher(view)
         self.set_battery(False)

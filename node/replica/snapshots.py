@@ -18,6 +18,7 @@ from node.effects import Effects
 from node.protocol import StateOffer, StateWanted
 from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
+from node.replica.distance import DistanceWatch
 from node.settings import Settings
 from node.state.state import StateCopy
 from node.storage.compaction import Compaction
@@ -29,6 +30,8 @@ PACE_US: Final = 500_000
 `ask_in_turn`. If no peer has sent a piece in this time, perhaps because all are far away, the wait is doubled, up to
 `MAX_DOUBLINGS` times."""
 MAX_DOUBLINGS: Final = 3
+FIRST_PIECE_ROUND_TRIPS: Final = 3
+"""The wait is at least this many round trips to a quorum. The offer takes one, and the first piece another."""
 STALL_TIMEOUT_US: Final = 2_500_000
 """Microseconds to wait for the next piece. This is longer, because a lost piece is first requested again
 (`node.storage.transfer`)."""
@@ -51,7 +54,8 @@ class SnapshotSearch:
     """The search for a peer's snapshot: whom this node has asked, and which offers it accepts. While pieces of a snapshot arrive,
     from whichever peer, nobody else is asked, except in a repair that takes too long (`REPAIR_TURN_US`)."""
 
-    def __init__(self, digests: DigestWatch, backlog: Backlog, compaction: Compaction) -> None:
+    def __init__(self, digests: DigestWatch, backlog: Backlog, compaction: Compaction, distance: DistanceWatch) -> None:
+        self._distance = distance
         self._digests = digests
         self._backlog = backlog
         self._compaction = compaction
@@ -127,7 +131,8 @@ class SnapshotSearch:
             return False  # the transfer has ended
         rounds = self._fruitless // (2 * max(1, len(self.peers)))  # `ask_in_turn` asks the leader every second time
         if not self._pieces:
-            return now - self._advanced_at < PACE_US << min(rounds, MAX_DOUBLINGS)
+            links_us = FIRST_PIECE_ROUND_TRIPS * (self._distance.round_trip_us or 0)
+            return now - self._advanced_at < max(PACE_US << min(rounds, MAX_DOUBLINGS), links_us)
         return now - self._advanced_at < max(timeout, 2 * self._compaction.piece_timeout)
 
     def _ask(self, peer: NodeId, above: int, may_be_ahead: bool, now: int, effects: Effects) -> None:

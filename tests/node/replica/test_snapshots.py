@@ -17,6 +17,7 @@ from node.kv import KvMachine, append, get
 from node.protocol import Chunk, ChunkRequest, Outcome, StateWanted
 from node.replica.backlog import Backlog
 from node.replica.digests import DigestWatch
+from node.replica.distance import DistanceWatch
 from node.replica.repair import FILE, Repair
 from node.replica.replica import Settings
 from node.replica.snapshots import JOURNAL_A_SNAPSHOT, PACE_US, STALL_TIMEOUT_US, SnapshotSchedule, SnapshotSearch
@@ -377,7 +378,8 @@ class Parts:
         digests = DigestWatch("me", members)
         self.backlog = backlog = Backlog(self.state, self.state.snapshot(), digests, 0)
         self.compaction = compaction = Compaction(identity=ME, disk=disk, newest=None, growth=0, distrust=bft, commands=COMMANDS)
-        self.search = SnapshotSearch(digests, backlog, compaction)
+        self.distance = DistanceWatch(settings, None)
+        self.search = SnapshotSearch(digests, backlog, compaction, self.distance)
         self.repair = Repair(disk, digests, backlog, compaction, self.search)
         self.space = space = Space(disk, self.gate, compaction, BYTES)
         self.schedule = SnapshotSchedule(
@@ -528,6 +530,15 @@ def test_the_only_member_asks_nobody_for_a_snapshot() -> None:
 def test_the_wait_for_a_first_piece_doubles_after_each_fruitless_round_up_to_a_limit() -> None:
     parts = Parts()
     assert [tick for tick in range(46) if parts.asks(tick * PACE_US)] == [0, 1, 3, 5, 9, 13, 21, 29, 37, 45]
+
+
+def test_the_wait_for_a_first_piece_covers_the_round_trips_of_a_slow_cluster() -> None:
+    parts = Parts()
+    parts.distance.round_trip_us = 3_000_000
+    parts.asks(0)
+
+    assert not parts.asks(6_500_000), "the offer and the first piece take a round trip each"
+    assert parts.asks(10_000_000)
 
 
 def test_the_wait_for_a_first_piece_stays_short_while_the_node_gets_further() -> None:
