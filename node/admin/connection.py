@@ -15,12 +15,14 @@ from node.io.client.file import ClusterAddress
 from node.io.client.types import BadCommand, BadQuery, ClientError, NodeUnavailable
 from node.io.net import host_names
 from node.io.security.certificates import CertificateError
+from node.io.security.tls import HANDSHAKE_TIMEOUT_S
 from node.ranking import switching
 
 LOOKUP_SECONDS: Final = 30.0
 """How long a command waits for the addresses of host names. Each name server that is down costs 5 s."""
 CONNECT_SECONDS: Final = 5.0
-"""How long a command tries to reach any node of a deployed cluster."""
+"""How long a command tries to reach any node of a deployed cluster. If a node neither answers nor refuses, it may be behind a
+slow link, and has `HANDSHAKE_TIMEOUT_S` more."""
 _ONLY_IN_PODS: Final = (
     ". The names of pods are known only in their namespace, so run the command in a pod there, with a copy of clients/default"
 )
@@ -51,7 +53,12 @@ async def _await_any_node(client: Client, where: Access) -> None:
     """Raises ClusterError unless a node accepts a connection. Without this, an import would wait for minutes, and a write would
     not say why the nodes cannot be reached."""
     try:
-        await client.wait_connected(1, timeout_s=CONNECT_SECONDS)
+        try:
+            await client.wait_connected(1, timeout_s=CONNECT_SECONDS)
+        except NodeUnavailable:
+            if not any(link.is_unanswered for link in client.links):
+                raise
+            await client.wait_connected(1, timeout_s=HANDSHAKE_TIMEOUT_S)
     except NodeUnavailable as error:
         advice = _ONLY_IN_PODS if where.in_kubernetes else ""
         raise ClusterError(f"no node answers: {error}{advice}", NOT_RUNNING) from None

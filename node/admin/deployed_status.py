@@ -11,6 +11,7 @@ from typing import Final, cast
 import trio
 
 from consensus.bft.committee import Committee, CommitteeError
+from consensus.patience import LONGEST_US
 from node.admin import blocking, connection
 from node.admin.access import Access
 from node.admin.errors import NOT_RUNNING, ClusterError
@@ -27,6 +28,8 @@ ELECTION_SECONDS: Final = 2.0
 """Without a quorum, the nodes are asked again for this long, so that an election is not reported as a failure."""
 UNREADABLE: Final = "has sent a status that cannot be read"
 _POLL_SECONDS: Final = 0.2
+_ROUND_TRIPS: Final = 4
+"""TCP, TLS, the greeting and the request for the status take one round trip each."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -69,6 +72,7 @@ def status(access: Access) -> DeployedStatus:
 async def _ask(access: Access) -> DeployedStatus:
     async with connection.connected(access) as client:
         answers = await ask_statuses(client, lambda: client.members, ANSWER_SECONDS)
+        answers |= await _ask_distant(client, answers)
         found = _judge(access, client, answers)
         with trio.move_on_after(ELECTION_SECONDS):
             while not found.has_quorum:
@@ -76,6 +80,16 @@ async def _ask(access: Access) -> DeployedStatus:
                 answers |= await ask_statuses(client, lambda: client.connected, ANSWER_SECONDS)
                 found = _judge(access, client, answers)
         return found
+
+
+async def _ask_distant(client: Client, answers: Mapping[str, StatusFields | str]) -> dict[str, StatusFields]:
+    """Give more time to the members that have not answered, if the others say that the links between the nodes are slow. A
+    command on the host of one node cannot tell that from its own link."""
+    statuses = [answer for answer in answers.values() if not isinstance(answer, str) and is_readable(answer)]
+    round_trip_us = max((status.get("round_trip_us") or 0 for status in statuses), default=0)
+    missing = [name for name in client.members if isinstance(answers.get(name), str)]
+    later = await ask_statuses(client, lambda: missing, min(_ROUND_TRIPS * round_trip_us, LONGEST_US) / 1e6)
+    return {name: answer for name, answer in later.items() if not isinstance(answer, str)}
 
 
 def _judge(access: Access, client: Client, answers: Mapping[str, StatusFields | str]) -> DeployedStatus:

@@ -20,7 +20,7 @@ from node.admin.members import changes, deployed
 from node.admin.members.member_changes import ChangeRefused, Progress
 from node.io.config.abilities import NO_REPLACEMENT, abilities_of
 from node.io.config.addresses import contact
-from sim.local import access, committee, rejoining
+from sim.local import access, committee, operate, rejoining
 from sim.local.folder import layout, renewing
 from sim.local.folder.layout import RELAY, LocalClusterFolder
 from sim.local.supervisor.control import Control
@@ -31,7 +31,11 @@ _EQUAL_MEMBERS: Final = "all members of a BFT cluster are equal, with the whole 
 
 def show(folder: Path) -> dict[str, Any]:
     """Return the leader and the members of a local or a deployed cluster (`changes.show`). Raises ClusterError."""
-    return changes.show(access.load(folder))
+    where, control = access.load(folder), Control(folder)
+    if where.local and control.running:
+        # Like `status`, this only looks at the cluster, so a fault of the links to clients must not hinder it.
+        where = access.of_local(operate.around_faults(layout.load(folder), control.ask(Supervisor.status)))
+    return changes.show(where)
 
 
 def add(

@@ -199,7 +199,7 @@ def status(folder: Path, links: bool = False) -> ClusterStatus:
     running = [name for name, node in processes.items() if node.pid is not None]
 
     async def ask() -> dict[str, StatusFields | str]:
-        where = access.of_local(_around_faults(cluster, state))
+        where = access.of_local(around_faults(cluster, state))
         async with connection.connected(where, follow=False) as client:
             return await ask_statuses(client, lambda: running, STATUS_SECONDS)
 
@@ -232,7 +232,7 @@ def with_conclusions(status: ClusterStatus, protocol: str, stop: int, *, in_turn
     )
 
 
-def _around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClusterFolder:
+def around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClusterFolder:
     """Return the cluster with direct addresses for the nodes whose links to clients have a fault. Whoever has caused the fault
     wants to see what those nodes do meanwhile. A silenced domain stays out of reach."""
     disturbed = {end for fault in state.faults.values() for pair in fault.pairs if OUTSIDE in pair for end in pair}

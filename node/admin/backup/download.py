@@ -13,6 +13,7 @@ the end. Nodes are not tried side by side, as in `bft_download`, because each of
 from __future__ import annotations
 
 import contextlib
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
@@ -44,10 +45,12 @@ from node.protocol import (
     Status,
     StatusRequest,
 )
+from node.requests.queries import barrier_delay_us
 from node.storage.segment import Identity
 from node.storage.snapshot import Assembly, SnapshotError
 
 CONNECT_S: Final = 5.0
+"""A node that takes longer to connect is probably down. It gets more time when the others have been asked."""
 ANSWER_S: Final = 30.0
 """Longest wait for one answer, which may be a piece of 1 MiB."""
 BARRIER_S: Final = 10.0
@@ -110,7 +113,7 @@ def dialer(where: ClusterAddress, authorities: Iterable[str] = ()) -> Dial:
 
     async def dial(member: Member) -> Frames:
         host, port = member.address.host, member.address.port
-        return await framing.connect(host, port, tls, cluster=where.cluster, expect_node=member.id, timeout_s=CONNECT_S)
+        return await framing.connect(host, port, tls, cluster=where.cluster, expect_node=member.id)
 
     return dial
 
@@ -126,7 +129,8 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
         member = candidates.popleft() if candidates else max(slow, key=slow.__getitem__)
         slow.pop(member, None)
         try:
-            frames = await dial(member)
+            with trio.fail_after(CONNECT_S if candidates and member.id not in postponed else math.inf):
+                frames = await dial(member)
             try:
                 source = Source(member.id, frames, cluster, progress)
                 status = await source.greet()
@@ -136,10 +140,13 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
                     postponed.add(member.id)
                     candidates.append(member)
                     continue
-                index = await source.confirmed_index(status["uptime_us"], barrier_s)
+                index = await source.confirmed_index(status["uptime_us"], barrier_s + barrier_delay_us(status) / 1e6)
                 return await source.snapshot(index, patient=patient)
             finally:
                 await frames.aclose()
+        except trio.TooSlowError:
+            postponed.add(member.id)
+            candidates.append(member)
         except _Slow as error:
             slow[member] = error.bytes_a_second
         except FAILURES as error:

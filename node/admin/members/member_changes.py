@@ -19,7 +19,8 @@ from node.replica.status import StatusFields
 LEADER_SECONDS: Final = 3.0
 """How long `show` waits for a leader. After that, it asks every connected node for the members."""
 LAG_SECONDS: Final = 0.5
-"""A node has caught up if it applies everything that is committed at some moment within this time."""
+"""A node has caught up if it applies everything that is committed at some moment within this time, apart from the round
+trips between the nodes and to them."""
 REPORT_SECONDS: Final = 2.0
 """Time between two reports of how far a new node is."""
 _POLL_SECONDS: Final = 0.05
@@ -188,12 +189,13 @@ async def catch_up(connection: Connection, name: str, wait: float, progress: Pro
     state = "does not answer"
     async with connection as client:
         with trio.move_on_after(wait):
-            target, since, report_at = None, 0.0, trio.current_time() + REPORT_SECONDS
+            target, due, report_at = None, 0.0, trio.current_time() + REPORT_SECONDS
             while True:
                 try:
                     if target is None:
                         leader = await client.status(client.leader or "")
-                        target, since = leader["commit_index"], trio.current_time()
+                        links_s = (leader.get("round_trip_us") or 0) / 1e6 + max(link.round_trip for link in client.links)
+                        target, due = leader["commit_index"], trio.current_time() + LAG_SECONDS + 2 * links_s
                     status = await client.status(name)
                 except (ClientError, KeyError):
                     pass  # the leader has changed, or the node is busy with a snapshot
@@ -202,7 +204,7 @@ async def catch_up(connection: Connection, name: str, wait: float, progress: Pro
                     if status["quarantined"]:
                         state = "is in quarantine"
                     elif status["applied_index"] >= target and not status.get("not_a_member"):
-                        if trio.current_time() - since <= LAG_SECONDS:
+                        if trio.current_time() <= due:
                             return
                         target = None
                 if trio.current_time() >= report_at:

@@ -25,7 +25,7 @@ from node.ranking.settings import ONE
 FORMAT: Final = 1
 """Version of the exported files."""
 MODEL_FILE: Final = "model.json"
-QUERY_TIMEOUT_MS: Final = 5000
+QUERY_TIMEOUT_MS: Final = 20_000
 
 
 class NoVersion(ValueError):

@@ -41,7 +41,7 @@ much longer than the fastest one did, and shrinks otherwise. A distant cluster t
 one (as in TCP Vegas)."""
 CHUNKS_AT_ONCE: Final = 4
 """So many chunks of rows are read and encoded together, because each change to the reading thread and back costs CPU time."""
-DEADLINE_S: Final = 10.0
+DEADLINE_S: Final = 30.0
 """After this time without an outcome, the importer asks the cluster how many rows it has."""
 STALL_TIMEOUT_S: Final = 300.0
 """The import stops after this time without progress."""
@@ -345,12 +345,15 @@ class Importer:
     async def _ask(self, problem: str) -> int:
         """Return how many rows of the source are recorded. `problem`: why this is asked again, for the progress display; may be
         empty."""
+        query = queries.imported(self._source)
+        patience_ms = 2000  # short at first, so that the progress display soon says what is wrong
         while True:
             try:
-                answer = await self._client.query(queries.imported(self._source), Consistency.LINEARIZABLE, patience_ms=2000)
+                answer = await self._client.query(query, Consistency.LINEARIZABLE, patience_ms=patience_ms)
             except BadQuery as error:
                 raise ImportStopped(str(error)) from None
             except QueryFailed as error:
+                patience_ms = min(2 * patience_ms, round(DEADLINE_S * 1000))
                 await self._wait(problem or str(error))
             else:
                 self.index = max(self.index, answer.index)

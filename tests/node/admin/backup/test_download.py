@@ -33,6 +33,8 @@ class ScriptedNode:
     fault: str = ""
     barrier_s: float = 1.0
     piece_s: float = 0.0
+    dial_s: float = 0.0
+    round_trip_us: int = 0
     pieces_sent: int = 0
     answers: list[Any] = field(default_factory=list)
     began_s: float = 0.0
@@ -74,6 +76,7 @@ class ScriptedNode:
         elapsed_us = round((trio.current_time() - self.began_s) * 1e6)
         passed = elapsed_us > self.barrier_s * 1e6
         status = {"role": self.role, "uptime_us": 60_000_000 + elapsed_us, "conflict_index": int(self.fault == "conflict")}
+        status["round_trip_us"] = self.round_trip_us
         if passed:
             status |= {"applied_index": NEW_INDEX, "age_us": elapsed_us - 100_000}
         else:
@@ -89,6 +92,7 @@ async def fetch(*nodes: ScriptedNode, percentages: list[int] | None = None) -> A
     async def dial(member: Member) -> Any:
         if by_name[member.id].fault == "down":
             raise HandshakeError("cannot connect")
+        await trio.sleep(by_name[member.id].dial_s)
         return by_name[member.id]
 
     return await download.fetch_with(dial, members, CLUSTER, 10, lambda percent, problem: seen.append(percent))
@@ -117,6 +121,18 @@ async def test_a_slow_node_is_left_for_the_next_and_if_all_are_slow_the_fastest_
     nodes = [ScriptedNode(piece_s=seconds) for seconds in piece_s]
     assert list((await fetch(*nodes)).chunks) == CHUNKS
     assert [node.pieces_sent for node in nodes] == sent
+
+
+async def test_a_slow_cluster_sends_a_backup(autojump_clock: MockClock) -> None:
+    nodes = [ScriptedNode(dial_s=12, barrier_s=24, round_trip_us=6_000_000) for _ in range(3)]
+
+    assert list((await fetch(*nodes)).chunks) == CHUNKS
+
+
+async def test_a_node_without_power_delays_the_backup_only_briefly(autojump_clock: MockClock) -> None:
+    await fetch(ScriptedNode(dial_s=1000), ScriptedNode())
+
+    assert trio.current_time() < download.CONNECT_S + 2
 
 
 async def test_the_leader_is_asked_last(autojump_clock: MockClock) -> None:

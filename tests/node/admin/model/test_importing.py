@@ -97,6 +97,16 @@ def test_every_row_is_recorded_once_whatever_becomes_of_the_commands(fates: list
     assert cluster.recorded == Counter(ROWS)
 
 
+def test_an_import_begins_in_a_cluster_whose_answers_take_seconds() -> None:
+    class SlowCluster(Cluster):
+        async def query(self, query: bytes, *_: Any, patience_ms: int) -> Any:
+            await trio.sleep(min(patience_ms / 1000, 18))
+            self.silent = patience_ms < 18_000
+            return await super().query(query)
+
+    assert run(SlowCluster([])).recorded == len(ROWS)
+
+
 def test_a_new_process_continues_where_the_last_one_stopped() -> None:
     cluster = Cluster([])
     run(cluster, [ROWS[:300], ROWS[300:1100]])
