@@ -193,8 +193,9 @@ async def catch_up(connection: Connection, name: str, wait: float, progress: Pro
             while True:
                 try:
                     if target is None:
+                        asked_at = trio.current_time()
                         leader = await client.status(client.leader or "")
-                        links_s = (leader.get("round_trip_us") or 0) / 1e6 + max(link.round_trip for link in client.links)
+                        links_s = trio.current_time() - asked_at + (leader.get("round_trip_us") or 0) / 1e6
                         target, due = leader["commit_index"], trio.current_time() + LAG_SECONDS + 2 * links_s
                     status = await client.status(name)
                 except (ClientError, KeyError):
