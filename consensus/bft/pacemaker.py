@@ -73,7 +73,8 @@ class Pacemaker:
         """Give the current round the duration that `waits` has just changed to, unless this node has given it up."""
         self.resend_at = min(self.resend_at, now + self._waits.resend)
         if self.deadline != NEVER:
-            self.deadline = min(self.busy_since, self.entered + self._timing.idle) + self.duration
+            began = min(self.busy_since, self.entered + self._timing.idle)
+            self.deadline = max(began + self.duration, now + 1)
 
     def hurry(self, now: int) -> None:
         """Bring the deadline forward, because there are client commands for the leader to propose now."""

@@ -236,11 +236,11 @@ class RaftCore:
         self._set_deadline(now)
 
     def _update_timeouts(self, now: int) -> None:
-        election, health = self.election, self.health
+        state, election, health = self.state, self.election, self.health
         before = self.timeouts.election
-        self.timeouts.tick(self.node, self.state.log.membership, election.leader, health.fresh_links(), health.sync_time(now), now)
-        if not self.state.conflict_index:
-            election.follow_timeouts(before)
+        self.timeouts.tick(self.node, state.log.membership, election.leader, health.fresh_links(), health.sync_time(now), now)
+        if not state.conflict_index:
+            election.follow_timeouts(before, now)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         if self.leading is None:

@@ -153,11 +153,12 @@ class Election:
         self._waits_since, self._wait_us, self._awaits_writes = now, wait_us, False
         self.deadline = now + wait_us
 
-    def follow_timeouts(self, election_before: int) -> None:
+    def follow_timeouts(self, election_before: int, now: int) -> None:
         """Adapt the wait that is under way to new time-outs. It must not outlast a trouble. And after a start, it is the first
         election that shows how slow the cluster is, and must not fail for that."""
         self._wait_us = self._wait_us * self.timeouts.election // election_before
         self._set_deadline()
+        self.deadline = max(self.deadline, now + 1)
 
     def _set_deadline(self) -> None:
         self.deadline = self._waits_since + self._wait_us

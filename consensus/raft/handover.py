@@ -73,8 +73,8 @@ class Handover:
     """A leader's search for a better leader. `successor` is the member that it has asked to take over, else None."""
 
     __slots__ = (
-        "_able", "_answered", "_asked_at", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due", "_health",
-        "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "pinned", "successor",
+        "_able", "_answered", "_asked_at", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due",
+        "_health", "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "pinned", "successor",
     )  # fmt: skip
 
     def __init__(self, state: PersistentState, timeouts: Timeouts, backoff: Backoff, health: Health) -> None:

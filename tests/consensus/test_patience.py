@@ -36,20 +36,40 @@ def test_a_limit_of_zero_keeps_it_fixed():
     assert grown_to(SECOND, longest=0).timeout == 100 * MS
 
 
-def test_a_need_is_remembered_for_one_period_even_if_it_came_at_the_end_of_another():
-    patience = grown_to(SECOND, now=MEMORY_US - 1)
+def test_a_time_out_halves_with_each_second_in_which_it_is_not_needed():
+    patience = grown_to(8 * SECOND)
 
-    patience.relax(2 * MEMORY_US - 1)
+    seen = []
+    for second in range(4):
+        patience.relax(second * SECOND + SECOND // 2)
+        seen.append(patience.timeout)
 
-    assert patience.timeout == SECOND
+    assert seen == [8 * SECOND, 4 * SECOND, 2 * SECOND, SECOND]
 
 
-def test_a_need_is_forgotten_after_two_periods_whether_or_not_anybody_has_looked_meanwhile():
-    watched, idle = grown_to(SECOND), grown_to(SECOND)
+def test_a_shorter_need_that_lasts_stops_the_fall():
+    patience = grown_to(8 * SECOND)
 
-    watched.relax(MEMORY_US)
-    watched.relax(2 * MEMORY_US)
-    idle.relax(2 * MEMORY_US)
+    for now in range(0, 30 * SECOND, 150 * MS):
+        patience.needed(1500 * MS, now)
+
+    assert patience.timeout == 1500 * MS
+
+
+def test_twice_the_configured_value_is_kept_for_the_next_lost_packet():
+    patience = grown_to(300 * MS)
+
+    patience.relax(MEMORY_US - 1)
+
+    assert patience.timeout == 200 * MS
+
+
+def test_even_the_longest_need_is_forgotten_within_eight_seconds_whether_or_not_anybody_has_looked_meanwhile():
+    watched, idle = grown_to(20 * SECOND), grown_to(20 * SECOND)
+
+    for now in range(0, 8 * SECOND, 150 * MS):
+        watched.relax(now)
+    idle.relax(8 * SECOND)
 
     assert watched.timeout == 100 * MS
     assert idle.timeout == 100 * MS

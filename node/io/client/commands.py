@@ -131,16 +131,23 @@ class AnswerTimeout:
         self.quick_s = answer_ms / 2000
         """A request that takes no longer than this stretches nothing."""
         self._patience = Patience(answer_ms * 1000, LONGEST_ANSWER_US)
+        self._grows_at = 0.0
         self._used_at = 0.0
 
     def note(self, took_s: float, now: float) -> None:
         """Note how long a request took."""
         patience = self._patience
-        is_stretched = patience.timeout > patience.configured
+        before_us = patience.timeout
         needed_us, now_us = int(2e6 * took_s), int(now * 1e6)
+        # After a single stall, many late outcomes arrive together. They count as one, and so at most double the time-out.
+        if now < self._grows_at:
+            needed_us = min(needed_us, before_us)
         patience.needed(needed_us, now_us)
-        if is_stretched:
-            patience.needed(needed_us, now_us)  # one doubling for each of the rare outcomes would take too long
+        if before_us > patience.configured:
+            # The slowness lasts. Outcomes are then seconds apart, and one doubling for each would take too long.
+            patience.needed(needed_us, now_us)
+        if patience.timeout > before_us:
+            self._grows_at = now + before_us / 2e6
 
     def seconds(self, round_trip_s: float, now: float) -> float:
         """Returns the time-out for the first copy of a request. A client asks for it regularly while it waits."""

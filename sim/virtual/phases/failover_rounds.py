@@ -37,8 +37,8 @@ DELAYS_US: Final = (300_000, 1_000_000, 2_000_000, 4_000_000)
 TROUBLE_US: Final = (1_500_000, 5_000_000)
 CALM_US: Final = (3_000_000, 7_000_000)
 SHORT_CALM_US: Final = (1_000_000, 3_000_000)
-"""The time between the troubles and the cut. It is short if they have spared the leader and a quorum, which must then not wait for
-the others' time-outs to shrink."""
+"""The time between the troubles and the cut. It is short if they have spared the leader and a quorum, which must then not wait
+for the others' time-outs to shrink."""
 HANDICAP_SHARE: Final = 0.25
 LOOK_US: Final = 5_000
 WATCHED_US: Final = MILLION

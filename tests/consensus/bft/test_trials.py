@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from consensus import wire
-from consensus.bft.trials import FRACTION, INTERVAL_US, LONG_BYTES, VALID_US, Trials
+from consensus.bft.trials import BATCH_US, FRACTION, INTERVAL_US, LONG_BYTES, Trials
 from consensus.core import Out
 
 SECOND = 1_000_000
@@ -33,7 +33,7 @@ def test_trials_are_rare_and_need_a_recent_long_batch() -> None:
     trials.saw_batch(LONG_BYTES, SECOND)
     trials.saw_batch(LONG_BYTES - 1, SECOND + INTERVAL_US)
 
-    due = [trials.is_due(now) for now in (INTERVAL_US - 1, INTERVAL_US, SECOND + INTERVAL_US)]
+    due = [trials.is_due(now) for now in (INTERVAL_US - 1, INTERVAL_US, SECOND + BATCH_US)]
 
     assert due == [False, True, False]
 
@@ -45,8 +45,20 @@ def test_the_result_is_no_more_than_the_lateness_and_soon_expires() -> None:
     trials.echoed("n3", 0, SECOND)
     assert trials.transfer_time(SECOND) == SECOND
 
-    trials.echoed("n4", 0, SECOND + VALID_US)
-    assert trials.transfer_time(SECOND + VALID_US) == 0
+    trials.echoed("n4", 0, SECOND + 2 * INTERVAL_US)
+    assert trials.transfer_time(SECOND + 2 * INTERVAL_US) == 0
+
+
+def test_a_quick_trial_replaces_the_result_of_a_slow_one() -> None:
+    trials = begun({"n2": 0, "n3": 0}, lateness=SECOND)
+    trials.echoed("n2", 0, SECOND)
+    trials.echoed("n3", 0, SECOND)
+
+    trials.begin(SECOND, {"n2": 0, "n3": 0}, INTERVAL_US, Out())
+    trials.echoed("n2", INTERVAL_US, INTERVAL_US)
+    trials.echoed("n3", INTERVAL_US, INTERVAL_US)
+
+    assert trials.transfer_time(INTERVAL_US) == 0
 
 
 def test_the_answer_to_a_later_probe_proves_nothing() -> None:

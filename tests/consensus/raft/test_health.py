@@ -11,9 +11,9 @@ from consensus import wire
 from consensus.core import EntryKind, Out
 from consensus.raft import RaftCore, Timing
 from consensus.raft.health import Health
+from consensus.raft.link import DISTANCE_US, Link
 from consensus.raft.membership import read_texts
 from consensus.raft.messages import Echo, Pulse
-from consensus.raft.link import DISTANCE_US, Link
 
 MS, SECOND = 1000, 1_000_000
 
@@ -254,14 +254,17 @@ def test_a_rolling_restart_does_not_confuse_sickness_and_distance(far, reported)
 
 
 def test_a_delay_that_lasts_for_a_day_becomes_distance():
-    link = Link()
-    link.echoed(MS, 0)
-    link.echoed(MS + 100, DISTANCE_US // 2)
+    def echoed(round_trip, now):
+        link.echoed(Echo(now - round_trip, 0), now)
 
-    link.echoed(60 * MS, DISTANCE_US + SECOND)
+    link = Link()
+    echoed(MS, 0)
+    echoed(MS + 100, DISTANCE_US // 2)
+
+    echoed(60 * MS, DISTANCE_US + SECOND)
     assert link.distance == MS
 
-    link.echoed(60 * MS, 2 * DISTANCE_US)
+    echoed(60 * MS, 2 * DISTANCE_US)
     assert link.distance == 60 * MS
 
 

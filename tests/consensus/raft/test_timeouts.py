@@ -4,10 +4,10 @@ import pytest
 from raft_solo import FIVE, THREE, Solo
 
 from consensus.core import Role
-from consensus.patience import MEMORY_US
 from consensus.raft import Timing
+from consensus.raft.link import Link
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import PreVote, ReadRequest, RequestVote, RequestVoteReply
+from consensus.raft.messages import Echo, PreVote, PreVoteReply, ReadRequest, RequestVote, RequestVoteReply
 from consensus.raft.timeouts import Timeouts
 
 MS, SECOND = 1000, 1_000_000
@@ -18,10 +18,11 @@ def measure(timeouts, *, members=THREE, round_trips=None, syncs=None, leader=Non
     """Lets n1 measure the same for three seconds. Peers without a round trip are silent, and disks without a time are quick."""
     round_trips = dict.fromkeys(members[1:], MS) if round_trips is None else round_trips
     syncs = syncs or {}
+    links = {peer: Link() for peer in round_trips}
     for now in range(since, since + 3 * SECOND, 150 * MS):
         for peer, round_trip in round_trips.items():
-            timeouts.on_echo(peer, now - round_trip, syncs.get(peer, MS), now)
-        timeouts.tick("n1", read_texts(members), leader, syncs.get("n1", MS), now)
+            links[peer].echoed(Echo(now - round_trip, syncs.get(peer, MS)), now)
+        timeouts.tick("n1", read_texts(members), leader, links, syncs.get("n1", MS), now)
     return timeouts
 
 
@@ -48,13 +49,13 @@ def test_the_time_outs_keep_their_configured_values_while_a_quorum_is_quick_or_s
 
 
 def test_late_copies_of_echoes_stretch_nothing():
-    timeouts = measure(Timeouts(DEFAULT))
+    timeouts, links = Timeouts(DEFAULT), {"n2": Link(), "n3": Link()}
 
     for now in range(3 * SECOND, 5 * SECOND, 150 * MS):
-        for peer in ("n2", "n3"):
-            timeouts.on_echo(peer, now - MS, MS, now)
-            timeouts.on_echo(peer, now - MS - 1_950 * MS, MS, now)
-        timeouts.tick("n1", read_texts(THREE), None, MS, now)
+        for link in links.values():
+            link.echoed(Echo(now - MS, MS), now)
+            link.echoed(Echo(now - MS - 1_950 * MS, MS), now)
+        timeouts.tick("n1", read_texts(THREE), None, links, MS, now)
 
     assert values(timeouts) == CONFIGURED
 
@@ -96,12 +97,76 @@ def test_disks_that_hang_one_after_the_other_never_add_up_to_a_slow_quorum():
     assert values(timeouts) == CONFIGURED
 
 
-def test_the_time_outs_shrink_again_within_a_minute():
+def test_the_time_outs_shrink_again_within_ten_seconds():
     timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND}, syncs=dict.fromkeys(THREE, SECOND))
 
-    measure(timeouts, since=2 * MEMORY_US)
+    measure(timeouts, since=10 * SECOND)
 
     assert values(timeouts) == CONFIGURED
+
+
+def recovered_follower():
+    """Returns a follower of n2 whose links were late until a moment ago. It has just heard its leader."""
+    solo = Solo()
+    measure(solo.core.timeouts, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, leader="n2")
+    solo.core.timeouts.tick("n1", read_texts(THREE), "n2", {}, MS, 3 * SECOND)
+    assert solo.core.timeouts.election > 4 * SECOND
+    solo.follow(1)
+    return solo
+
+
+def test_a_follower_that_only_remembers_late_links_grants_a_pre_vote_as_soon_as_any_other():
+    solo = recovered_follower()
+
+    solo.later(DEFAULT.election)
+    solo.give("n3", PreVote(2, 0, 0))
+
+    assert solo.said(PreVoteReply) == [("n3", PreVoteReply(2, True))]
+
+
+def test_it_also_campaigns_at_once_if_the_peer_that_has_lost_the_leader_cannot_be_elected():
+    solo = recovered_follower()
+
+    solo.later(DEFAULT.election)
+    solo.give("n3", PreVote(0, 0, 0))  # as a witness sends it
+    solo.later(1)
+
+    assert solo.core.role == Role.PRECANDIDATE
+
+
+def test_a_follower_whose_links_are_late_at_present_keeps_its_leader():
+    solo = Solo()
+    measure(solo.core.timeouts, round_trips={"n2": SECOND, "n3": SECOND}, leader="n2")
+    solo.follow(1)
+
+    solo.later(4 * DEFAULT.election)
+    solo.give("n3", PreVote(2, 0, 0))
+    solo.later(1)
+
+    assert solo.said(PreVoteReply) == [("n3", PreVoteReply(1, False))]
+    assert solo.core.role == Role.FOLLOWER
+
+
+def test_a_wait_that_began_during_a_trouble_shrinks_with_the_time_outs():
+    solo = recovered_follower()
+    timeouts, election = solo.core.timeouts, solo.core.election
+
+    before = timeouts.election
+    measure(timeouts, since=10 * SECOND)
+    election.follow_timeouts(before, solo.clock)
+
+    assert election.deadline < solo.clock + 2 * DEFAULT.election
+
+
+def test_a_server_that_will_not_campaign_asks_for_no_term_so_that_nobody_waits_for_it():
+    witness, voter = Solo(), on_slow_disks()
+    witness.core.resign(witness.clock, witness.out)
+    witness.expire()
+
+    voter.give("n3", witness.said(PreVote)[0][1])
+    voter.later(2 * DEFAULT.election)
+
+    assert voter.core.role == Role.PRECANDIDATE
 
 
 def on_slow_disks(members=THREE):

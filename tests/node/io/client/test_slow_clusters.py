@@ -177,12 +177,34 @@ async def test_a_bft_client_keeps_its_long_time_out_during_an_outage_of_a_slow_c
         assert count(events, "leader") == 1, "each switch sends the whole backlog again"
 
 
-def test_a_request_without_an_outcome_does_not_stretch_the_time_out() -> None:
+def stretched_to_eight_seconds() -> AnswerTimeout:
     timeout = AnswerTimeout(1000)
+    for now in (40.0, 45.0, 50.0):
+        timeout.seconds(0.0, now)
+        timeout.note(4.0, now)
+    assert timeout.seconds(0.0, now=50.0) == 8.0
+    return timeout
 
-    timeout.keep(30.0, now=50.0)
 
-    assert timeout.seconds(0.0, now=50.0) == 1.0
+def test_waiting_for_an_outcome_neither_stretches_nor_shrinks_the_time_out() -> None:
+    timeout = stretched_to_eight_seconds()
+
+    seen = {timeout.seconds(0.0, now=50.0 + waited_s) for waited_s in range(60)}
+
+    assert seen == {8.0}
+
+
+def test_quick_outcomes_shrink_the_time_out_within_seconds() -> None:
+    timeout = stretched_to_eight_seconds()
+
+    for tenth in range(30):
+        timeout.note(0.01, now=50.0 + tenth / 10)
+
+    assert timeout.seconds(0.0, now=53.0) == 2.0
+
+
+def test_a_client_that_has_been_idle_for_ten_seconds_has_forgotten_the_slowness() -> None:
+    assert stretched_to_eight_seconds().seconds(0.0, now=60.0) == 1.0
 
 
 async def test_a_raft_client_learns_from_an_outcome_that_arrives_just_after_its_copy(

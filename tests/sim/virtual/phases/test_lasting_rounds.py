@@ -72,7 +72,7 @@ def test_a_cluster_with_all_features_keeps_learners_and_passes_its_rounds() -> N
         pytest.param(1799080004026, id="a leader on battery power has just made a survey"),
     ],
 )
-def test_the_limits_for_progress_allow_for_time_outs_that_have_grown(seed: int) -> None:
+def test_time_outs_that_have_grown_shrink_soon_enough_for_the_usual_limit(seed: int) -> None:
     result = observed(draw(seed)).run()
 
     assert (result.outcome, result.text) == (OK, "")
