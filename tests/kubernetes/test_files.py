@@ -95,3 +95,16 @@ def test_a_member_can_be_spared_if_the_others_are_a_quorum(
 ) -> None:
     monkeypatch.setattr(pod_probe, "ask", lambda path: (code, json.dumps({"node": "alice", **status}).encode()))
     assert pod_probe.can_be_spared() is spared
+
+
+@pytest.mark.parametrize("trouble", [{"full_members": ["alice"]}, {"storage_stalled": True}, {"lost_up_to_index": 7}])
+def test_a_node_that_is_up_to_date_takes_no_part_if_it_cannot_store_the_next_write(
+    trouble: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = {"node": "alice", "full_members": ["bob"]}
+    monkeypatch.setattr(pod_probe, "ask", lambda path: (200, json.dumps(status).encode()))
+    pod_probe.answer("write")
+
+    status |= trouble
+    with pytest.raises(SystemExit, match=r"^the node is "):  # restart-pods.sh looks for these words
+        pod_probe.answer("write")

@@ -2,7 +2,7 @@
 
     probe.py live    Does the process answer?
     probe.py ready   Is it ready for requests? It need not have a quorum.
-    probe.py write   Is it in touch with a quorum, and has it caught up?
+    probe.py write   Is it in touch with a quorum, has it caught up, and can its disk take writes?
     probe.py spare   BFT: would the other members be a quorum without it?
 
 Kubernetes runs the first two in the container, because its own probes cannot show a client certificate. restart-pods.sh asks the
@@ -48,6 +48,16 @@ def can_be_spared() -> bool:
     return (status.get("spare") or 0) > 0 or status["node"] in (status.get("failed") or ())
 
 
+def cannot_store() -> bool:
+    """Return whether the node says that its disk could not help to commit. Without writes, it is up to date nevertheless."""
+    code, body = ask("/status")
+    if code != 200:
+        return False
+    status = json.loads(body)
+    is_full = status["node"] in status.get("full_members", ())
+    return is_full or any(status.get(key) for key in ("disk_full", "storage_stalled", "lost_up_to_index"))
+
+
 def answer(question: str) -> None:
     """Exit the process with the reason unless the answer is yes. Raises OSError."""
     if question == "live":
@@ -56,6 +66,8 @@ def answer(question: str) -> None:
         sys.exit("the node is not ready")
     elif question == "write" and ask("/readyz/write")[0] not in (200, 403):
         sys.exit("the node is not in touch with a quorum")
+    elif question == "write" and cannot_store():
+        sys.exit("the node is on a disk that is full, hangs, or has lost entries")
     elif question == "spare" and not can_be_spared():
         sys.exit("the other members are no quorum")
 
