@@ -71,7 +71,7 @@ async def show(client: Client, lie: int) -> dict[str, Any]:
     answered = {name: status for name in names if isinstance(status := answers.get(name), dict)}
     present = {name: status for name, status in answered.items() if _facts(status).get("epoch", EPOCH) == epoch}
     leader = leader_among(present, BFT, in_turn=True, needed=quorum)
-    return {"leader": leader, "members": names, "spare": count_signing(present.values()) - quorum}
+    return {"leader": leader, "members": names, "spare": count_signing(present) - quorum}
 
 
 async def check(client: Client, lineage: Lineage, staying: Collection[str], added: int, quorum: int) -> None:

@@ -4,7 +4,7 @@ committee need not change. It gives up its files (`node.storage.forgetting`) and
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, TypedDict
 
 import trio
@@ -86,9 +86,17 @@ def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum:
         )
 
 
-def count_signing(statuses: Iterable[StatusFields | None]) -> int:
-    """Return how many of the members with these statuses can sign. None stands for a member that is down."""
-    return sum(not _why_not_signing(status) for status in statuses)
+def count_signing(statuses: Mapping[str, StatusFields | None], rejoined: str = "") -> int:
+    """Return how many members sign in time. `statuses`: member -> its status, None if it is down. `rejoined`: a member that has
+    only just begun to sign, which the others may not have noticed yet."""
+    reports = [failed for status in statuses.values() if status and isinstance(failed := status.get("failed"), list)]
+    count = 0
+    for name, status in statuses.items():
+        # A member that is far behind answers like any other, but its votes are missing. One report of that may be a lie.
+        is_missed = name != rejoined and 2 * sum(name in failed for failed in reports) > max(len(reports), 2)
+        if not is_missed and not _why_not_signing(status):
+            count += 1
+    return count
 
 
 def _why_not_signing(status: StatusFields | None) -> str:
@@ -117,5 +125,5 @@ async def ask_members(client: Client, names: list[str]) -> dict[str, StatusField
 
 def rejoined(own: StatusFields, members: Mapping[str, StatusFields | None], quorum: int) -> dict[str, Any]:
     """Return the result of a replacement. `own`: the status of the member that has rejoined. `members`: those of all."""
-    spare = count_signing(members.values()) - quorum
+    spare = count_signing(members, rejoined=own["node"]) - quorum
     return {"node": own["node"], "removed": "", "leader": own["facts"]["leader"], "members": list(members), "spare": spare}

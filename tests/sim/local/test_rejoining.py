@@ -12,13 +12,21 @@ from click.testing import CliRunner
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
-from node.admin.members.rejoining import instructions, require_quorum
+from node.admin.members.rejoining import count_signing, instructions, require_quorum
 from node.io.server.command import main
 from node.kv import get, put
 from node.protocol import Consistency
 from sim.local import LocalCluster, rejoining
 
 SIGNS: Any = {"facts": {"rejoining": False}, "storage_stalled": False}
+
+
+def test_a_member_whose_votes_most_others_miss_is_not_counted_although_it_answers() -> None:
+    statuses = {name: SIGNS | {"failed": ["n4"]} for name in ("n1", "n2", "n3")}
+    statuses["n4"] = SIGNS | {"failed": ["n1", "n2", "n3"]}
+
+    assert count_signing(statuses) == 3
+    assert count_signing(statuses, rejoined="n4") == 4
 
 
 def declare(folder: Path, node: str) -> tuple[int, str]:
