@@ -481,7 +481,7 @@ class TakesAttendance(Protocol):
 
     def absent_members(self, now: int, /) -> list[NodeId] | None:
         """Return the members that take no part in the protocol, which may include this node, and those that
-        `FindsSlowMembers` names. None: it is too early to tell."""
+        `FindsSlowMembers` names. None: this node cannot tell, for example just after its start."""
 
 
 class FindsSlowMembers(Protocol):

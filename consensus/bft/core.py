@@ -895,6 +895,8 @@ class BftCore:
         absent = self._absent(now)
         if absent is None:
             return None
+        if not absent and self.node in self._health.slow and self.attendance.absent(now):
+            return None  # a slow node blames nobody for late votes, but it must not vouch for those members either
         slow = self._slow(now)
         return [member for member in self.committee.members if member in absent or member in slow]
 
