@@ -39,6 +39,15 @@ groups:
         annotations:
           summary: "A member is much slower than the others. Writes wait for it whenever it leads, or a quorum needs it.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
           description: "Check its disk, its CPU and its network."
+      - alert: MemberBehind
+        expr: "max without (instance, pod, node, domain) (ridethrough_server_member_behind) or (ridethrough_server_members_behind > 0 unless ignoring (member) ridethrough_server_member_behind)"
+        for: 5000ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A member is far behind the log, or cannot store it. If a quorum needs it, writes stop until it has caught up.{{ with $labels.member }} The member is {{ . }}.{{ end }}"
+          description: "If it has just returned, wait for it before you stop another member. If not, check whether its disk is full or slow, and whether its links can carry the writes."
       - alert: ClientsMissMember
         expr: "max without (instance, pod, node, domain) (ridethrough_server_member_missed_by_clients) or (ridethrough_server_members_missed_by_clients > 0 unless ignoring (member) ridethrough_server_member_missed_by_clients)"
         for: 5000ms
@@ -56,7 +65,7 @@ groups:
           severity: page
         annotations:
           summary: "If one more member fails, nothing can be written."
-          description: "Before you do any maintenance, repair a failed member or add a new one."
+          description: "Before you do any maintenance, repair a member that has failed or is behind, or add a new one."
       - alert: NoSpareDomain
         expr: "ridethrough_server_newly_critical_domains > 0"
         for: 0ms
@@ -64,8 +73,8 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Because members have failed, the loss of one more power domain can stop all writes."
-          description: "Repair a failed member. Until then, do no maintenance in a domain whose loss would stop writes."
+          summary: "Because members have failed or are behind, the loss of one more power domain can stop all writes."
+          description: "Repair those members. Until then, do no maintenance in a domain whose loss would stop writes."
       - alert: NoLeader
         expr: "ridethrough_server_has_leader < 1"
         for: 500ms

@@ -139,7 +139,7 @@ def is_readable(status: StatusFields) -> bool:
         numbers += [status.get("spare") or 0, status["disk_free_bytes"]]
         numbers += [status.get("sync_us") or 0, status.get("timeout_us") or 0, status.get("round_trip_us") or 0]
         texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
-        texts += [*(status.get("failed") or ()), *(status.get("critical_domains") or ())]
+        texts += [*(status.get("failed") or ()), *(status.get("behind") or ()), *(status.get("critical_domains") or ())]
         texts += [*(status.get("silent") or ()), *(status.get("slow") or ()), *(status.get("missed") or ())]
         texts.append(status.get("committee_unsaved", ""))
         if advice := status.get("timing_advice"):

@@ -64,6 +64,7 @@ from node.replica.clients import Clients
 from node.replica.committees import NOT_THE_OPERATOR, CommitteeDesk
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestSchedule, DigestWatch
 from node.replica.distance import DistanceWatch
+from node.replica.lag import LagWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
@@ -213,6 +214,7 @@ class Replica:
         self._digest_schedule = DigestSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._distance = DistanceWatch(settings, None if abilities.attendance is None else abilities.attendance.quorum_size)
+        self._lag = LagWatch()
         self._limits = settings.proposed_limits()
         self._pass_view_to_batcher(view)
         self.set_battery(False)
@@ -568,6 +570,8 @@ class Replica:
             self._repair.seek(now, self._clients.other_leader, self._effects)
         if now >= self._distance.due:  # not part of `deadline`, because read barriers cause enough turns
             self._distance.look(self.core.observe(), self.node in self._slow_members(now), now, self._effects)
+        if self._leads and now >= self._lag.due:  # heartbeats cause enough turns
+            self._lag.look(self.core.observe(), now)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
             for session, last_index in idle if self._leads else ():
@@ -629,6 +633,7 @@ class Replica:
             "match_index": core.match_index,
             "silent": health.silent,
             "slow": list(health.slow),
+            "behind": list(health.behind),
             "missed": missed,
             "members": list(core.membership or core.members),
             "members_settled": core.members_settled,
@@ -672,7 +677,7 @@ class Replica:
         attendance = self.abilities.attendance
         slow = self._slow_members(now)
         if attendance is None:
-            return tolerance.with_leader(view, now, slow, self.settings.election)
+            return tolerance.with_leader(view, now, self._lag.look(view, now), slow, self.settings.election)
         domains = self._committees.domains(self._domains)
         return tolerance.of_committee(view, attendance.absent_members(now), attendance.quorum_size, domains, slow)
 
@@ -746,6 +751,7 @@ class Replica:
         if out.changed:
             out.changed = False
             self._view_changed()
+            self._lag.look(self.view, now)
 
     def _pass_view_to_batcher(self, view: CoreView) -> None:
         self.writes.leader = view.leader

@@ -114,6 +114,9 @@ class StatusFields(OptionalFields):
     """Other members that should send regularly and do not. With BFT only votes and timeouts count."""
     slow: list[str]
     """Members that are much slower than the others. This node may be among them."""
+    behind: list[str]
+    """Voters that have not failed, but could not soon help to commit (`node.replica.lag`). This node may be among them. Nodes
+    before 0.8.0 do not say."""
     missed: list[str]
     """Members that clients cannot reach although this node hears them."""
     members: list[str]
@@ -122,13 +125,14 @@ class StatusFields(OptionalFields):
     """Whether no change of the members is under way."""
     failed: list[str] | None
     """The silent members, and with BFT this node if it signs nothing. This field and the next three are None on a Raft node that
-    does not lead, and on a BFT node that has just started."""
+    does not lead, and on a BFT node that has just started, or that misses votes while it is slow itself."""
     spare: int | None
-    """How many more members may fail before writes stop. Negative if they have stopped."""
+    """How many more members may fail before writes stop. Negative if they have stopped. Members that are `behind` count as little
+    as failed ones, here and in the next two fields. All three are None until a new leader knows which members are behind."""
     critical_domains: list[str] | None
     """Power domains without which nothing can be written."""
     newly_critical_domains: list[str] | None
-    """Those of them that the cluster could lose if no member had failed."""
+    """Those of them that the cluster could lose if no member had failed or were behind."""
     storage_stalled: bool
     disk_free_bytes: int
     disk_reserved_bytes: int

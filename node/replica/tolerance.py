@@ -18,15 +18,19 @@ class Tolerance:
     """Other members that should send regularly and do."""
     silent: list[NodeId]
     slow: Sequence[NodeId] = ()
+    behind: Sequence[NodeId] = ()
     failed: list[NodeId] | None = None
     spare: int | None = None
     critical_domains: list[str] | None = None
     newly_critical_domains: list[str] | None = None
 
 
-def with_leader(view: CoreView, now: int, slow: Sequence[NodeId] = (), election_us: int = 0) -> Tolerance:
+def with_leader(
+    view: CoreView, now: int, is_behind: Mapping[NodeId, bool | None], slow: Sequence[NodeId] = (), election_us: int = 0
+) -> Tolerance:
     """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures.
-    `election_us`: the configured time-out, for a core that does not tell its present one."""
+    `is_behind`: see `node.replica.lag.LagWatch.look`. `election_us`: the configured time-out, for a core that does not tell its
+    present one."""
     silent = []
     for peer, heard_at in view.heard.items():
         allowed_us = SLOW_SILENT_US if peer in slow or view.node in slow else SILENT_US
@@ -35,19 +39,25 @@ def with_leader(view: CoreView, now: int, slow: Sequence[NodeId] = (), election_
     heard = [peer for peer in view.heard if peer not in silent]
     if not view.match_index:
         return Tolerance(heard=heard, silent=silent, slow=slow)
+
+    behind = [voter for voter in is_behind if is_behind[voter] and voter not in silent]
+    if any(is_behind[voter] is None and voter not in silent for voter in is_behind):
+        # To count such a voter might be wrong, and not to count it would raise an alarm at each change of the leader.
+        return Tolerance(heard=heard, silent=silent, slow=slow, behind=behind, failed=silent)
     groups = view.quorums or (view.members,)
 
     def can_write(running: Sequence[NodeId]) -> bool:
         covered = {view.domains[member] for member in running}
         return quorum.is_quorum(groups, running) and len(covered) >= view.commit_domains
 
-    critical, newly_critical = _critical_domains(view.domains, silent, can_write)
+    critical, newly_critical = _critical_domains(view.domains, silent + behind, can_write)
     return Tolerance(
         heard=heard,
         silent=silent,
         slow=slow,
+        behind=behind,
         failed=silent,
-        spare=quorum.spare(groups, silent),
+        spare=quorum.spare(groups, silent + behind),
         critical_domains=critical,
         newly_critical_domains=newly_critical,
     )
@@ -59,7 +69,7 @@ def of_committee(
     """Judge a cluster in which every member watches all others. `absent`: see `consensus.core.TakesAttendance`. `slow`: those
     of them that are only slow, and still count for a quorum."""
     if absent is None:
-        return Tolerance(heard=[], silent=[])
+        return Tolerance(heard=[], silent=[], slow=slow)
     absent = [member for member in absent if member not in slow]
     peers = [member for member in view.members if member != view.node]
     critical, newly_critical = _critical_domains(domains, absent, lambda running: len(running) >= quorum_size)

@@ -40,15 +40,21 @@ async def show(connection: Connection) -> dict[str, Any]:
     async with connection as client:
         try:
             await client.wait_connected(1, leader=True, timeout_s=LEADER_SECONDS)
-            return _described(await client.status(client.leader or ""))
+            until = trio.current_time() + LEADER_SECONDS
+            while True:
+                found = _described(await client.status(client.leader or ""))
+                # A new leader needs a moment to find out which members are behind.
+                if found["spare"] is not None or trio.current_time() >= until:
+                    return found
+                await trio.sleep(_POLL_SECONDS)
         except NodeUnavailable:
-            found = []
+            statuses = []
             for node in client.connected:
                 with contextlib.suppress(NodeUnavailable):
-                    found.append(await client.status(node))
-            if not found:
+                    statuses.append(await client.status(node))
+            if not statuses:
                 raise
-            return _described(max(found, key=lambda status: status["last_index"])) | {"leader": None, "spare": None}
+            return _described(max(statuses, key=lambda status: status["last_index"])) | {"leader": None, "spare": None}
 
 
 def _described(status: StatusFields) -> dict[str, Any]:

@@ -137,6 +137,19 @@ ALARMS: Final = (
         blames_members=True,
     ),
     Alarm(
+        name="MemberBehind",
+        metric="server_members_behind",
+        comparison=">",
+        bound=0,
+        lasts_ms=5_000,
+        urgent=False,
+        means="A member is far behind the log, or cannot store it. If a quorum needs it, writes stop until it has caught up.",
+        todo="If it has just returned, wait for it before you stop another member. If not, check whether its disk is full or "
+        "slow, and whether its links can carry the writes.",
+        members="behind",
+        blames_members=True,
+    ),
+    Alarm(
         name="ClientsMissMember",
         metric="server_members_missed_by_clients",
         comparison=">",
@@ -156,7 +169,7 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="If one more member fails, nothing can be written.",
-        todo="Before you do any maintenance, repair a failed member or add a new one.",
+        todo="Before you do any maintenance, repair a member that has failed or is behind, or add a new one.",
         is_observation=True,
     ),
     Alarm(
@@ -166,8 +179,8 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=0,
         urgent=True,
-        means="Because members have failed, the loss of one more power domain can stop all writes.",
-        todo="Repair a failed member. Until then, do no maintenance in a domain whose loss would stop writes.",
+        means="Because members have failed or are behind, the loss of one more power domain can stop all writes.",
+        todo="Repair those members. Until then, do no maintenance in a domain whose loss would stop writes.",
         is_observation=True,
     ),
     Alarm(

@@ -62,6 +62,7 @@ _GAUGES: Final = (
     ("missed", "server_members_missed_by_clients", "Members that this node can reach, but clients cannot"),
     ("silent", "server_silent_members", "Members from which this node should receive messages, but does not"),
     ("slow", "server_slow_members", "Members that are much slower than the others"),
+    ("behind", "server_members_behind", "Members that have not failed, but could not soon help to commit"),
     ("round_trip_us", "network_quorum_round_trip_seconds", "Shortest recent round trip to a quorum"),
     ("slow_links", "network_quorum_slow", "1 while this node's round trips to a quorum are too long for fresh_ms"),
     ("sync_us", "disk_quorum_sync_seconds", "Time that the disks of the quickest quorum take for a write"),
@@ -70,11 +71,12 @@ _GAUGES: Final = (
     ("timing_advice", "server_timeouts_too_short", "Keys of [timing] that are too low for the distance between the members"),
     ("spare", "server_spare_members", "On a Raft leader or BFT member: how many more members may fail before writes stop"),
     ("critical_domains", "server_critical_domains", "Power domains without which nothing can be written"),
-    ("newly_critical_domains", "server_newly_critical_domains", "Power domains that are critical because members have failed"),
+    ("newly_critical_domains", "server_newly_critical_domains", "Power domains that are critical because members fail or lag"),
     ("surge_percent", "model_surge_percent", "Share of interactions that went to surging items, highest in five minutes"),
     ("uptime_us", "server_uptime_seconds", "Time since the replica started"),
 )
 BY_MEMBER: Final = {
+    "behind": ("server_member_behind", "1 for each member that has not failed, but could not soon help to commit"),
     "missed": ("server_member_missed_by_clients", "1 for each member that this node can reach, but clients cannot"),
     "silent": ("server_member_silent", "1 for each member from which this node should receive messages, but does not"),
     "slow": ("server_member_slow", "1 for each member that is much slower than the others"),

@@ -36,10 +36,12 @@ def members(folder: Path) -> results.Members:
     result = LocalCluster(folder).members()
     for text in result.members:
         say(f"{text}{'  leads' if text.partition(' ')[0] == result.leader else ''}")
-    if result.spare is None or result.spare < 0:
-        hint("Nothing can be written: too few of the members that vote are up. `status` shows which are down.")
+    if result.spare is None and result.leader is not None:
+        hint("The leader cannot tell yet how many members may fail. Ask again in a few seconds.")
+    elif result.spare is None or result.spare < 0:
+        hint("Nothing can be written: too few of the members that vote are up. `status` shows which are down or behind.")
     elif result.spare == 0:
-        say("Writes will stop if one more member fails. `status` shows which are up.")
+        say("Writes will stop if one more member fails. `status` shows which are down or behind.")
     else:
         say(f"Writes can survive the failure of {result.spare} more of the members. `status` shows which are up.")
     return result

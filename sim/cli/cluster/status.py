@@ -130,8 +130,9 @@ def tolerance(result: dict[str, Any]) -> list[str]:
         if failed is None or status.get("spare") is None:  # a Raft follower, or a node of an earlier release
             continue
         parts = [f"{', '.join(failed)} failed" if failed else "no member has failed"]
-        if status.get("slow"):
-            parts.append(f"{', '.join(status['slow'])} {'are' if len(status['slow']) > 1 else 'is'} slow")
+        for trouble in ("slow", "behind"):
+            if members := status.get(trouble):
+                parts.append(f"{', '.join(members)} {'are' if len(members) > 1 else 'is'} {trouble}")
         if status["spare"] < 0:
             parts.append("no quorum is left, so nothing can be written")
         else:

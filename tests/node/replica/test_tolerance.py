@@ -55,10 +55,21 @@ def test_nothing_is_claimed_about_what_is_not_known() -> None:
 def test_a_raft_leader_counts_with_a_majority_and_the_domains_that_a_commit_needs(silent, commit_domains, critical) -> None:
     heard = {peer: 0 if peer in silent else NOW for peer in ("n2", "n3", "n4", "n5")}
     seen = view("AABBC", match=dict.fromkeys(heard, 0), heard=heard, domains=placed("AABBC"), commit_domains=commit_domains)
-    assert with_leader(seen, NOW).critical_domains == [*critical]
+    assert with_leader(seen, NOW, {}).critical_domains == [*critical]
+
+
+def test_a_silent_member_has_failed_and_is_not_behind_and_leaves_no_doubt() -> None:
+    heard = {"n2": NOW, "n3": NOW, "n4": 0, "n5": 0}
+    seen = view("ABCDE", match=dict.fromkeys(heard, 0), heard=heard)
+
+    found = with_leader(seen, NOW, {"n2": False, "n3": True, "n4": True, "n5": None})
+
+    assert found.failed == ["n4", "n5"]
+    assert found.behind == ["n3"]
+    assert found.spare == -1
 
 
 def test_a_member_is_silent_only_after_the_present_time_out() -> None:
     heard = {"n2": NOW - 3 * SILENT_US, "n3": NOW - 5 * SILENT_US}
 
-    assert with_leader(view("ABC", heard=heard, timeout=4 * SILENT_US), NOW).silent == ["n3"]
+    assert with_leader(view("ABC", heard=heard, timeout=4 * SILENT_US), NOW, {}).silent == ["n3"]

@@ -31,13 +31,14 @@ CALM: dict[str, Any] = {
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
     "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6, "usage": usage(users=799),
     "critical_domains": ["A"], "newly_critical_domains": [], "timeout_us": 120_000, "round_trip_us": 400, "slow_disks": False,
-    "slow_links": False, "sync_us": 300,
+    "slow_links": False, "sync_us": 300, "behind": [],
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
     "ClientsMissMember": {"missed": ["n2"]},
     "MemberSilent": {"silent": ["n2"]},
     "MemberSlow": {"slow": ["n2"]},
+    "MemberBehind": {"behind": ["n2"]},
     "NoSpareMember": {"spare": 0},
     "NoSpareDomain": {"critical_domains": ["A", "B"], "newly_critical_domains": ["B"]},
     "NoLeader": {"leader": None, "role": "follower"},
@@ -143,7 +144,7 @@ def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> Non
 
 def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
     metrics = Metrics("n1", "c")
-    metrics.update({**CALM, "silent": ["n2"], "slow": ["n2"], "missed": ["n2"], "timing_advice": {}})
+    metrics.update({**CALM, "silent": ["n2"], "slow": ["n2"], "behind": ["n2"], "missed": ["n2"], "timing_advice": {}})
     metrics.fsync(0.001)
     metrics.query("client", "any", "ok", 0.001)
     shown = set(re.findall(r"^(ridethrough_\w+)", metrics.render().decode(), re.MULTILINE))

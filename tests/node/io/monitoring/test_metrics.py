@@ -18,6 +18,7 @@ STATUS: dict[str, Any] = {
     "silent": [],
     "missed": [],
     "slow": [],
+    "behind": [],
     "round_trip_us": 400,
     "sync_us": 300,
     "timeout_us": 120_000,

@@ -60,7 +60,7 @@ def test_each_view_of_the_failed_members_gets_a_line_so_that_no_node_can_hide_on
     honest = {"failed": ["n7"], "spare": 1, "critical_domains": ["A", "B"]}
     views = {
         "n1": honest,
-        "n2": {"failed": [], "slow": ["n3"], "spare": 2, "critical_domains": []},
+        "n2": {"failed": [], "slow": ["n3"], "behind": ["n3", "n5"], "spare": 2, "critical_domains": []},
         "n3": honest,
         "n4": {"failed": ["n1", "n2", "n3"], "spare": -1, "critical_domains": ["A", "B", "C"]},
         "n5": {"failed": None, "spare": None, "critical_domains": None},
@@ -70,7 +70,7 @@ def test_each_view_of_the_failed_members_gets_a_line_so_that_no_node_can_hide_on
     assert tolerance({"nodes": {name: {"status": view} for name, view in views.items()}}) == [
         "as seen by n1, n3: n7 failed; spare members (that may still fail): 1; "
         "writes would stop with the loss of any one of the domains A, B",
-        "as seen by n2: no member has failed; n3 is slow; spare members (that may still fail): 2; "
+        "as seen by n2: no member has failed; n3 is slow; n3, n5 are behind; spare members (that may still fail): 2; "
         "writes would survive the loss of any one domain",
         "as seen by n4: n1, n2, n3 failed; no quorum is left, so nothing can be written",
     ]

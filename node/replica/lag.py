@@ -1,0 +1,93 @@
+"""Finds the voters that a leader hears, but that could not soon help it to commit.
+
+If such a voter were needed for a quorum, writes would stop until it has caught up. So the leader measures how long that takes, in
+laps like the rounds in which a new server catches up (Raft thesis, 4.2.1). In each *lap*, a voter must get onto its disk what was
+committed when the lap began. Then its next lap begins. A voter is *behind* from when a lap takes too long, until it finishes one
+in half that time or has all that is committed.
+
+A number of entries would be no measure: an import commits thousands in the time in which a narrow link carries one. And a lap
+ends at a committed entry, which a quorum has, so nobody is behind in a cluster that is slow as a whole.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from consensus.core import CoreView, NodeId
+
+LOOK_US: Final = 250_000
+LAP_US: Final = 1_500_000
+"""A lap may take this long in a quick cluster. That is more than the hiccups of a healthy machine under full load."""
+LAP_ROUND_TRIPS: Final = 8
+"""Or this many round trips, if that is longer. When a burst begins, the window of a distant voter needs them to open."""
+LONGEST_LAP_US: Final = 5_000_000
+"""No round trip excuses more. That would not be soon, and the queue of a very narrow link can pass for a distance."""
+LAP_SYNCS: Final = 2
+"""This many syncs of the quickest quorum are added: the one that is under way, and the next."""
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class _Lap:
+    began_at: int
+    start_index: int
+    """Up to which entry the voter had the log on its disk when the lap began."""
+    goal_index: int
+    distance_us: int
+    """The round trip to the voter, without the time in a queue."""
+    is_behind: bool | None
+    """None: it is too early to tell."""
+
+
+class LagWatch:
+    """What a leader has found out about the voters in its term, including itself."""
+
+    def __init__(self) -> None:
+        self.due = 0
+        """From when on `look` should be called."""
+        self._term = 0
+        self._laps: dict[NodeId, _Lap] = {}
+
+    def look(self, view: CoreView, now: int) -> dict[NodeId, bool | None]:
+        """Return voter -> whether it is behind, or None if it is too early to tell. Empty on a node that does not lead."""
+        self.due = now + LOOK_US
+        before = self._laps if view.term == self._term else {}
+        self._term, self._laps = view.term, {}
+        if view.role != "leader" or not view.match_index:
+            return {}
+
+        for group in view.quorums or (view.members,):
+            for voter in group:
+                lap = before.get(voter) or _first_lap(view, voter, now)
+                self._laps[voter] = _present_lap(lap, view, voter, now)
+        return {voter: voter in view.full or lap.is_behind for voter, lap in self._laps.items()}
+
+
+def _first_lap(view: CoreView, voter: NodeId, now: int) -> _Lap:
+    # A new leader may not know yet how much of its log is committed, so this lap goes to the end of the log.
+    distance_us = view.round_trips.get(voter, 0)
+    return _Lap(began_at=now, start_index=0, goal_index=view.last_index, distance_us=distance_us, is_behind=None)
+
+
+def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
+    """Return `lap` with the present verdict, or the next lap if the voter has finished this one."""
+    stored_index = view.durable_index if voter == view.node else view.match_index.get(voter, 0)
+    lacks_committed = stored_index < view.commit_index
+    took_us = now - lap.began_at
+    allowed_us = min(max(LAP_US, LAP_ROUND_TRIPS * lap.distance_us), LONGEST_LAP_US)
+    allowed_us += LAP_SYNCS * view.sync_time
+
+    if stored_index < lap.goal_index:
+        has_lost_entries = stored_index < lap.start_index
+        if has_lost_entries or took_us > allowed_us:
+            return replace(lap, is_behind=lacks_committed)
+        return lap
+
+    # The queue of a narrow link lengthens the round trips, too. They show a distance only while the voter keeps up with them.
+    distance_us = view.round_trips.get(voter, 0)
+    if took_us > 2 * distance_us + LOOK_US:
+        distance_us = min(distance_us, lap.distance_us)
+    is_behind = bool(lap.is_behind) and lacks_committed and 2 * took_us > allowed_us
+    return _Lap(
+        began_at=now, start_index=stored_index, goal_index=view.commit_index, distance_us=distance_us, is_behind=is_behind
+    )

@@ -1,0 +1,119 @@
+"""Tests of which voters a leader finds too far behind to help it commit."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from consensus.core import CoreView
+from node.replica.lag import LAP_US, LONGEST_LAP_US, LOOK_US, LagWatch
+
+SECOND = 1_000_000
+
+
+class Leader:
+    """n1 leads, and commits with n2. n3 has the whole log at first."""
+
+    def __init__(self, **fields: Any) -> None:
+        self.watch, self.now = LagWatch(), 0
+        members = ("n1", "n2", "n3")
+        self.view = CoreView("n1", "leader", 1, "n1", "n1", 10, 10, 1, 10, members, {"n2": 10, "n3": 10}, False, **fields)
+        self.look()
+
+    def look(self, after_us: int = LOOK_US, *, commit: int | None = None, n3: int | None = None) -> bool | None:
+        """Let time pass, and return whether n3 is behind."""
+        self.now += after_us
+        view = self.view
+        if commit is not None:
+            view.commit_index = view.durable_index = view.last_index = view.match_index["n2"] = commit
+        if n3 is not None:
+            view.match_index["n3"] = n3
+        return self.watch.look(view, self.now).get("n3")
+
+
+def test_a_single_entry_that_a_voter_lacks_for_long_makes_it_behind() -> None:
+    leader = Leader()
+    leader.look(commit=11)
+
+    assert leader.look(LAP_US) is False
+    assert leader.look(1) is True
+
+
+def test_a_voter_that_gets_millions_of_entries_in_time_is_not_behind() -> None:
+    leader = Leader()
+
+    for millions in range(1, 10):
+        assert leader.look(SECOND, commit=(millions + 1) * 1_000_000, n3=millions * 1_000_000) is False
+
+
+def test_a_voter_counts_again_when_it_finishes_a_lap_in_half_the_time() -> None:
+    leader = Leader()
+    leader.look(commit=100)
+    leader.look(2 * LAP_US, commit=200)
+
+    assert leader.look(commit=300, n3=100) is True
+    assert leader.look(LAP_US - 1, commit=400, n3=300) is True
+    assert leader.look(LAP_US // 2, commit=500, n3=400) is False
+
+
+def test_a_voter_counts_at_once_when_it_has_all_that_is_committed() -> None:
+    leader = Leader()
+    leader.look(commit=100)
+
+    assert leader.look(60 * SECOND) is True
+    assert leader.look(1, n3=100) is False
+
+
+def test_a_voter_that_has_lost_entries_is_behind_at_once() -> None:
+    assert Leader().look(1, n3=0) is True
+
+
+def test_a_voter_with_a_full_disk_is_behind_although_it_lacks_nothing() -> None:
+    assert Leader(full=("n3",)).look() is True
+
+
+def test_a_leader_whose_own_disk_lags_is_behind() -> None:
+    leader = Leader()
+    leader.view = replace(leader.view, commit_index=11, last_index=11, match_index={"n2": 11, "n3": 11})
+    leader.look()
+
+    assert leader.watch.look(leader.view, leader.now + 2 * LAP_US) == {"n1": True, "n2": False, "n3": False}
+
+
+def test_a_learner_is_not_judged() -> None:
+    assert Leader(quorums=(("n1", "n2"),)).look(n3=0) is None
+
+
+def test_a_new_leader_has_no_verdict_until_the_voter_has_its_log_or_is_late() -> None:
+    leader = Leader()
+    # The leader does not know yet that entries after 10 are committed.
+    leader.view = replace(leader.view, term=2, last_index=100)
+
+    assert leader.look() is None
+    assert leader.look(commit=100) is None
+    assert leader.look(LAP_US) is True
+
+
+def test_a_distance_excuses_a_long_lap_but_a_queue_that_grows_with_the_lag_does_not() -> None:
+    far, narrow = Leader(round_trips={"n3": 400_000}), Leader(round_trips={"n3": 1_000})
+    for leader in (far, narrow):
+        leader.look(commit=100)
+        leader.view.round_trips["n3"] = 400_000
+        leader.look(LAP_US, commit=200, n3=100)
+
+    assert far.look(2 * LAP_US) is False
+    assert narrow.look(2 * LAP_US) is True
+
+
+def test_no_round_trip_excuses_more_than_some_seconds() -> None:
+    leader = Leader(round_trips={"n3": 3 * SECOND})
+    leader.look(commit=11)
+
+    assert leader.look(LONGEST_LAP_US + 1) is True
+
+
+def test_disks_that_are_all_slow_excuse_a_long_lap() -> None:
+    leader = Leader(sync_time=3 * SECOND)
+    leader.look(commit=11)
+
+    assert leader.look(6 * SECOND) is False
