@@ -365,6 +365,12 @@ class BftCore:
         self.attendance.follow(waits.round)
         if waits.round != before:
             self.pacemaker.follow_waits(now)
+        if waits.round < before:
+            # A wait that has begun during a trouble must not outlast it.
+            self.sync.shorten_waits(now)
+            self._reads.shorten_waits(now)
+            self._mempool.deadline = min(self._mempool.deadline, now + waits.resend)
+            self._change.deadline = min(self._change.deadline, now + waits.resend)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now

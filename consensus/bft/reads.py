@@ -171,6 +171,14 @@ class Reads:
             self._ask(out)
         self._update_deadline()
 
+    def shorten_waits(self, now: int) -> None:
+        """Let no barrier wait for longer than a new one would. Those that come later would be stuck behind it."""
+        for barriers in self._open_barriers():
+            barriers.until = min(barriers.until, now + self._waits.stretched(self._time_limit))
+        if self._running is not None:
+            self._resend_at = min(self._resend_at, now + (self._waits.resend << self._resends))
+        self._update_deadline()
+
     def refuse_all(self, out: Out) -> None:
         """Refuse every open barrier, because the epoch has ended. The caller does not use this object again."""
         refusal = Refusal(RefusalCode.NO_QUORUM, f"the committee has changed, and {self._node} must ask the new one")

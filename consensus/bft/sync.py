@@ -506,11 +506,20 @@ class Synchronizer:
             self._sources.waited(want.awaited, want.asked_at, now)
             want.awaited = ""
 
+    def _wait_for(self, want: _MissingItem) -> int:
+        laps = (want.tries - want.answered_tries) // max(len(want.sources), 1)
+        return self._waits.resend << min(laps, MAX_DOUBLINGS)
+
+    def shorten_waits(self, now: int) -> None:
+        """Let no request wait for longer than the present time-outs allow."""
+        for want in [*self._blocks.values(), *self._batches.values()]:
+            want.ask_at = min(want.ask_at, now + self._wait_for(want))
+            self.deadline = min(self.deadline, want.ask_at)
+
     def _next_peer(self, want: _MissingItem, now: int) -> NodeId | None:
         """Return the peer to ask now, and set the time of the next request. Return None if there are no peers, or if the reply
         of the one whose turn it is may still be under way."""
-        laps = (want.tries - want.answered_tries) // max(len(want.sources), 1)
-        want.ask_at = now + (self._waits.resend << min(laps, MAX_DOUBLINGS))
+        want.ask_at = now + self._wait_for(want)
         if not want.sources:
             return None
         if want.tries:

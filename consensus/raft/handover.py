@@ -74,7 +74,7 @@ class Handover:
 
     __slots__ = (
         "_able", "_answered", "_asked_at", "_backoff", "_better_since", "_by_operator", "_chosen", "_chosen_until", "_due",
-        "_health", "_state", "_survey_at", "_surveys", "_timeouts", "_timing", "pinned", "successor",
+        "_health", "_state", "_surveyed_at", "_surveys", "_timeouts", "_timing", "pinned", "successor",
     )  # fmt: skip
 
     def __init__(self, state: PersistentState, timeouts: Timeouts, backoff: Backoff, health: Health) -> None:
@@ -93,7 +93,7 @@ class Handover:
         """Peers that have ever answered a survey of this leader."""
         self._surveys: dict[NodeId, int] = {}
         """Peer -> how many surveys in a row it has been sent."""
-        self._survey_at = 0
+        self._surveyed_at = -NEVER
         self._asked_at = 0
         """Since when the leader has been waiting for its successor."""
         self._chosen: NodeId | None = None
@@ -142,8 +142,8 @@ class Handover:
             if cannot_say or self._is_able(peer, now):
                 self._ask(peer, now, out)
                 return
-        if now >= self._survey_at:
-            self._survey_at = now + self._timeouts.election
+        if now >= self._surveyed_at + self._timeouts.election:
+            self._surveyed_at = now
             surveyed = list(peers) if lacks_domains else self._due
             self._surveys = {peer: min(self._surveys.get(peer, 0) + 1, IGNORED_SURVEYS) for peer in surveyed}
             ping = Ping(state.term, True)

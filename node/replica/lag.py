@@ -33,6 +33,8 @@ class _Lap:
     start_index: int
     """Up to which entry the voter had the log on its disk when the lap began."""
     goal_index: int
+    round_trip_us: int
+    """The round trip to the voter when the lap began."""
     distance_us: int
     """The round trip to the voter, without the time in a queue."""
     is_behind: bool | None
@@ -65,8 +67,15 @@ class LagWatch:
 
 def _first_lap(view: CoreView, voter: NodeId, now: int) -> _Lap:
     # A new leader may not know yet how much of its log is committed, so this lap goes to the end of the log.
-    distance_us = view.round_trips.get(voter, 0)
-    return _Lap(began_at=now, start_index=0, goal_index=view.last_index, distance_us=distance_us, is_behind=None)
+    round_trip_us = view.round_trips.get(voter, 0)
+    return _Lap(
+        began_at=now,
+        start_index=0,
+        goal_index=view.last_index,
+        round_trip_us=round_trip_us,
+        distance_us=round_trip_us,
+        is_behind=None,
+    )
 
 
 def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
@@ -84,10 +93,16 @@ def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
         return lap
 
     # The queue of a narrow link lengthens the round trips, too. They show a distance only while the voter keeps up with them.
-    distance_us = view.round_trips.get(voter, 0)
+    round_trip_us = view.round_trips.get(voter, 0)
+    distance_us = min(round_trip_us, lap.round_trip_us)
     if took_us > 2 * distance_us + LOOK_US:
         distance_us = min(distance_us, lap.distance_us)
-    is_behind = bool(lap.is_behind) and lacks_committed and 2 * took_us > allowed_us
+    was_late = took_us > (allowed_us // 2 if lap.is_behind else allowed_us)
     return _Lap(
-        began_at=now, start_index=stored_index, goal_index=view.commit_index, distance_us=distance_us, is_behind=is_behind
+        began_at=now,
+        start_index=stored_index,
+        goal_index=view.commit_index,
+        round_trip_us=round_trip_us,
+        distance_us=distance_us,
+        is_behind=was_late and lacks_committed,
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -57,7 +58,7 @@ def with_leader(
         slow=slow,
         behind=behind,
         failed=silent,
-        spare=quorum.spare(groups, silent + behind),
+        spare=_spare(view, groups, silent + behind),
         critical_domains=critical,
         newly_critical_domains=newly_critical,
     )
@@ -82,6 +83,17 @@ def of_committee(
         critical_domains=critical,
         newly_critical_domains=newly_critical,
     )
+
+
+def _spare(view: CoreView, groups: Sequence[quorum.Group], failed: Collection[NodeId]) -> int:
+    """Return how many more voters may fail, so that a quorum is left in as many power domains as a commit needs."""
+    spare = quorum.spare(groups, failed)
+    if view.commit_domains <= 1:
+        return spare
+    running = Counter(domain for member, domain in view.domains.items() if member not in failed)
+    # The worst case: the domains with the fewest running voters fail first.
+    fatal = sorted(running.values())[: max(len(running) - view.commit_domains + 1, 0)]
+    return min(spare, sum(fatal) - 1)
 
 
 def _critical_domains(

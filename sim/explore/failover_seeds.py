@@ -21,4 +21,6 @@ def has_failover(seed: int) -> bool:
 def with_failover(plan: Plan) -> Plan:
     """Returns the plan with one such cut, and with time-outs that follow the cluster, as those of real nodes do."""
     key = "pulse" if plan.protocol == "raft" else "probe"
-    return replace(plan, failovers=1, timing={key: MEASURING_US, **plan.timing})
+    timing = {key: MEASURING_US, **plan.timing}
+    timing.pop("served_bytes", None)  # with the tiny limit of some plans, a BFT member needs many seconds to catch up
+    return replace(plan, failovers=1, timing=timing)

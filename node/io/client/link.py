@@ -16,7 +16,7 @@ from node.io.client.types import Event, EventHook, ProtocolViolation, Settings, 
 from node.io.config.addresses import listed
 from node.io.config.config import Member
 from node.io.net.frames import FrameError, Frames, FrameStream, OtherNode
-from node.io.net.link_timeouts import LinkTimeouts
+from node.io.net.link_timeouts import FIRST_ANSWER_DIALS, LinkTimeouts
 from node.io.net.listen import listen
 from node.io.net.outbox import LONG_FLUSH_BYTES, Outbox
 from node.io.net.reactor import HOST, run_timer
@@ -321,7 +321,7 @@ class Link:
         """Send heartbeats. Yields when to continue (`run_timer`). If nothing arrives for `timeouts.silence_s`, although the link
         is not `slow`, cancel `scope`, which ends the connection."""
         ping, grace = self._settings.ping_ms / 1000, self._settings.silence_ms / 4000
-        alive = self.heard + 2 * dial_s  # the first answer needs a whole round trip, as the handshake did, and round trips vary
+        alive = self.heard + FIRST_ANSWER_DIALS * dial_s
         while True:
             now = trio.current_time()
             channel.put(Ping(int(now * 1e6)))

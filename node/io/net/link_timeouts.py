@@ -17,6 +17,9 @@ from node.io.security.tls import HANDSHAKE_TIMEOUT_S
 LONG_DIALS_S: Final = frozenset({8.0, HANDSHAKE_TIMEOUT_S})
 """For each of these limits, one attempt to connect may go on beside the newer ones. The shorter limit is for a node that gets
 power again behind a slow link: it need not wait until an attempt that began during the outage has used up the longer one."""
+FIRST_ANSWER_DIALS: Final = 1.2
+"""The first answer on a connection needs a whole round trip, as the handshake did, and round trips vary. The margin is small,
+because the handshake may only have met a stall, and the node may have lost power meanwhile."""
 
 F = TypeVar("F", bound=Frames)
 

@@ -27,7 +27,7 @@ from consensus.patience import LONGEST_US
 from node.io.config.config import Member
 from node.io.logs import RateLimitedLog
 from node.io.net.frames import FrameError, FrameStream
-from node.io.net.link_timeouts import LinkTimeouts
+from node.io.net.link_timeouts import FIRST_ANSWER_DIALS, LinkTimeouts
 from node.io.net.listen import listen
 from node.io.net.memory import Account
 from node.io.net.outbox import LONG_FLUSH_BYTES, WRITE_SIZE, Outbox
@@ -182,8 +182,7 @@ class PeerLink:
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
             outbox.put(wire.encode_for(self._agreed(), self.version))
-        # The first answer needs a whole round trip, as the handshake did, and round trips vary.
-        self._heard = trio.current_time() + 2 * dial_s
+        self._heard = trio.current_time() + FIRST_ANSWER_DIALS * dial_s
         why = ["closed"]  # a list, so that the tasks can replace the text
         try:
             async with trio.open_nursery() as nursery:

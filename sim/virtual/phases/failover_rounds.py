@@ -40,6 +40,8 @@ SHORT_CALM_US: Final = (1_000_000, 3_000_000)
 """The time between the troubles and the cut. It is short if they have spared the leader and a quorum, which must then not wait
 for the others' time-outs to shrink."""
 HANDICAP_SHARE: Final = 0.25
+NOTICED_US: Final = (5_000_000, 7_000_000)
+"""The time between a lasting fault and the cut. By then, the status must have noticed it."""
 LOOK_US: Final = 5_000
 WATCHED_US: Final = MILLION
 """Writes are watched for this long after they have resumed, because the BFT log stops only when a dark member has its turn."""
@@ -105,7 +107,12 @@ class FailoverRounds:
         handicapped = [rng.choice(self._healthy() or world.members)] if rng.random() < HANDICAP_SHARE else []
         for name in handicapped:
             self._story.append(f"since then, {name} {handicap(world, name, sickness, rng)}")
-        calm_us = rng.randint(*(SHORT_CALM_US if self._story and not (delay_us or handicapped) else CALM_US))
+        if handicapped:
+            calm_us = rng.randint(*NOTICED_US)
+        elif self._story and not delay_us:
+            calm_us = rng.randint(*SHORT_CALM_US)
+        else:
+            calm_us = rng.randint(*CALM_US)
         world.enter_phase("quorum", "; ".join(self._story) or "everything is repaired")
         self._hurry(bool(handicapped))
         yield calm_us - MILLION
