@@ -145,13 +145,13 @@ class Election:
         """Restart the election timeout with a new random length."""
         election = self.timeouts.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
-        self._wait(now, election + int(self._rng.random() * election))
+        self._wait_until(now + election + int(self._rng.random() * election), now)
         if self.is_slow:
             self._let_others_first()
 
-    def _wait(self, now: int, wait_us: int) -> None:
-        self._waits_since, self._wait_us, self._awaits_writes = now, wait_us, False
-        self.deadline = now + wait_us
+    def _wait_until(self, deadline: int, now: int) -> None:
+        self._waits_since, self._wait_us, self._awaits_writes = now, deadline - now, False
+        self.deadline = deadline
 
     def follow_timeouts(self, election_before: int, now: int) -> None:
         """Adapt the wait that is under way to new time-outs. It must not outlast a trouble. And after a start, it is the first
@@ -186,7 +186,7 @@ class Election:
         harm, because it begins with pre-votes, which do not disturb other servers."""
         election = self.timeouts.election
         spread = max(election, RETRY_ROUND_TRIPS * min(self.timeouts.round_trip, election))
-        self._wait(now, self._timing.heartbeat + self._rng.randrange(spread))
+        self._wait_until(now + self._timing.heartbeat + self._rng.randrange(spread), now)
 
     # -------------------------------------------------------------------------------------------- campaigns
 
@@ -348,7 +348,7 @@ class Election:
             self._send_pre_votes([sender], now, out)
         if not granted and self._waits_only_from_memory(now):
             sometimes("a server that remembers a slow link campaigns, because a peer has lost the leader too")
-            self._wait(now, 0)
+            self._wait_until(now, now)
 
     def _waits_only_from_memory(self, now: int) -> bool:
         """Return whether this server might have given up its leader by now, if it did not remember an earlier trouble."""

@@ -98,11 +98,14 @@ def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
     if took_us > 2 * distance_us + LOOK_US:
         distance_us = min(distance_us, lap.distance_us)
     was_late = took_us > (allowed_us // 2 if lap.is_behind else allowed_us)
+    is_behind: bool | None = was_late and lacks_committed
+    if lap.start_index == 0 and lacks_committed and not was_late:
+        is_behind = None  # the first lap had no load to carry, because an election stops the writes
     return _Lap(
         began_at=now,
         start_index=stored_index,
         goal_index=view.commit_index,
         round_trip_us=round_trip_us,
         distance_us=distance_us,
-        is_behind=was_late and lacks_committed,
+        is_behind=is_behind,
     )

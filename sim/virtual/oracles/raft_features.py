@@ -4,10 +4,11 @@ copies of disks."""
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from consensus.core import Core, CoreView, EntryKind, entry_position
 from consensus.raft import RaftCore, Timing
+from consensus.raft.messages import PreVote
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
@@ -70,6 +71,17 @@ class LeaderStability(Oracle):
     def _can_reach(self, one: str, other: str) -> bool:
         links = self.world.network.links
         return self.world.hosts[other].running and not links[one, other].cuts and not links[other, one].cuts
+
+
+class QuietWitnesses(Oracle):
+    """A witness never leads, so its pre-votes ask for no new term. Others would wait for an election that never comes."""
+
+    name = "quiet witnesses"
+    listens: ClassVar[tuple[type, ...]] = (PreVote,)
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        if host.name in self.world.witnesses and host.view is not None and message.term > host.view.term:
+            self.violated(f"{host.name} is a witness, and asks {dest} for a pre-vote in term {message.term}", host.name)
 
 
 FAREWELL_US: Final = 500_000

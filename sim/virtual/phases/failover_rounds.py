@@ -2,7 +2,7 @@
 (`Plan.failovers`). A round gives the cluster some troubles, heals them, waits a few seconds, and cuts the power of a domain.
 
 Writes must go on if the harness knows that the other nodes are a quorum. They must also go on if the status has just said so. To
-test that, a node is given a lasting fault before some of the cuts.
+test that, a follower is given a lasting fault before some of the cuts.
 
 The limit follows from the plan's time-outs and from the delays that the round has caused. No node is asked for its time-outs.
 """
@@ -104,7 +104,8 @@ class FailoverRounds:
             delay_us = max(delay_us, (yield from self._trouble()))
 
         sickness = Sickness(world, rng)
-        handicapped = [rng.choice(self._healthy() or world.members)] if rng.random() < HANDICAP_SHARE else []
+        followers = [name for name in self._healthy() if name != world.leader()]
+        handicapped = rng.sample(followers, 1) if followers and rng.random() < HANDICAP_SHARE else []
         for name in handicapped:
             self._story.append(f"since then, {name} {handicap(world, name, sickness, rng)}")
         if handicapped:
@@ -138,6 +139,8 @@ class FailoverRounds:
         self._story.append(f"{', '.join(nodes)}: {kind} for {lasts_us / 1e6:.1f} s")
         yield lasts_us
         sickness.cure()
+        if kind == LATE:
+            yield delay_us  # the messages that are under way, and the answers to them, are still late
 
         has_led = not world.protocol.byzantine and (leader in nodes or world.leader() != leader)
         if self._can_spare(nodes) and not has_led:
@@ -198,7 +201,7 @@ class FailoverRounds:
 
     def _healthy(self) -> list[str]:
         world = self._world
-        unable = {*world.lost(), *world.forgetful(), *world.byzantine}
+        unable = {*world.lost(), *world.forgetful()}
         return [name for name in world.members if name not in unable and world.hosts[name].judged]
 
     def _can_spare(self, nodes: Sequence[str]) -> bool:

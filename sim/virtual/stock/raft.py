@@ -11,7 +11,14 @@ from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_evidence import AnnouncedCommits
-from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, RemovedServers, RollbackAlarms
+from sim.virtual.oracles.raft_features import (
+    LatestMembers,
+    LeaderStability,
+    PromptReads,
+    QuietWitnesses,
+    RemovedServers,
+    RollbackAlarms,
+)
 from sim.virtual.oracles.raft_rules import RULES
 from sim.virtual.oracles.slow_progress import SlowProgress
 from sim.virtual.oracles.standard import DivergenceIsFound
@@ -41,6 +48,7 @@ RAFT: Final = ProtocolSubject(
         RaftLog,
         *RULES,
         LeaderStability,
+        QuietWitnesses,
         PromptReads,
         DivergenceIsFound,
         LatestMembers,
