@@ -15,7 +15,9 @@ from consensus.bft.block import decode_block
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Probe, ProbeReply, Proposal, ReadRequest, Timeout
+from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.timing import Timing
+from consensus.bft.waits import Waits
 from consensus.core import Core, EntryKind, Record
 from sim.faults.byzantine.keys import Notary
 from sim.virtual.cores import CoreHost, FaultlessDriver
@@ -166,15 +168,52 @@ def test_time_outs_grow_no_further_than_their_limit(longest: int, expected: int)
     assert members.timeouts() == {expected}
 
 
-def test_time_outs_are_back_within_a_minute_after_a_slow_period() -> None:
+def test_time_outs_are_back_within_ten_seconds_after_a_slow_period() -> None:
     members = Members(one_way=SECOND // 2, idle=2 * SECOND)  # few empty blocks make the test cheap
     members.wait(5)
     assert members.timeouts() == {3 * (SECOND + QUICK)}
 
     members.one_way = QUICK
-    members.wait(45)
+    members.wait(10)
 
     assert members.timeouts() == {ROUND}
+
+
+def test_a_round_that_has_begun_gets_the_shorter_time_out_too() -> None:
+    waits = Waits(Timing())
+    for _ in range(10):
+        waits.measured(4 * SECOND, now=0)
+    pacemaker = Pacemaker(waits)
+    pacemaker.enter(2, busy=True, now=0)
+
+    waits.measured(QUICK, now=2 * SECOND)
+    pacemaker.follow_waits(2 * SECOND)
+
+    assert pacemaker.deadline == 3 * SECOND
+
+
+def test_a_request_that_was_lost_during_a_trouble_is_repeated_soon_after_it() -> None:
+    members = Members(one_way=3 * SECOND)
+    members.keep_writing(20)
+    members.dark = ("n2",)
+    members.give(members.hosts["n2"], "read", 7)
+
+    members.dark, members.one_way = (), QUICK
+    members.keep_writing(11)
+
+    assert members.answered == [7]
+
+
+def test_time_outs_shrink_within_ten_seconds_after_narrow_links_have_recovered() -> None:
+    members = Members()
+    members.rates = dict.fromkeys(NAMES, NARROW)
+    members.write_seldom("n1", 3)
+    assert min(members.timeouts()) > ROUND
+
+    members.rates = {}
+    members.write_seldom("n1", 3)
+
+    assert max(members.timeouts()) <= 2 * ROUND
 
 
 def test_messages_that_were_held_up_once_stretch_nothing() -> None:

@@ -176,6 +176,16 @@ def on_slow_disks(members=THREE):
     return solo
 
 
+def test_a_slow_disk_is_reported_to_the_peers_until_a_write_shows_that_it_is_quick():
+    """On a narrow link, the next entry can take seconds to arrive. The leader's own writes must not count as stalled meanwhile."""
+    solo = Solo()
+    solo.give("n2", RequestVote(1, 0, 0))
+    solo.clock += SECOND
+    solo.sync()
+
+    assert solo.core.health.sync_time(solo.clock + 10 * SECOND) == SECOND
+
+
 def test_a_candidate_on_slow_disks_waits_for_the_votes():
     solo = on_slow_disks()
     solo.campaign()

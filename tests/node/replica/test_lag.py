@@ -64,6 +64,22 @@ def test_a_voter_counts_at_once_when_it_has_all_that_is_committed() -> None:
     assert leader.look(1, n3=100) is False
 
 
+def test_a_lap_that_ends_too_late_between_two_looks_makes_a_voter_behind() -> None:
+    leader = Leader()
+    leader.look(commit=100)
+
+    assert leader.look(LAP_US + 1, commit=200, n3=100) is True
+
+
+def test_a_new_leader_counts_a_voter_that_lacks_entries_only_after_a_lap_under_load() -> None:
+    leader = Leader()
+    leader.view.term, leader.view.match_index["n3"] = 2, 0
+    leader.look()
+
+    assert leader.look(commit=20, n3=10) is None
+    assert leader.look(commit=30, n3=20) is False
+
+
 def test_a_voter_that_has_lost_entries_is_behind_at_once() -> None:
     assert Leader().look(1, n3=0) is True
 

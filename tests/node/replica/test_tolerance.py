@@ -73,3 +73,13 @@ def test_a_member_is_silent_only_after_the_present_time_out() -> None:
     heard = {"n2": NOW - 3 * SILENT_US, "n3": NOW - 5 * SILENT_US}
 
     assert with_leader(view("ABC", heard=heard, timeout=4 * SILENT_US), NOW, {}).silent == ["n3"]
+
+
+@pytest.mark.parametrize(
+    ("layout", "commit_domains", "spare"), [("AABBC", 1, 2), ("AABBC", 3, 0), ("AAAAB", 2, 0), ("AABBCC", 3, 1)]
+)
+def test_a_member_is_not_spare_if_a_commit_needs_its_domain(layout, commit_domains, spare) -> None:
+    peers = dict.fromkeys(list(placed(layout))[1:], NOW)
+    leader = view(layout, match=peers, heard=peers, domains=placed(layout), commit_domains=commit_domains)
+
+    assert with_leader(leader, NOW, {}).spare == spare

@@ -247,6 +247,11 @@ def test_recovery_times_are_given_as_percentiles() -> None:
     assert summary.recovery() == {"p50": 51, "p90": 91, "p99": 100, "max": 100}
 
 
+def test_the_failovers_of_all_seeds_are_given_as_percentiles() -> None:
+    summary = summary_of(*[result_of(seed, failovers_us=[seed + 1, seed + 51]) for seed in range(50)])
+    assert summary.failover() == {"p50": 51, "p90": 91, "p99": 100, "max": 100}
+
+
 def test_states_damaged_by_an_injected_fault_are_reported_with_this_cause() -> None:
     summary = summary_of(result_of(1, notes={"leaders": 1, "diverged": 4_894, "repaired": 7}))
     lines = ending(summary, {})

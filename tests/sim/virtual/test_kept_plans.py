@@ -70,6 +70,8 @@ from sim.virtual.world import observed
 # bft-a-late-consent-to-a-switch: a member in the second epoch took a message of the first one for a forgery.
 # bft-a-turncoat-joins-the-next-committee: a false alarm. Two nodes turned Byzantine after the next roster had been drawn.
 # bft-a-liar-guesses-the-nonce-of-a-read: a false alarm. Its answer came in the turn that made the request, and was not counted.
+# stragglers-on-the-link-to-a-voter-with-three-votes: n5 was called slow, because each of its quorums needed that one link.
+# tests/sim/virtual/phases/test_sick_rounds.py provokes the cause.
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
@@ -85,7 +87,7 @@ def run_as_it_failed(name: str) -> RunResult:
     other messages, the same seed leads to other events."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(reads, "FREQUENT", 0)
-        patch.setattr(Election, "announce", lambda self, out: None)
+        patch.setattr(Election, "announce", lambda self, now, out: None)
         patch.setattr(Election, "_must_announce", lambda self, sender, message, now: False)
         patch.setattr(Announcements, "against", lambda self, end, now: [])
         patch.setattr(AnnouncedCommits, "_check_start", lambda self, started: None)

@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -9,8 +10,9 @@ from consensus.raft.health import Health
 from sim.explore.shrink import plainer, shorter
 from sim.explore.swarm import draw
 from sim.faults.fault import Fault, ScheduleError
+from sim.virtual.faults.sickness import LATE, Sickness
 from sim.virtual.phases.sick_rounds import JUDGED, SKIPPED
-from sim.virtual.plan import SICK_ROUNDS, Plan, dumps, loads
+from sim.virtual.plan import SICK_ROUNDS, LinkProperties, Plan, dumps, loads
 from sim.virtual.records.result import OK
 from sim.virtual.subjects import SubjectError
 from sim.virtual.world import observed
@@ -36,6 +38,22 @@ def test_jitter_on_the_links_of_the_others_does_not_clear_a_node_whose_sickness_
 
     assert (result.outcome, result.text) == (OK, "")
     assert result.notes[f"{JUDGED}: on and off"] == 1
+
+
+@pytest.mark.medium
+def test_stragglers_on_the_link_to_a_voter_with_several_votes_make_nobody_look_slow():
+    """With n3 late, each quick quorum of the other nodes includes n1, whereas n1 can take the quickest of three links."""
+    world = observed(replace(PLAN, votes=3, weather=LinkProperties(low=60, spread=4_000), duration=100_000_000))
+    world.begin()
+    world.timeline.run(1_000_000)
+    Sickness(world, Random(1)).infect(LATE, ["n3"])
+
+    reported = set()
+    for second in range(2, 100):
+        world.timeline.run(second * 1_000_000)
+        reported.update(world.core("n1").slow_members(0))
+
+    assert reported == {"n3"}
 
 
 def test_the_oracle_finds_a_sick_leader_that_stays(monkeypatch):

@@ -1,0 +1,42 @@
+"""A power cut costs a fraction of a second, whatever happened before it. With `-s`, the slow tests print the figures of the
+benchmarks, and `RUNS` sets their number of runs."""
+
+import os
+from statistics import median
+
+import pytest
+from troubled_failover import SHAPES, outage_s
+
+from ridethrough import LocalCluster, VirtualCluster
+
+RUNS = int(os.environ.get("RUNS", "20"))
+
+
+def limit_s(shape):
+    return 2 if SHAPES[shape].get("protocol") == "bft" else 1
+
+
+def measure(shape, kind, calm_s, troubles=None):
+    outages_s = [outage_s(shape, seed, calm_s, troubles=troubles, kind=kind)[0] for seed in range(RUNS)]
+    late = sum(seconds >= limit_s(shape) for seconds in outages_s)
+    when = "healthy" if troubles == 0 else f"after {calm_s} s"
+    print(f"\n{shape}, {when}: median {median(outages_s):.2f} s, longest {max(outages_s):.2f} s, {late} of {RUNS} too long")
+    return late
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("seed", [3, 5, 11])  # they have stopped the writes of release 0.7.0 for 7 to 16 s
+def test_ten_seconds_after_its_troubles_a_cluster_fails_over_as_quickly_as_ever(shape, seed):
+    seconds, story = outage_s(shape, seed, calm_s=10)
+
+    assert seconds < limit_s(shape), story
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shape", SHAPES)
+def test_the_figures_on_virtual_time(shape):
+    assert measure(shape, VirtualCluster, calm_s=1, troubles=0) <= RUNS // 100
+    assert measure(shape, VirtualCluster, calm_s=10) <= RUNS // 100
+    assert measure(shape, VirtualCluster, calm_s=3) <= RUNS // 10
