@@ -167,7 +167,7 @@ class RaftCore:
         self.state.start(now, out)
         self.health.start(now)
         self.election.started_at = now
-        self.election.announce(now, out)
+        self.election.announce(out)
         self.election.reset(now)
         out.changed = True
         self._set_deadline(now)
@@ -237,10 +237,10 @@ class RaftCore:
 
     def _update_timeouts(self, now: int) -> None:
         state, election, health = self.state, self.election, self.health
-        before = self.timeouts.election
+        election_before, ballot_before = self.timeouts.election, self.timeouts.ballot
         self.timeouts.tick(self.node, state.log.membership, election.leader, health.fresh_links(), health.sync_time(now), now)
         if not state.conflict_index:
-            election.follow_timeouts(before, now)
+            election.follow_timeouts(election_before, ballot_before, now)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         if self.leading is None:

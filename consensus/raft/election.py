@@ -34,6 +34,8 @@ LEADER: Final = Role.LEADER
 RETRY_ROUND_TRIPS: Final = 4
 """Two candidates split the votes if they begin within half a round trip of each other. So distant ones spread their next attempts
 over this many round trips, and collide again in only a quarter of the cases."""
+NO_TERM: Final = 0
+"""The term of a pre-vote that only shows the sender's log. It is never granted, so nobody waits for an election to follow."""
 HOLD_BACK_TIMEOUTS: Final = 20
 """A leader that has made way asks for no votes for this many election timeouts. Servers that cannot commit either may be elected
 first, and make way in turn."""
@@ -53,7 +55,6 @@ class Election:
         "_state",
         "_timing",
         "_votes",
-        "_wait_us",
         "_waits_since",
         "_yielded_term",
         "announcements",
@@ -83,7 +84,7 @@ class Election:
         self.heard_leader_at = -NEVER  # time of the leader's last message, or of a part of one
         self.leader_spoke_at = -NEVER  # time of its last complete message
         self.started_at = 0
-        self.made_way_at = -NEVER
+        self.made_way_at: int | None = None
         """When this server has last stepped down so that another one can be elected."""
         self.is_slow = False
         """Whether its peers call this server slow. It then lets them ask for votes first."""
@@ -91,9 +92,8 @@ class Election:
         """Whether this server must not ask for votes, because of `resign`."""
         self.role = FOLLOWER
         self.leader: NodeId | None = None
-        self._waits_since = 0
-        self._wait_us = NEVER  # how long the election timeout is, apart from the writes
-        self._awaits_writes = False
+        self._waits_since = 0  # when the election timeout was last restarted
+        self._awaits_writes = False  # whether it includes the time for the writes of an election
         self.deadline = NEVER
 
     # ------------------------------------------------------------------------------------------------ roles
@@ -145,25 +145,21 @@ class Election:
         """Restart the election timeout with a new random length."""
         election = self.timeouts.election
         # This runs with every heartbeat, and `randrange` would cost five times as much.
-        self._wait_until(now + election + int(self._rng.random() * election), now)
+        self.deadline = now + election + int(self._rng.random() * election)
+        self._waits_since, self._awaits_writes = now, False
         if self.is_slow:
             self._let_others_first()
 
-    def _wait_until(self, deadline: int, now: int) -> None:
-        self._waits_since, self._wait_us, self._awaits_writes = now, deadline - now, False
-        self.deadline = deadline
-
-    def follow_timeouts(self, election_before: int, now: int) -> None:
+    def follow_timeouts(self, election_before: int, ballot_before: int, now: int) -> None:
         """Adapt the wait that is under way to new time-outs. It must not outlast a trouble. And after a start, it is the first
         election that shows how slow the cluster is, and must not fail for that."""
-        self._wait_us = self._wait_us * self.timeouts.election // election_before
-        self._set_deadline()
-        self.deadline = max(self.deadline, now + 1)
-
-    def _set_deadline(self) -> None:
-        self.deadline = self._waits_since + self._wait_us
+        wait_us = self.deadline - self._waits_since
         if self._awaits_writes:
-            self.deadline += self.timeouts.ballot - self.timeouts.election
+            wait_us -= ballot_before - election_before
+        self.deadline = self._waits_since + wait_us * self.timeouts.election // election_before
+        if self._awaits_writes:
+            self._allow_for_writes()
+        self.deadline = max(self.deadline, now + 1)
 
     def _await_votes(self, now: int) -> None:
         """Restart the election timeout, and allow for the writes of an election that is under way."""
@@ -172,13 +168,12 @@ class Election:
 
     def _allow_for_writes(self) -> None:
         """Postpone the next `campaign` by the time that slow disks add to a vote. That is 0 in a quick cluster."""
+        self.deadline += self.timeouts.ballot - self.timeouts.election
         self._awaits_writes = True
-        self._set_deadline()
 
     def _let_others_first(self) -> None:
         """Postpone the next `campaign` of this server, which is slow or has a full disk, so that others ask for votes first."""
-        self._wait_us += 2 * self.timeouts.election
-        self._set_deadline()
+        self.deadline += 2 * self.timeouts.election
 
     def _retry_soon(self, now: int) -> None:
         """Schedule the next call of `campaign` sooner than after a whole election timeout. There is no leader to wait for, only
@@ -186,7 +181,8 @@ class Election:
         harm, because it begins with pre-votes, which do not disturb other servers."""
         election = self.timeouts.election
         spread = max(election, RETRY_ROUND_TRIPS * min(self.timeouts.round_trip, election))
-        self._wait_until(now + self._timing.heartbeat + self._rng.randrange(spread), now)
+        self.deadline = now + self._timing.heartbeat + self._rng.randrange(spread)
+        self._waits_since, self._awaits_writes = now, False
 
     # -------------------------------------------------------------------------------------------- campaigns
 
@@ -196,11 +192,11 @@ class Election:
         full and it has just lost its leader; or it may not lead (`PersistentState.may_lead`). A server that has resigned or holds
         back only shows how far its log is (`consensus.raft.lending`)."""
         state = self._state
-        if self._holds_back(now):
+        if self.resigned or self._has_just_made_way(now):
             out.changed = out.changed or self.leader is not None
             self.leader = None
             self.reset(now)
-            self._send_pre_votes(self._other_voters(), now, out)
+            self._send_pre_votes(self._other_voters(), NO_TERM, out)
             return
         if state.full and self.leader is not None:
             sometimes("no campaign yet: the disk is full, and others may have space")
@@ -231,22 +227,20 @@ class Election:
         voters = self._other_voters()
         # A server that is no voter may be the only one that can lend the entries which it has announced.
         lenders = [peer for peer in self.announcements.against(state.position, now) if peer not in voters]
-        self._send_pre_votes(voters + lenders, now, out)
+        self._send_pre_votes(voters + lenders, state.term + 1, out)
         self._count_pre_votes(now, out)
 
-    def announce(self, now: int, out: Out) -> None:
+    def announce(self, out: Out) -> None:
         """Tell the voters how far the log is committed, after a start. The answers are not counted."""
         state = self._state
         if state.commit_index and not state.conflict_index and self._node in state.log.membership.names:
-            self._send_pre_votes(self._other_voters(), now, out)
+            self._send_pre_votes(self._other_voters(), NO_TERM, out)
 
-    def _holds_back(self, now: int) -> bool:
-        return self.resigned or now - self.made_way_at < HOLD_BACK_TIMEOUTS * self.timeouts.ballot
+    def _has_just_made_way(self, now: int) -> bool:
+        return self.made_way_at is not None and now - self.made_way_at < HOLD_BACK_TIMEOUTS * self.timeouts.ballot
 
-    def _send_pre_votes(self, peers: list[NodeId], now: int, out: Out) -> None:
+    def _send_pre_votes(self, peers: list[NodeId], term: int, out: Out) -> None:
         state = self._state
-        # A server that only shows its log asks for no term, so that nobody waits for an election that it will never begin.
-        term = 0 if self._holds_back(now) else state.term + 1
         message = PreVote(term, state.log.last_index, state.log.last_term, state.commit_index)
         out.now.extend((peer, message) for peer in peers)
 
@@ -343,12 +337,12 @@ class Election:
         out.now.append((sender, PreVoteReply(message.term if granted else term, granted)))
         if self._must_ask_for_entries(sender, message, now):
             sometimes("a server that does not campaign asks for the entries that it lacks")
-            self._send_pre_votes([sender], now, out)
+            self._send_pre_votes([sender], term + 1, out)
         elif self._must_announce(sender, message, now):
-            self._send_pre_votes([sender], now, out)
+            self._send_pre_votes([sender], NO_TERM, out)
         if not granted and self._waits_only_from_memory(now):
-            sometimes("a server that remembers a slow link campaigns, because a peer has lost the leader too")
-            self._wait_until(now, now)
+            sometimes("a server that only remembers a slow link campaigns at once")
+            self.deadline = now
 
     def _waits_only_from_memory(self, now: int) -> bool:
         """Return whether this server might have given up its leader by now, if it did not remember an earlier trouble."""

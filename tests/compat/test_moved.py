@@ -50,12 +50,15 @@ def test_no_line_of_the_table_hides_a_file_or_a_name():
 
 
 @pytest.mark.medium
-def test_every_module_of_the_latest_release_is_found_under_its_old_path():
-    line = ["git", "ls-tree", "-r", "--name-only", RELEASES[-1], "consensus", "node", "sim", "ridethrough"]
-    listed = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
-    if listed.returncode:
-        pytest.skip("needs a clone with the commit of the release")
-    gone = [file for file in listed.stdout.splitlines() if file.endswith(".py") and not (ROOT / file).exists()]
+def test_every_module_of_the_latest_two_releases_is_found_under_its_old_path():
+    files = set()
+    for release in RELEASES[-2:]:
+        line = ["git", "ls-tree", "-r", "--name-only", release, "consensus", "node", "sim", "ridethrough"]
+        listed = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, check=False)
+        if listed.returncode:
+            pytest.skip("needs a clone with the commit of the release")
+        files.update(listed.stdout.splitlines())
+    gone = [file for file in sorted(files) if file.endswith(".py") and not (ROOT / file).exists()]
 
     assert gone
     for file in gone:

@@ -80,7 +80,7 @@ class QuietWitnesses(Oracle):
     listens: ClassVar[tuple[type, ...]] = (PreVote,)
 
     def said(self, host: Host, dest: str, message: Any) -> None:
-        if host.name in self.world.witnesses and host.view is not None and message.term > host.view.term:
+        if host.settings.witness and host.view is not None and message.term > host.view.term:
             self.violated(f"{host.name} is a witness, and asks {dest} for a pre-vote in term {message.term}", host.name)
 
 

@@ -280,9 +280,12 @@ def test_the_next_step_waits_until_the_last_one_and_an_entry_of_this_leader_are_
 
 def test_a_leader_that_will_be_removed_goes_on_with_the_change_only_while_it_cannot_hand_over() -> None:
     leader = Leader("n1 old", "n2", "n3")
-    leader.backoff.attempt("n2", NOW)  # which has failed
-    assert leader.next_step(now=NOW) == ("n1 leaving", "n2", "n3")
-    assert leader.next_step(now=NOW + 1) is None
+    leader.backoff.attempt("n2", 0)  # which has failed
+    until = leader.backoff.until
+    for progress in leader.peers.values():
+        progress.heard = until
+    assert leader.next_step(now=until - 1) == ("n1 leaving", "n2", "n3")
+    assert leader.next_step(now=until) is None
 
 
 def test_a_change_adds_new_peers_and_keeps_what_is_known_about_the_others() -> None:

@@ -151,9 +151,9 @@ def test_a_wait_that_began_during_a_trouble_shrinks_with_the_time_outs():
     solo = recovered_follower()
     timeouts, election = solo.core.timeouts, solo.core.election
 
-    before = timeouts.election
+    before = timeouts.election, timeouts.ballot
     measure(timeouts, since=10 * SECOND)
-    election.follow_timeouts(before, solo.clock)
+    election.follow_timeouts(*before, solo.clock)
 
     assert election.deadline < solo.clock + 2 * DEFAULT.election
 
@@ -177,7 +177,7 @@ def on_slow_disks(members=THREE):
 
 
 def test_a_slow_disk_is_reported_to_the_peers_until_a_write_shows_that_it_is_quick():
-    """On a narrow link, the next entry can take seconds to arrive. The leader's own writes must not count as stalled meanwhile."""
+    """On a narrow link, the next entry can take seconds to arrive. The leader must not step down meanwhile."""
     solo = Solo()
     solo.give("n2", RequestVote(1, 0, 0))
     solo.clock += SECOND

@@ -107,7 +107,8 @@ def test_a_default_campaign_gives_the_client_a_few_seeds_and_leaves_the_others_a
 
     drawn = [Request(options).plan(seed) for seed in range(EVERY)]
 
-    assert [plan.project_client for plan in drawn if plan != draw(plan.seed, options)] == [True]
+    assert sum(plan.project_client for plan in drawn) == 1
+    assert all(plan == draw(plan.seed, options) for plan in drawn if not (plan.project_client or plan.failovers))
     assert plans.loads(plans.dumps(drawn[-1])).project_client
 
 

@@ -5,9 +5,9 @@ import os
 from statistics import median
 
 import pytest
-from troubled_failover import SHAPES, outage_s
+from troubled_failover import SHAPES, outage_s, write_for
 
-from ridethrough import LocalCluster, VirtualCluster
+from ridethrough import VirtualCluster
 
 RUNS = int(os.environ.get("RUNS", "20"))
 
@@ -40,3 +40,21 @@ def test_the_figures_on_virtual_time(shape):
     assert measure(shape, VirtualCluster, calm_s=1, troubles=0) <= RUNS // 100
     assert measure(shape, VirtualCluster, calm_s=10) <= RUNS // 100
     assert measure(shape, VirtualCluster, calm_s=3) <= RUNS // 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("share", [0.01, 0.05])
+def test_links_that_lose_packets_cause_few_elections(share):
+    elections = sum(elections_in_a_minute(seed, share) for seed in range(RUNS))
+
+    print(f"\n{share:.0%} loss: {elections / RUNS:.1f} elections a minute")
+    assert elections / RUNS <= 100 * share + 1
+
+
+def elections_in_a_minute(seed, share):
+    with VirtualCluster(nodes=3, machine="kv", seed=seed, record=False) as cluster, cluster.client() as client:
+        cluster.loss(share=share)
+        write_for(cluster, client, 5)
+        before = max(node.status.term for node in cluster.status().nodes.values())
+        write_for(cluster, client, 60)
+        return max(node.status.term for node in cluster.status().nodes.values()) - before

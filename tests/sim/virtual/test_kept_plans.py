@@ -87,7 +87,7 @@ def run_as_it_failed(name: str) -> RunResult:
     other messages, the same seed leads to other events."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(reads, "FREQUENT", 0)
-        patch.setattr(Election, "announce", lambda self, now, out: None)
+        patch.setattr(Election, "announce", lambda self, out: None)
         patch.setattr(Election, "_must_announce", lambda self, sender, message, now: False)
         patch.setattr(Announcements, "against", lambda self, end, now: [])
         patch.setattr(AnnouncedCommits, "_check_start", lambda self, started: None)

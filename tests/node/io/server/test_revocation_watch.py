@@ -84,7 +84,7 @@ async def test_a_real_member_answers_the_question_of_another_and_logs_no_warning
         answer = None
         with trio.fail_after(60):
             while answer is None:  # on a busy machine, a question can time out
-                answer = await watches._status_of(cluster.members[0], dial_as_n2, cluster.cluster)
+                answer = await watches._status_of(cluster.members[0], dial_as_n2, cluster.cluster, limit_s=30)
 
         assert isinstance(answer, Status), answer
         assert node.events("connection_closed") == []
