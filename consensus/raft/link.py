@@ -20,6 +20,8 @@ FRESH_PULSES: Final = 4
 """A peer that has answered none of this many pulses may have failed, so the time-outs no longer follow it."""
 SILENT_PULSES: Final = 12
 """What has not been measured again after this many pulses is forgotten. A silent peer has failed, and is not slow."""
+SURPRISE_FACTOR: Final = 3
+"""A sudden delay is added this many times more. If a retransmission is lost too, a link stands still three times as long."""
 DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
@@ -27,12 +29,13 @@ DISTANCE_US: Final = 24 * 3600 * 1_000_000
 class Link:
     """The round trips to one peer. Times are in microseconds."""
 
-    __slots__ = ("_distance_at", "_echoed", "_round_trips", "_unanswered", "distance", "peer_sync_time")
+    __slots__ = ("_distance_at", "_echoed", "_longest", "_round_trips", "_unanswered", "distance", "peer_sync_time")
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=WINDOW)
         self._unanswered = 0
         self._echoed = -NEVER  # when the newest pulse was sent that the peer has answered
+        self._longest = 0  # of the latest round trips that ended between the same two pulses
         self.peer_sync_time = 0
         self.distance = NEVER
         self._distance_at = 0
@@ -55,6 +58,8 @@ class Link:
         if echo.sent_at <= self._echoed:
             return  # a late copy says nothing about the link, because the same or a newer echo has come sooner
         round_trip = now - echo.sent_at
+        # After a lost packet, several echoes arrive together, and only the first shows how long the link has stood still.
+        self._longest = round_trip if self._unanswered else max(self._longest, round_trip)
         self._echoed, self._unanswered, self.peer_sync_time = echo.sent_at, 0, echo.sync
         self._round_trips.append(round_trip)
         self.distance = round_trip if now - self._distance_at > DISTANCE_US else min(self.distance, round_trip)
@@ -79,6 +84,6 @@ class Link:
 
     def longest_expected(self) -> int:
         """Return how long the next round trip may take. As in TCP (RFC 6298), a steady delay needs only a small margin, and a
-        sudden one counts twice."""
-        latest = self.latest()
-        return latest + latest // 5 + (latest - self.shortest())
+        sudden one a large margin."""
+        surprise = max(self._longest - self.shortest(), 0)
+        return self._longest + self._longest // 5 + SURPRISE_FACTOR * surprise

@@ -7,7 +7,7 @@ from typing import Any, Final, TypedDict
 
 SILENT_US: Final = 200_000
 """A member counts as silent if it has sent nothing for this many microseconds, although it should send regularly. (Four
-heartbeats.) If the present election time-out is longer, it has that long."""
+heartbeats.) It has at least the configured election time-out. While that has grown, it has both times together."""
 SLOW_SILENT_US: Final = 3_000_000
 """The same if either of the two members is slow. Gaps are to be expected then, and the slow one has an alarm already."""
 MISSED_US: Final = 3_000_000

@@ -32,10 +32,13 @@ def with_leader(
     """Judge a cluster in which the leader exchanges heartbeats with each member. Only the leader can count the failures.
     `is_behind`: see `node.replica.lag.LagWatch.look`. `election_us`: the configured time-out, for a core that does not tell its
     present one."""
+    timeout_us = max(election_us, view.timeout)
+    if 0 < election_us < view.timeout:
+        timeout_us += SILENT_US  # links that have just stood still may do so again, and that must not make the alarms flap
     silent = []
     for peer, heard_at in view.heard.items():
         allowed_us = SLOW_SILENT_US if peer in slow or view.node in slow else SILENT_US
-        if now - heard_at > max(allowed_us, election_us, view.timeout):
+        if now - heard_at > max(allowed_us, timeout_us):
             silent.append(peer)
     heard = [peer for peer in view.heard if peer not in silent]
     if not view.match_index:

@@ -13,7 +13,7 @@ from typing import Any, Final
 import trio
 
 from consensus import wire
-from consensus.patience import LONGEST_US, MEMORY_US, Patience
+from consensus.patience import LONGEST_US, Patience
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -152,7 +152,7 @@ class AnswerTimeout:
     def seconds(self, round_trip_s: float, now: float) -> float:
         """Returns the time-out for the first copy of a request. A client asks for it regularly while it waits."""
         patience = self._patience
-        if now - self._used_at > MEMORY_US / 1e6:
+        if now - self._used_at > LONGEST_US / 1e6:
             patience.relax(int(now * 1e6))
         self._used_at = now
         distance_s = min(_WRITE_ROUND_TRIPS * round_trip_s, LONGEST_ANSWER_US / 1e6)

@@ -60,6 +60,15 @@ def test_late_copies_of_echoes_stretch_nothing():
     assert values(timeouts) == CONFIGURED
 
 
+def test_the_first_of_several_echoes_that_arrive_together_shows_how_long_a_link_has_stood_still():
+    link = Link()
+
+    for sent_at in (0, 150 * MS, 300 * MS, 450 * MS):
+        link.echoed(Echo(sent_at, MS), 451 * MS)
+
+    assert link.longest_expected() > 3 * 451 * MS
+
+
 def test_late_links_to_a_quorum_stretch_the_election_time_out_beyond_the_round_trip():
     timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND})
 

@@ -83,3 +83,11 @@ def test_a_member_is_not_spare_if_a_commit_needs_its_domain(layout, commit_domai
     leader = view(layout, match=peers, heard=peers, domains=placed(layout), commit_domains=commit_domains)
 
     assert with_leader(leader, NOW, {}).spare == spare
+
+
+@pytest.mark.parametrize(("quiet_us", "silent"), [(430_000, []), (450_000, ["n3"])])
+def test_a_member_may_be_quiet_for_longer_while_the_time_outs_have_grown(quiet_us, silent) -> None:
+    heard = {"n2": NOW, "n3": NOW - quiet_us}
+    leader = view("ABC", match=dict.fromkeys(heard, 0), heard=heard, timeout=240_000)
+
+    assert with_leader(leader, NOW, {}, election_us=120_000).silent == silent

@@ -203,8 +203,9 @@ def test_quick_outcomes_shrink_the_time_out_within_seconds() -> None:
     assert timeout.seconds(0.0, now=53.0) == 2.0
 
 
-def test_a_client_that_has_been_idle_for_ten_seconds_has_forgotten_the_slowness() -> None:
-    assert stretched_to_eight_seconds().seconds(0.0, now=60.0) == 1.0
+def test_a_client_that_seldom_writes_remembers_its_last_write_for_twenty_seconds() -> None:
+    assert stretched_to_eight_seconds().seconds(0.0, now=69.0) == 8.0
+    assert stretched_to_eight_seconds().seconds(0.0, now=71.0) == 1.0
 
 
 async def test_a_raft_client_learns_from_an_outcome_that_arrives_just_after_its_copy(
