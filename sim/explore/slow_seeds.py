@@ -20,7 +20,7 @@ from sim.virtual.determinism.streams import Streams
 from sim.virtual.determinism.timeline import MILLION
 from sim.virtual.drills.scenario_plan import NodeTables, plan_with
 from sim.virtual.faults.catalogue import KINDS
-from sim.virtual.oracles.slow_progress import SHRINKING_US, STEPS, Bounds
+from sim.virtual.oracles.slow_progress import STEPS, Bounds
 from sim.virtual.plan import Load, Plan
 
 EVERY: Final = 100
@@ -73,8 +73,9 @@ def draw_slow_world(seed: int, options: Options) -> Plan:
         operations=0,
         oracles=options.oracles,
     )
-    outages, slow_until = _draw_outages(rng, Bounds(plan, slowness))
-    duration = slow_until if outages else slow_until + SHRINKING_US
+    bounds = Bounds(plan, slowness)
+    outages, slow_until = _draw_outages(rng, bounds)
+    duration = slow_until if outages else slow_until + bounds.shrinking_us
     return replace(plan, schedule=(Fault(0, SLOWDOWN, QUICK_US, slow_until, params), *outages), duration=duration)
 
 

@@ -62,15 +62,18 @@ def outage_s(shape, seed, calm_s, *, troubles=None, kind=VirtualCluster):
             cluster.heal()
         write_for(cluster, client, calm_s)
 
-        cluster.cut(cluster.domain_of(leader_of(cluster, shape, rng)), at_once=True)
-        return longest_write_s(cluster, client), story
+        domain = cluster.domain_of(leader_of(cluster, shape, rng))
+        cut_at_s = cluster.now()  # on real processes, `cut` returns some time after the nodes have died
+        cluster.cut(domain, at_once=True)
+        return longest_write_s(cluster, client, cut_at_s), story
 
 
-def longest_write_s(cluster, client):
+def longest_write_s(cluster, client, since_s):
     """The first write is not enough, because the BFT log stops only when the turn of a dark member comes."""
-    longest_s, end_s = 0.0, cluster.now() + WATCHED_S
-    while (began_s := cluster.now()) < end_s:
+    longest_s, began_s = 0.0, since_s
+    while began_s < since_s + WATCHED_S:
         client.submit(kv.put(b"key", b"after"), deadline_s=120)
         longest_s = max(longest_s, cluster.now() - began_s)
         cluster.sleep(0.05)
+        began_s = cluster.now()
     return longest_s

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from consensus.bft.pauses import FULL_BYTES
 from node.io.client.bft_pacing import BundlePacing
-from node.io.client.commands import COPY_BYTES, TICK_S, Commands, PendingCommand, doubled
+from node.io.client.commands import COPY_BYTES, NEVER, TICK_S, Commands, PendingCommand, doubled
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -362,8 +362,9 @@ class BftWrites(Commands):
         self._next_timing_bundle = 0
         """No command is sent to be timed before so many bundles were signed."""
         self._timed_s = 0.0
-        """How long the latest bundle took that an honest node had. 0 if that is too long ago."""
-        self._timed_at = 0.0
+        """How long the latest bundle took that an honest node had."""
+        self._timed_until = NEVER
+        """When that time stops counting, because a command that was sent to be timed has not renewed it."""
 
     # ------------------------------------------------------------------------------------------------ sending
 
@@ -406,8 +407,8 @@ class BftWrites(Commands):
         self._is_slow = False
         self._next_timing_at = now + _TIMING_INTERVAL_S
         self._next_timing_bundle = self.bundles.signatures + _UNTIMED_BUNDLES
-        if now - self._timed_at > self._timeout_s(now):
-            self._timed_s = 0.0  # or a node could keep an old time in force by refusing these bundles
+        # Or a node could keep an old time in force by refusing these bundles.
+        self._timed_until = min(self._timed_until, now + self._timeout_s(now))
         self._send(timed, preferred, now)
         self._send_again(timed, self._next_channels(timed.sent_to, now)[: self._need - 1], "to time the cluster", now)
 
@@ -613,7 +614,9 @@ class BftWrites(Commands):
         """Note how long a bundle has taken, now that it has an outcome."""
         took = now - bundle.shared_at
         if len(bundle.carriers) >= self._need:
-            self._timed_s, self._timed_at = took, now
+            self._timed_s, self._timed_until = took, NEVER
+        elif now > self._timed_until:
+            self._timed_s = 0.0
         if took > self._answer_timeout.quick_s:
             self._is_slow = True
         self._answer_timeout.note(min(took, self._timed_s), now)
@@ -808,7 +811,9 @@ class BftWrites(Commands):
 
     def _is_alone_silent(self, preferred: Channel, now: float) -> bool:
         """Whether another node answers, and the preferred one has been silent for longer than all nodes sometimes are."""
-        usual_s = max(0.0, self._links.silence_s(self._need) - self._settings.silence_ms / 1000)
+        configured_s = self._settings.silence_ms / 1000
+        # Long batches may hold up a node's answers more seldom than its link remembers. The time of the writes still shows it.
+        usual_s = max(self._links.silence_s(self._need), configured_s * self._answer_timeout.stretch(now)) - configured_s
         return preferred.link.suspect(now - usual_s) and any(not other.link.suspect(now) for other in self._links.channels())
 
     def _timeout_s(self, now: float) -> float:

@@ -46,6 +46,8 @@ FULLEST: Final = 0.25
 MINUTE_US: Final = 60 * MILLION
 SHRINKING_US: Final = 10 * MILLION
 """The manual promises that the time-outs are as configured again this long after a slowness has ended."""
+TRIAL_US: Final = 10 * MILLION
+"""The members of the BFT log may need this long to notice that narrow links have recovered."""
 
 
 class Bounds:
@@ -61,6 +63,7 @@ class Bounds:
         self.commit_us += (messages + syncs) * (slowness.turn + QUICK_STEP_US)
         self.answer_us = ANSWER_COMMITS * self.commit_us
         self.judged_us = max(JUDGED_COMMITS * self.commit_us, JUDGED_PAUSES * load.pause[1])
+        self.shrinking_us = SHRINKING_US + (TRIAL_US if plan.protocol == "bft" and slowness.bytes_per_s else 0)
         self.fullness = plan.clients * transfer_us * 2 / sum(load.pause)
         """The share of a link that the load needs."""
 
@@ -116,8 +119,8 @@ class SlowProgress(Oracle):
             first_change = min(changes, default=slow_until)
             world.timeline.at(slowdown.at, self._forbid_elections, first_change)
         quick_since = max(fault.until for fault in plan.schedule)
-        if quick_since + SHRINKING_US <= plan.duration:
-            world.timeline.at(quick_since + SHRINKING_US, self._check_shrinking)
+        if quick_since + bounds.shrinking_us <= plan.duration:
+            world.timeline.at(quick_since + bounds.shrinking_us, self._check_shrinking)
 
     def _needs_no_election(self, slowdown: Fault) -> bool:
         """Whether the leader must survive even the beginning of the slowness. Signs of life wait neither for disks nor for long
@@ -196,7 +199,7 @@ class SlowProgress(Oracle):
                 continue
             timeout = host.replica.core.observe().timeout
             if timeout > configured:
-                since = f"{SHRINKING_US / 1e6:g} s after the slowness has ended"
+                since = f"{self._bounds.shrinking_us / 1e6:g} s after the slowness has ended"
                 self._fail(f"{host.name} still has a time-out of {timeout} us instead of {configured} us, {since}", host.name)
             self.world.count(SHRINKING_JUDGED)
 

@@ -17,6 +17,7 @@ from node.protocol import Answer, Code, Consistency, DigestReport, Outcome, Quer
 from node.replica.repair import FILE
 from node.requests.queries import MAX_TIMEOUT_US
 from sim.check.history import Operation
+from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
 from sim.virtual.oracles.oracle import Oracle, explain_states
@@ -448,6 +449,8 @@ class IdleSessions(Oracle):
             if now - reached[-1] > SLOW_US:  # nothing could be written, for example because all disks were full
                 self._leads = dict.fromkeys(self._leads, now)
             reached.append(now)
+        if SLOWDOWN in self.world.unplanned_faults.values():  # a removal may then need longer than `SLOW_US` to be committed
+            self._leads = dict.fromkeys(self._leads, now)
         if now < self._next_check or host.name not in self._leads:
             return
         if host.replica is None or host.name in self.world.damage.diverged:

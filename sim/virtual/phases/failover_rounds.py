@@ -15,6 +15,7 @@ from typing import Final
 
 from consensus.bft.timing import Timing as BftTiming
 from consensus.raft import Timing as RaftTiming
+from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.determinism.timeline import MILLION
 from sim.virtual.faults.lasting import handicap
@@ -39,6 +40,8 @@ CALM_US: Final = (3_000_000, 7_000_000)
 SHORT_CALM_US: Final = (1_000_000, 3_000_000)
 """The time between the troubles and the cut. It is short if they have spared the leader and a quorum, which must then not wait
 for the others' time-outs to shrink."""
+_FAULT_NUMBER: Final = -1
+"""Tells the oracles that commits may take seconds. The faults of a schedule have no negative numbers."""
 HANDICAP_SHARE: Final = 0.25
 NOTICED_US: Final = (5_000_000, 7_000_000)
 """The time between a lasting fault and the cut. By then, the status must have noticed it."""
@@ -89,7 +92,9 @@ class FailoverRounds:
                 self._world.count(SKIPPED)
                 continue
             self._healing.heal()
+            self._world.unplanned_faults[_FAULT_NUMBER] = SLOWDOWN
             yield from self._round()
+            del self._world.unplanned_faults[_FAULT_NUMBER]
             self._hurry(False)
         self._healing.heal()
 
