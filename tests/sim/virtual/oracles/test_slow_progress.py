@@ -113,3 +113,17 @@ def test_the_protocol_of_a_plugin_gets_no_slow_world() -> None:
     request = Request(Options(protocol="tests.support.no_such_module:Core", kinds=(SLOWDOWN,)))
 
     assert not request.has_only_slow_worlds
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(7, id="the answers of its node wait behind a long batch every few seconds"),
+        pytest.param(21, id="a slow outcome arrives while a command is being timed"),
+    ],
+)
+def test_a_bft_client_that_seldom_writes_does_not_forget_that_the_cluster_is_slow(seed: int) -> None:
+    result = observed(Request(Options(protocol="bft", nodes=0, kinds=(SLOWDOWN,))).plan(seed)).run()
+
+    assert result.passed, result.text

@@ -115,6 +115,7 @@ def test_each_copy_of_a_query_has_its_own_deadline() -> None:
 def idle(seconds: float, leads_for: float) -> None:
     """Let a session be idle for `seconds`, while a node leads for `leads_for` seconds."""
     here = world()
+    here.unplanned_faults = {}
     oracle, host = IdleSessions(here), here.hosts["n1"]
     host.replica.state.sessions.last_used = lambda: {70: 3}
     end = 10_000_000

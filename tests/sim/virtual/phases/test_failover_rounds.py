@@ -8,7 +8,7 @@ from consensus.patience import Patience
 from node.replica.lag import LagWatch
 from sim.explore.request import Request
 from sim.explore.shrink import shorter
-from sim.explore.swarm import Options
+from sim.explore.swarm import Options, usual_nodes
 from sim.faults.fault import ScheduleError
 from sim.virtual.phases.failover_rounds import BY_STATUS, SKIPPED
 from sim.virtual.plan import Plan, dumps, loads
@@ -63,6 +63,22 @@ def test_no_cut_is_made_if_every_write_needs_all_domains():
 
     assert (result.outcome, result.text) == (OK, "")
     assert result.notes[SKIPPED] == 2
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("protocol", "seed"),
+    [
+        pytest.param("bft", 439, id="a read barrier with a short limit waits behind one with a long limit"),
+        pytest.param("bft", 444, id="a request for blocks keeps the wait that it got during a trouble"),
+        pytest.param("raft", 824, id="a member counts as spare although every commit needs its domain"),
+        pytest.param("raft", 2029, id="a session expires late because every commit needs a narrow link"),
+    ],
+)
+def test_a_seed_that_once_failed_passes(protocol, seed):
+    result = observed(Request(Options(protocol=protocol, nodes=usual_nodes(protocol))).plan(seed)).run()
+
+    assert (result.outcome, result.text) == (OK, "")
 
 
 @pytest.mark.parametrize(("protocol", "key"), [("raft", "pulse"), ("bft", "probe")])
