@@ -204,6 +204,17 @@ def test_a_request_that_was_lost_during_a_trouble_is_repeated_soon_after_it() ->
     assert members.answered == [7]
 
 
+def test_repeated_trials_keep_the_time_outs_until_the_next_long_batch_is_due() -> None:
+    members = Members(idle=2 * SECOND)  # few empty blocks make the test cheap
+    members.rates = dict.fromkeys(NAMES, NARROW)
+    members.wait(1)
+    members.write_seldom("n1", 2)
+
+    members.wait(14)
+
+    assert min(members.timeouts()) > 2 * ROUND
+
+
 def test_time_outs_shrink_within_ten_seconds_after_narrow_links_have_recovered() -> None:
     members = Members()
     members.rates = dict.fromkeys(NAMES, NARROW)
