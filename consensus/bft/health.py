@@ -174,7 +174,7 @@ class Health:
             peer.padding = padding
             peer.forget_before(now - WINDOW * self._interval)
         self._compare(now)
-        self._measure_quorum(now)
+        response_time = self._measure_quorum(now)
         suspects = bytes([self._committee.members.index(name) for name, peer in self._peers.items() if peer.is_suspect])
 
         stood_aside = self.stands_aside
@@ -185,15 +185,16 @@ class Health:
             sometimes("a member that was slow is well again")
 
         if self._trials.is_due(now):
-            self._try_links(now, out)
+            self._try_links(response_time, now, out)
         probe = Probe(now, suspects)
         out.now += [(name, probe) for name in self._peers]
 
-    def _try_links(self, now: int, out: Out) -> None:
-        """Begin a trial if a reply or the last trial was too late for the configured round, or a peer is under suspicion."""
+    def _try_links(self, response_time: int, now: int, out: Out) -> None:
+        """Begin a trial if it could lengthen the rounds, or if a peer is under suspicion. `response_time`: that of a quorum."""
         measured = [peer.round_trips for peer in self._peers.values() if peer.round_trips]
         lateness = max([self._trials.transfer_time(now)] + [max(times) - min(times) for times in measured])
-        if RESPONSES_A_ROUND * lateness > self._timing.round or any(peer.suspicion for peer in self._peers.values()):
+        could_lengthen = lateness > response_time and RESPONSES_A_ROUND * lateness > self._timing.round
+        if could_lengthen or any(peer.suspicion for peer in self._peers.values()):
             self._trials.begin(lateness, self.round_trips(), now, out)
 
     def _padding(self) -> bytes:
@@ -214,14 +215,16 @@ class Health:
         for peer in measured:
             peer.compare(quorum_time, margin)
 
-    def _measure_quorum(self, now: int) -> None:
-        """Tell `waits` what the quickest quorum needs. This node counts with its own disk, because a quorum may need it."""
+    def _measure_quorum(self, now: int) -> int:
+        """Tell `waits` what the quickest quorum needs, and return its response time. This node counts with its own disk, because
+        a quorum may need it."""
         measured = [peer for peer in self._peers.values() if peer.response_times and len(peer.latest_responses) == CONFIRMATIONS]
         own = self._write_time(now)
         responses = [min(peer.latest_responses) for peer in measured]
         response_time = self._of_quickest_quorum([own, *responses])
-        self._waits.measured(max(response_time, self._trials.transfer_time(now)), now)
+        self._waits.measured(max(response_time, self._trials.transfer_time(now)) if response_time else 0, now)
         self.sync_time = self._of_quickest_quorum([own] + [min(peer.latest_writes) for peer in measured])
+        return response_time
 
     def _of_quickest_quorum(self, times: list[int]) -> int:
         """Return the longest of the times of the quickest quorum; 0 if they are too few, because silence stretches nothing."""

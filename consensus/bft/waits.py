@@ -54,9 +54,14 @@ class Waits:
         self._echoes: dict[NodeId, tuple[int, int]] = {}
         """Peer -> (when the latest probe that it has answered was sent, until when this node waits for the next answer)."""
         self._patience = Patience(timing.round, timing.longest)
+        self._quorum_heard_at = 0
 
     def measured(self, response_time: int, now: int) -> None:
         """Note the time in which the quickest quorum responds; 0 if no quorum does."""
+        if response_time:
+            self._quorum_heard_at = now
+        elif now - self._quorum_heard_at < self.timing.longest:
+            return  # the replies may be waiting behind a backlog, and without a quorum no shorter time-out could end a round
         self._patience.needed(RESPONSES_A_ROUND * response_time, now)
         self.round = self._patience.timeout
         self.resend = self.stretched(self.timing.resend)

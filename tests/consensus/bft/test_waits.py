@@ -192,6 +192,17 @@ def test_a_round_that_has_begun_gets_the_shorter_time_out_too() -> None:
     assert pacemaker.deadline == 3 * SECOND
 
 
+def test_time_outs_do_not_shrink_while_the_replies_of_a_slow_quorum_are_held_up() -> None:
+    members = Members(one_way=SECOND)
+    members.keep_writing(10)
+    before = members.timeouts()
+
+    members.held_until = members.now + 15 * SECOND
+    members.wait(14)
+
+    assert members.timeouts() == before
+
+
 def test_a_request_that_was_lost_during_a_trouble_is_repeated_soon_after_it() -> None:
     members = Members(one_way=3 * SECOND)
     members.keep_writing(20)
