@@ -24,6 +24,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
+from consensus import quorum
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 from consensus.patience import LONGEST_US
@@ -267,11 +268,15 @@ class Health:
         self._peers[leader].debt = 0  # so that a test which fails is not repeated at once
         return rehearsal.begin(leader, times[leader], pulses.values(), interval, now)
 
+    def _hears_quorum(self) -> bool:
+        """Return whether a quorum still answers. The pulses behind a verdict may be older than a partition."""
+        return quorum.is_quorum(self._state.log.membership.quorums, [self._state.node, *self.fresh_links()])
+
     def _offer(self, own: Pulse, now: int) -> None:
         """Offer in this pulse to take over, if the leader is slow and this server may."""
         node, leader = self._state.node, self._election.leader
         is_allowed = self._timing.slow > 0 and self._replacements.allows_offer(own.term) and self._election.can_succeed(now)
-        if leader is None or leader not in own.slow or not is_allowed:
+        if leader is None or leader not in own.slow or not is_allowed or not self._hears_quorum():
             self._ready_for = self._offers = 0
             return
         self._ready_for += 1

@@ -73,6 +73,7 @@ def test_no_cut_is_made_if_every_write_needs_all_domains():
         pytest.param("bft", 444, id="a request for blocks keeps the wait that it got during a trouble"),
         pytest.param("raft", 824, id="a member counts as spare although every commit needs its domain"),
         pytest.param("raft", 2029, id="a session expires late because every commit needs a narrow link"),
+        pytest.param("raft", 700544, id="a follower that has been cut off offers to replace a slow leader"),
     ],
 )
 def test_a_seed_that_once_failed_passes(protocol, seed):
