@@ -7,6 +7,7 @@ from raft_solo import Solo, entries, snapshot
 
 from consensus.core import Role
 from consensus.raft import SafetyViolation, Timing, records
+from consensus.raft.election import NO_TERM
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 
 SMALL = Timing(retain_bytes=0)
@@ -192,7 +193,7 @@ def test_a_snapshot_may_be_durable_before_the_term_that_it_was_fetched_in() -> N
     assert (solo.core.term, solo.core.state.voted_for) == (5, None)
     assert records.hard_state(5, None) in solo.records
     solo.expire()
-    assert all(message.term == 6 for _, message in solo.now)
+    assert {message.term for _, message in solo.now} == {NO_TERM, 6}  # the announcements of its start, and its pre-votes
 
 
 def test_a_journal_is_refused_if_no_snapshot_covers_the_entries_before_its_start() -> None:
