@@ -192,6 +192,7 @@ def test_a_snapshot_may_be_durable_before_the_term_that_it_was_fetched_in() -> N
     solo = Solo(journal=[records.hard_state(2, "n3")], snap=snapshot(9, 5))
     assert (solo.core.term, solo.core.state.voted_for) == (5, None)
     assert records.hard_state(5, None) in solo.records
+    solo.sync()  # a server campaigns only when its term is durable
     solo.expire()
     assert {message.term for _, message in solo.now} == {NO_TERM, 6}  # the announcements of its start, and its pre-votes
 
