@@ -203,6 +203,11 @@ def _reset(core: RaftCore, ticket: int) -> None:
     core.election._awaits_writes = False  # the time-outs are fixed in a search
     core.election.announcements.heard.clear()  # they only refuse votes, so no run is left out without them
     core.election.announcements.sent_at.clear()
+    # These are the beginnings of waits. Time stands still in a search, so they must lie far back, or the waits would never end.
+    core.election.made_way_at = None
+    core.backoff._paused_until = 0
+    if core.leading is not None:
+        core.leading.handover._asked_at = core.leading.handover._surveyed_at = 0
     if core._offered[0] < state.term:
         core._offered = (0, 0)
 
