@@ -12,11 +12,11 @@ TABLE = "sim/selfcheck/mutants/tables/raft/9-standstill.toml"
 
 
 def test_a_changed_source_file_selects_its_mutants_and_no_others():
-    chosen = mutants_of(["consensus/raft/handover.py", "README.md"], "raft")
+    chosen = mutants_of(["consensus/raft/extensions/leadership_transfer.py", "README.md"], "raft")
 
     assert "handover-without-survey" in chosen
     mutants = load("raft")
-    assert all("consensus/raft/handover.py" in mutants[name].files for name in chosen)
+    assert all("consensus/raft/extensions/leadership_transfer.py" in mutants[name].files for name in chosen)
 
 
 def test_a_changed_table_selects_the_mutants_that_it_defines():
@@ -26,6 +26,6 @@ def test_a_changed_table_selects_the_mutants_that_it_defines():
     assert "votes-twice" not in chosen
 
 
-@pytest.mark.parametrize("file", ["README.md", "consensus/raft/handover.py", TABLE])
+@pytest.mark.parametrize("file", ["README.md", "consensus/raft/extensions/leadership_transfer.py", TABLE])
 def test_other_files_select_no_mutant_of_the_bft_log(file):
     assert mutants_of([file], "bft") == []

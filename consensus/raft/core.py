@@ -1,35 +1,10 @@
-"""Raft as a state machine without clock or I/O. It implements figure 2 of the paper and these additions of Ongaro's thesis:
+"""A Raft server, as a state machine without clock or I/O. `consensus.raft` maps the paper's Figure 2 to the code.
 
-pre-vote       a server requests votes only after a majority has said that they would vote for it (9.6)
-check-quorum   a leader steps down if it no longer hears from a majority (6.2)
-read barriers  a read is answered only after the leader has confirmed that it still leads (6.4)
-handover       a leader can ask another server to take over; that server needs no pre-votes (3.10)
+`RaftCore` receives every input, applies the rules for all servers, and changes the role. It leaves the rest to `election`,
+`follower` and `leader`. It is also the only place where these meet our additions (`consensus.raft.extensions`).
 
-The ordering rules in `consensus.core` say which messages must wait for the disk.
-
-`RaftCore` receives every input and passes it on to these modules:
-
-persistent   term, vote, log and snapshot, and how much of them is on disk
-election     role, known leader, election timeout, votes
-timeouts     how long to wait, in a cluster of the present speed
-leader       replication, commits and read barriers, while this server leads; `window` keeps it from flooding a link
-handover     planned changes of leadership
-health       which voters are slow, from the figures of `pulses`
-reach        which other server could lead
-membership   the members of the cluster; `member_change` is the leader's part in changing them
-follower     entries and snapshots from the leader
-lending      entries from a server that does not lead, if only a server with an older log reaches a majority
-rollback     a server that runs on an older copy of its disk
-
-These rules about the order of writes also hold:
-
-- Records are written in the order of the changes, so after a power cut the disk contains a state that the server once had.
-- A write that is still in progress when the log is truncated counts only up to the truncation. It must not confirm the entries
-  that have replaced the removed ones.
-- A node applies an entry only when it is on its own disk, even if the other nodes have already committed it.
-- Snapshots and the journal are written in parallel. So a power cut can leave a snapshot that the journal does not mention yet,
-  and recovery then writes the missing records. It refuses the reverse case, a journal that starts after entries that no snapshot
-  covers.
+Messages in `Out.wait` leave when everything that was recorded before them is durable, and those in `Out.now` leave at once. The
+ordering rules in `consensus.core` say which messages must wait.
 """
 
 from __future__ import annotations
@@ -38,55 +13,56 @@ import random
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, Token
+from consensus.core import NEVER, CoreView, EntryKind, NodeId, Out, Record, Refusal, RefusalCode, Role, SnapshotMeta, Token
 from consensus.marks import sometimes
-from consensus.patience import LONGEST_US
-from consensus.raft import follower
-from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, Election
-from consensus.raft.handover import Backoff, Handover
-from consensus.raft.health import Health
+from consensus.raft import follower, recovery
+from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, PRECANDIDATE, Election, VoteRefusal
+from consensus.raft.extensions.adaptive_timeouts import AdaptiveTimeouts
+from consensus.raft.extensions.commit_domains import CommitDomains
+from consensus.raft.extensions.disk_rollback import Acknowledgements, Announcements, Confirmed, DiskRollback
+from consensus.raft.extensions.disk_space import DiskSpace
+from consensus.raft.extensions.disk_speed import DiskSpeed
+from consensus.raft.extensions.eligibility import Eligibility
+from consensus.raft.extensions.flow_control import AdaptiveWindow
+from consensus.raft.extensions.leadership_transfer import LeadershipTransfer, TimeoutNow
+from consensus.raft.extensions.log_lending import LentEntries, LogLending
+from consensus.raft.extensions.probes import Echo, Pulse
+from consensus.raft.extensions.signs_of_life import Alive, SignsOfLife
+from consensus.raft.extensions.slow_leader.bandwidth_probe import MESSAGE_BYTES
+from consensus.raft.extensions.slow_leader.detector import SlownessDetector
+from consensus.raft.extensions.step_down import Reason, StepDown
+from consensus.raft.extensions.survey import CanLead, Ping, Pong, Survey
 from consensus.raft.leader import LeaderState
-from consensus.raft.lending import borrow
 from consensus.raft.membership import Membership, read_texts
 from consensus.raft.messages import (
-    Alive,
     AppendEntries,
     AppendEntriesReply,
-    CanLead,
-    Confirmed,
-    Echo,
     InstallSnapshot,
-    LentEntries,
-    Ping,
-    Pong,
     PreVote,
     PreVoteReply,
-    Pulse,
     ReadReply,
     ReadRequest,
     RequestVote,
     RequestVoteReply,
-    TimeoutNow,
 )
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
-from consensus.raft.reach import Reach
-from consensus.raft.reads import RequestedBarriers
-from consensus.raft.rehearsal import MESSAGE_BYTES
-from consensus.raft.rollback import Acknowledgements, has_forgotten, snapshot_conflict
+from consensus.raft.reads import FollowerReads
 from consensus.raft.timing import SafetyViolation, Timing
 
-_NAMES: Final = tuple(role.name.lower() for role in Role)
-BARRIER_TIMEOUTS: Final = 4
-"""A follower waits for a read barrier for this many times `Timeouts.ballot`, which covers a round trip. A barrier needs up to
-three: one to the leader, one for the round that is already under way, and one for its own round."""
+_ROLE_NAMES: Final = tuple(role.name.lower() for role in Role)
+_SHOW_THE_SENDERS_TERM: Final[frozenset[type]] = frozenset(
+    (AppendEntries, AppendEntriesReply, InstallSnapshot, RequestVote, RequestVoteReply, PreVoteReply, LentEntries, Confirmed)
+)
+"""The messages to which the rule for later terms applies. A PreVote names a term that nobody has entered yet. The other messages
+change neither a log nor a vote, so a later term in them changes nothing either."""
+
+Handler = Callable[[NodeId, Any, int, Out], None]
+"""Takes the sender, the message, the time and the output."""
 
 
 class RaftCore:
-    """A Raft server. The methods are documented in `consensus.core.Core`.
-
-    `leading` is the leader's state. It is None unless the role is LEADER.
-    """
+    """A Raft server. The public methods are documented in `consensus.core.Core`."""
 
     def __init__(
         self,
@@ -100,43 +76,56 @@ class RaftCore:
         server that joins later is not among them. `domains`: server -> its power domain, for `Timing.commit_domains`. The domains
         of servers that join later are in the log."""
         self.node = node
-        self._domains = domains or {}
         self.timing = timing or Timing()
         self.deadline = NEVER
-        self.state = PersistentState(node, read_texts(members))
-        self.election = Election(node, self.state, self.timing, rng)
-        self.timeouts = self.election.timeouts
-        self.leading: LeaderState | None = None
-        self.reach = Reach(self.state, self.election, self.timeouts, self._domains)
-        self.acknowledgements = Acknowledgements(self.state)
-        self.backoff = Backoff(self.timeouts)
-        self.health = Health(self.state, self.election, self.timing, self._domains, rng)
-        self._pinned_term = 0  # the term for which an operator has chosen this server
+        self._now = 0  # time of the last input, for `observe`
+        self._was_member = False
         self._in_transfer: Collection[int] = ()
         self._offered = (0, 0)  # (term, index): the newest snapshot that the leader of that term has offered
-        self._priority = self.state.priority
-        self._requested_barriers = RequestedBarriers()
-        self._was_member = False
-        self._next_sign_at = 0  # when the leader is told again that its long message is arriving
-        self._now = 0  # time of the last input, for `observe`
-        self._handlers = {
+
+        # The paper and the thesis.
+        self.state = state = PersistentState(node, read_texts(members))
+        self.election = election = Election(node, state, self.timing, rng)
+        self.timeouts = timeouts = election.timeouts
+        self.follower_reads = FollowerReads(timeouts)
+        self.leading: LeaderState | None = None
+        """The leader's state. It is None unless the role is LEADER."""
+
+        # The extensions.
+        self.space = DiskSpace(state, timeouts)
+        self.disk_speed = DiskSpeed(state, timeouts)
+        self.domains = CommitDomains(state, timeouts, domains or {})
+        self.eligibility = Eligibility(state, timeouts, self.space, self.disk_speed)
+        self.step_down = StepDown(state, timeouts, self.space, self.disk_speed, self.domains)
+        self.slowness = SlownessDetector(state, election, self.eligibility, self.disk_speed, self.domains, rng)
+        self.survey = Survey(state, election, self.eligibility, self.space, self.disk_speed, self.domains)
+        self.transfer = LeadershipTransfer(state, election, self.eligibility, self.slowness, self.survey)
+        self.lending = LogLending(state, election, self.eligibility, self.space)
+        self.adaptive_timeouts = AdaptiveTimeouts(state, election)
+        self.signs_of_life = SignsOfLife(state, election, self.disk_speed)
+        self.rollback = DiskRollback(state, self.timing.heartbeat)
+        self.acknowledgements = Acknowledgements(state)
+        self.announcements = Announcements(state, election)
+
+        self._handlers: dict[type, Handler] = {
             AppendEntries: self._on_append_entries,
             AppendEntriesReply: self._on_append_entries_reply,
-            PreVote: self._on_pre_vote,
-            PreVoteReply: self._on_pre_vote_reply,
             RequestVote: self._on_request_vote,
             RequestVoteReply: self._on_request_vote_reply,
+            PreVote: self._on_pre_vote,
+            PreVoteReply: self._on_pre_vote_reply,
             InstallSnapshot: self._on_install_snapshot,
             ReadRequest: self._on_read_request,
             ReadReply: self._on_read_reply,
+            # The messages of the extensions.
             TimeoutNow: self._on_timeout_now,
-            LentEntries: self._on_lent_entries,
-            Ping: self._on_ping,
-            Pong: self._on_pong,
-            CanLead: self._on_can_lead,
+            Ping: self.survey.on_ping,
+            Pong: self.transfer.on_pong,
+            CanLead: self.transfer.on_can_lead,
+            LentEntries: self.lending.on_lent_entries,
             Confirmed: self._on_confirmed,
-            Pulse: self._on_pulse,
-            Echo: self._on_echo,
+            Pulse: self._on_probe,
+            Echo: self.slowness.on_echo,
             Alive: self._on_alive,
         }
 
@@ -148,106 +137,310 @@ class RaftCore:
     def term(self) -> int:
         return self.state.term
 
-    # ------------------------------------------------------------------------------------------ life cycle
-
-    def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
-        self.state.recover(journal, snapshot)
-
-    def recover_damaged(self, journal: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record]) -> None:
-        """Like `recover`, for a journal or snapshot of which a part is damaged. `after_damage`: the intact records after that
-        part. They must contain a record from `promise`, otherwise ValueError is raised."""
-        self.state.recover(journal, snapshot, after_damage)
-
-    def promise(self) -> Record:
-        """Return a record of what this server has promised to others: its term, its vote, and the last entry that it has
-        confirmed. Every batch of records in the journal must end with it."""
-        return self.state.promise()
-
-    def start(self, now: int, out: Out) -> None:
-        self.state.start(now, out)
-        self.health.start(now)
-        self.election.started_at = now
-        self.election.announce(out)
-        self.election.reset(now)
-        out.changed = True
-        self._set_deadline(now)
-
-    def resign(self, now: int, out: Out) -> None:
-        if self.leading is not None:
-            self.leading.handover.ask_last(self.leading.progress, now, out)
-        if self.role != FOLLOWER:
-            self._become_follower(self.state.term, None, now, out)
-        self.state.record_commit(now, out)
-        self.state.priority = 0  # so that no leader asks this server to take over
-        self.election.resign()
-        self._set_deadline(now)
-
-    def rejoin(self, now: int, out: Out) -> None:
-        self.state.priority = self._priority
-        self.election.rejoin(now)
-        self._set_deadline(now)
-
-    # ----------------------------------------------------------------------------------------------- inputs
+    # ---------------------------------------------------------------------------------------------- all servers
 
     def receive(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
-        handler = self._handlers.get(type(message))
+        """Figure 2, followers: respond to candidates and leaders. The sender need not be a member in this server's log, because
+        that log may be behind (thesis 4.1)."""
+        kind = type(message)
+        handler = self._handlers.get(kind)
         if handler is None or sender == self.node or self.state.conflict_index:
             return
-        # The sender need not be a member in this server's log, because the log may be behind (thesis 4.1).
-        handler(sender, message, now, out)  # type: ignore[operator]
+
+        if kind in _SHOW_THE_SENDERS_TERM and message.term > self.state.term:
+            self._on_later_term(sender, message, now, out)
+        handler(sender, message, now, out)
         self._set_deadline(now)
 
-    def receiving(self, sender: NodeId, now: int, out: Out) -> None:
-        """Take a part of a long message as a heartbeat or as the reply to one, because these are stuck behind it."""
-        election = self.election
-        if self.leading is not None:
-            self.leading.receiving(sender, now)
+    def _on_later_term(self, sender: NodeId, message: Any, now: int, out: Out) -> None:
+        """Figure 2, all servers: whoever sees a later term enters it as a follower."""
+        if self._disregards_term(message, now):
             return
-        # The data may be a snapshot from a server that has stepped down meanwhile, so it cannot replace heartbeats for ever.
-        if sender != election.leader or now - election.leader_spoke_at > LONGEST_US:
-            return
-        sometimes("a part of a long message counts as a heartbeat")
-        election.heard_part_of_message(now)
-        if now >= self._next_sign_at:
-            self._next_sign_at = now + self.timing.heartbeat
-            self._show_life(sender, Alive(self.state.term, received=0, is_receiving=True), now, out)
-        self._set_deadline(now)
+        _mark_later_term(type(message), was_leader=self.leading is not None)
+        is_from_leader = type(message) in (AppendEntries, InstallSnapshot)
+        self._become_follower(message.term, sender if is_from_leader else None, now, out)
+
+    def _disregards_term(self, message: Any, now: int) -> bool:
+        """The exceptions to that rule. The paper has none."""
+        if type(message) is PreVoteReply:
+            return message.granted  # it only repeats the term that this server has asked about (thesis 9.6)
+        if type(message) is RequestVote:
+            return self.election.is_disruptive(message, now)
+
+        # The term of a message counts only if the extensions let this server use the message.
+        if type(message) is InstallSnapshot:
+            return self.rollback.snapshot_conflict(message.index, message.index_term) > 0
+        if type(message) is LentEntries:
+            return not self.lending.wants_entries(now)
+        if type(message) is Confirmed:
+            return not self.rollback.has_forgotten(message)
+        return False
 
     def timeout(self, now: int, out: Out) -> None:
         if self.leading is not None:
-            if now >= self.leading.deadline and not self.leading.tick(now, out):
-                if self.leading.makes_way:
-                    self.election.made_way_at = now
-                self._become_follower(self.state.term, None, now, out)
+            if now >= self.leading.deadline:
+                self._tick_as_leader(self.leading, now, out)
         elif self.state.conflict_index:
             self.election.deadline = NEVER
         elif now >= self.election.deadline:
-            self.acknowledgements.remind_all(out)
-            self._campaign(self.election.campaign, now, out)
-        if now >= self.health.deadline:
-            self._update_timeouts(now)
-            if self.health.tick(now, out):
-                sometimes("a follower takes over from a slow leader without being asked")
-                self._campaign(self.election.succeed, now, out)
-        for token in self._requested_barriers.late(now):
-            sometimes("a read barrier is given up: the leader does not answer")
-            reason = "the leader did not answer a read barrier"
-            out.refused_reads.append((token, Refusal(RefusalCode.NO_QUORUM, reason, self.election.leader)))
+            self._on_election_timeout(now, out)
+
+        if now >= self.slowness.deadline:
+            self._send_probes(now, out)
+        if now >= self.follower_reads.deadline:
+            self.follower_reads.refuse_late(self.election.leader, now, out)
         self._set_deadline(now)
 
-    def _update_timeouts(self, now: int) -> None:
-        state, election, health = self.state, self.election, self.health
-        election_before, ballot_before = self.timeouts.election, self.timeouts.ballot
-        self.timeouts.tick(self.node, state.log.membership, election.leader, health.fresh_links(), health.sync_time(now), now)
-        if not state.conflict_index:
-            election.follow_timeouts(election_before, ballot_before, now)
+    def persisted(self, ticket: int, now: int, out: Out) -> None:
+        self.disk_speed.note_write_finished(now)
+        if not self.state.persisted(ticket, out):
+            return
+
+        if self.leading is not None:
+            self.leading.persisted(now, out)
+        elif self.election.count_own_vote(now):
+            self._count_votes(now, out)
+        self._set_deadline(now)
+
+    def _set_deadline(self, now: int) -> None:
+        # Without `min`, which is slower, because this runs after every input.
+        self._now = now
+        due = self.election.deadline if self.leading is None else self.leading.deadline
+        if self.slowness.deadline < due:
+            due = self.slowness.deadline
+        if self.follower_reads.deadline < due:
+            due = self.follower_reads.deadline
+        self.deadline = due
+
+    # ------------------------------------------------------------------------------------------------ followers
+
+    def _become_follower(self, term: int, leader: NodeId | None, now: int, out: Out) -> None:
+        self.election.become_follower(term, leader, now, out)
+        self._refuse_reads(out)
+
+        if leader is not None:
+            self.lending.loans.clear()
+            self.transfer.backoff.follows(leader)
+
+        if self.leading is not None:
+            self.lending.loans.clear()
+            self.transfer.end_term()
+            self.acknowledgements.keep(self.leading.progress)
+            if self.space.full:
+                self.election.let_others_first()
+            self.leading = None
+
+    def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
+        """Follow `sender`, which leads `term`. Returns False if that term is over. Raises SafetyViolation if this server leads
+        `term`, too."""
+        election = self.election
+
+        # Figure 2, AppendEntries, step 1: reply false if the leader's term is an earlier one.
+        if term < self.state.term:
+            sometimes("a leader of an earlier term is told of a later one")
+            out.wait.append((sender, follower.later_term_reply(self.state.term)))
+            return False
+
+        # Figure 2, candidates: if AppendEntries comes from the new leader, become its follower.
+        if election.leader != sender or election.role is not FOLLOWER:
+            if election.role is LEADER:
+                raise SafetyViolation(f"{self.node} and {sender} both lead term {term}")
+            if election.role is CANDIDATE:
+                sometimes("a candidate becomes a follower: another one has won the term")
+            self._become_follower(term, sender, now, out)
+
+        election.heard_leader(now)
+        self.signs_of_life.leader_spoke_at = now
+        return True
+
+    def _on_append_entries(self, sender: NodeId, message: AppendEntries, now: int, out: Out) -> None:
+        if not self._follow(sender, message.term, now, out):
+            return
+        self.slowness.bandwidth.received_bytes += sum(map(len, message.entries), MESSAGE_BYTES)
+
+        terms = follower.entry_terms(message) if message.entries else []
+        if terms is None:
+            return  # a malformed message gets no reply
+        if message.prev_index <= self.state.commit_index and self.rollback.contradicts_commit(message, terms, now, out):
+            if self.state.conflict_index:
+                self._become_follower(message.term, None, now, out)  # that leader's read indexes say nothing about this log
+            return
+
+        last_fitting = self.space.last_fitting if self.space.is_limited else None
+        reply = follower.append_entries(self.state, message, terms, last_fitting, now, out)
+        self._reply_to_leader(sender, reply, now, out)
+
+    def _reply_to_leader(self, leader: NodeId, reply: AppendEntriesReply, now: int, out: Out) -> None:
+        """Send the reply when the entries that it acknowledges are durable, with what the extensions have to report."""
+        reply.full = self.space.full
+        reply.priority = self.eligibility.priority
+        if reply.success:
+            self.lending.bound_term = reply.term
+        else:
+            reply.lost = self.rollback.has_lost_entries()
+
+        out.wait.append((leader, reply))
+        self.signs_of_life.excuse_slow_disk(leader, reply, now, out)
+
+    # ------------------------------------------------------------------------------------------------ elections
+
+    def _on_election_timeout(self, now: int, out: Out) -> None:
+        """Figure 2, followers and candidates: if the election time-out elapses, start an election. Here it begins with pre-votes.
+        The extensions have three reasons to wait for another time-out instead."""
+        election = self.election
+        had_leader = election.leader is not None
+        self.acknowledgements.remind_all(out)
+
+        if self.eligibility.holds_back(now):
+            election.forget_leader(out)
+            election.reset(now)
+            self.announcements.announce(out)  # so that a server that lacks entries can borrow them from this one
+        elif self.space.full and had_leader:
+            sometimes("no campaign yet: the disk is full, and others may have space")
+            election.forget_leader(out)
+            election.reset(now)
+            election.let_others_first()
+        elif self.disk_speed.is_stalled(now):
+            sometimes("no campaign: the disk has stalled")
+            election.retry_soon(now)
+        else:
+            # A server that is no voter may be the only one that can lend the entries which it has announced.
+            lenders = self.announcements.against(self.state.position, now)
+            if election.campaign(lenders, now, out):
+                self._count_votes(now, out)
+
+        if had_leader and election.leader is None:
+            self._refuse_reads(out)
+
+    def _count_votes(self, now: int, out: Out) -> None:
+        """Figure 2, candidates: with the votes of a majority, become the leader. Likewise, a majority of pre-votes makes a
+        candidate (thesis 9.6)."""
+        if self.announcements.forbid_own_election(now) or not self.election.has_majority():
+            return
+        if self.election.role is PRECANDIDATE:
+            self.election.become_candidate(now, out, planned=False)
+        else:
+            self._become_leader(now, out)
+
+    def _on_request_vote(self, sender: NodeId, message: RequestVote, now: int, out: Out) -> None:
+        if self.election.is_disruptive(message, now):
+            sometimes("a request for votes is ignored: a leader is heard")
+            return
+        refusal = self.election.why_refuse_vote(sender, message)
+        granted = refusal is None and not self.announcements.forbid_vote(message, now)
+        self.election.answer_vote_request(sender, granted, now, out)
+
+    def _on_request_vote_reply(self, sender: NodeId, message: RequestVoteReply, now: int, out: Out) -> None:
+        if self.election.count_vote(sender, message, now):
+            self._count_votes(now, out)
+
+    def _on_pre_vote(self, sender: NodeId, message: PreVote, now: int, out: Out) -> None:
+        """Tell the sender whether this server would vote for it. The request shows the sender's log, so it is also the occasion
+        on which the extensions send reminders, entries and announcements."""
+        self.acknowledgements.remind(sender, (message.last_term, message.last_index), out)
+        self.announcements.note(sender, message, now)
+
+        refusal = self.election.why_refuse_pre_vote(message, now)
+        if refusal is VoteRefusal.LOG_BEHIND:
+            self.lending.offer(sender, message, now, out)
+        granted = refusal is None and not self.announcements.forbid_pre_vote(message, now)
+        self.election.answer_pre_vote(sender, message, granted, out)
+
+        if granted:
+            self.adaptive_timeouts.on_pre_vote_granted(sender, message, now, out)
+        else:
+            self.adaptive_timeouts.on_pre_vote_refused(now)
+        if not self.lending.ask_for_entries(sender, message, now, out):
+            self.announcements.answer(sender, message, now, out)
+
+    def _on_pre_vote_reply(self, sender: NodeId, message: PreVoteReply, now: int, out: Out) -> None:
+        self.survey.answered[sender] = now
+        if self.election.count_pre_vote(sender, message):
+            self._count_votes(now, out)
+
+    # -------------------------------------------------------------------------------------------------- leaders
+
+    def _become_leader(self, now: int, out: Out) -> None:
+        self.election.become_leader(out)
+        self.leading = leader = LeaderState(
+            self.state,
+            self.timeouts,
+            now,
+            new_window=AdaptiveWindow,
+            commit_limit=self.domains.commit_limit if self.domains.is_on else None,
+            awaits_successor=self.transfer.awaits_successor,
+        )
+
+        self.lending.bound_term = self.state.term
+        self.transfer.begin_term(leader.progress)
+        self.step_down.begin_term(now)
+        self.rollback.begin_term(now)
+        leader.begin(now, out)
+
+    def _tick_as_leader(self, leader: LeaderState, now: int, out: Out) -> None:
+        """Once in each heartbeat interval: step down if there is a reason, and otherwise send heartbeats."""
+        reason = self.step_down.reason(leader, now)
+        if reason not in (Reason.DISK_STALLED, Reason.DISK_FULL):
+            self.rollback.record_commit_if_idle(now, out)
+        if reason is Reason.REMOVED:
+            leader.send_last_heartbeats(now, out)
+            self.transfer.hand_over_at_once(now, out)
+        if reason is not None:
+            self._become_follower(self.state.term, None, now, out)
+            return
+
+        leader.send_heartbeats(now, out)
+
+        has_committed = self.state.commit_index >= leader.term_start
+        lacks_domains = self.domains.prevents_commits(leader, now)
+        must_make_way = self.transfer.tick(has_committed, lacks_domains, now, out)
+        if must_make_way:
+            self._become_follower(self.state.term, None, now, out)
+        else:
+            leader.continue_change(now, out)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
-        if self.leading is None:
+        leader = self.leading
+        if leader is None:
             return self._not_leader()
-        refusal = self.leading.propose(payloads, now, out)
+
+        refusal = (
+            self.transfer.why_refuse_proposal()
+            or self.space.why_refuse_proposal(leader, now)
+            or self.domains.why_refuse_proposal(leader, now)
+            or leader.why_refuse_proposal()
+            # This comes last, because a refused proposal must not use up the space that is left.
+            or self.space.reserve_for_proposal(payloads, now)
+        )
+        if refusal is None:
+            leader.append(payloads, now, out)
         self._set_deadline(now)
         return refusal
+
+    def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
+        leader = self.leading
+        if leader is None or message.term != self.state.term:
+            sometimes("a reply is ignored: this server no longer leads the term of the reply")
+            return
+
+        # Each reply is also evidence of whether the follower's disk has forgotten something (`disk_rollback`).
+        if message.lost:
+            self.acknowledgements.keep(leader.progress)
+        leader.on_reply(sender, message, now, out)
+        if not message.success:
+            self.acknowledgements.on_rejection(leader, sender, message, out)
+            leader.on_rejection(sender, message, now, out)
+            self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
+        elif message.index < self.state.log.base_index:
+            self.acknowledgements.on_old_acknowledgement(sender, message.index, out)
+
+    def _not_leader(self) -> Refusal:
+        leader, term = self.election.leader, self.state.term
+        if leader is None or leader == self.node:
+            return Refusal(RefusalCode.NO_QUORUM, f"{self.node} knows of no leader in term {term}")
+        return Refusal(RefusalCode.NOT_LEADER, f"{leader} leads term {term}", leader)
+
+    # ------------------------------------------------------------------------ changes of the members (section 6)
 
     def change_members(self, wanted: Membership, now: int, out: Out) -> Refusal | None:
         """Begin to change the members of the cluster to these voters and learners. Returns None if this server leads and has
@@ -255,28 +448,11 @@ class RaftCore:
         ValueError if the change is not possible."""
         if self.leading is None:
             return self._not_leader()
-        refusal = self.leading.change_members(wanted, now, out)
-        self._set_deadline(now)
-        return refusal
-
-    def move_leadership(self, successor: NodeId, now: int) -> Refusal | None:
-        """See `consensus.core.MovesLeadership`."""
-        if self.leading is None:
-            return self._not_leader()
-        handover, voters = self.leading.handover, self.state.log.membership.successors
-        if successor not in voters:
-            raise ValueError(f"{successor[:100]!r} is not a voter; choose one of {', '.join(voters)}")
-        if successor in self.health.slow and self.timing.slow:
-            raise ValueError(f"{successor} is slow, and would be replaced at once; choose another node, or set slow_ms = 0")
-        if successor == self.node:
-            handover.pinned = True
-        elif successor in handover.ready_peers(self.leading.progress, 0, now):
-            handover.choose(successor, now, by_operator=True)
-        elif successor in handover.ready_peers(self.leading.progress, -1, now):
-            raise ValueError(f"{successor} is on battery, a witness, in quarantine or shutting down; choose another node")
-        else:
-            return Refusal(RefusalCode.BUSY, f"{successor} does not answer, lags behind, or has a full disk", self.node)
-        return None
+        first = self.leading.change.first_step(wanted, self.leading.term_start)
+        if isinstance(first, Refusal):
+            self._set_deadline(now)
+            return first
+        return self.propose([(EntryKind.MEMBERS, first.encode())], now, out)
 
     @property
     def is_removed(self) -> bool:
@@ -289,53 +465,18 @@ class RaftCore:
         """Return the members after the entry at `index`, which must be in memory, in the text form of `SnapshotMeta.members`."""
         return self.state.log.membership_at(index).texts
 
-    def read(self, token: Token, now: int, out: Out, lazy: bool = False) -> None:
-        leader = self.election.leader
-        if self.leading is not None:
-            self.leading.read(None, token, lazy, now, out)
-        elif leader is None:
-            out.refused_reads.append((token, self._not_leader()))
-        else:
-            # The leader may delay a lazy barrier, for which no client waits, until its next heartbeat.
-            timeout_us = BARRIER_TIMEOUTS * self.timeouts.ballot + (self.timing.heartbeat if lazy else 0)
-            self._requested_barriers.ask(token, now + timeout_us)
-            out.now.append((leader, ReadRequest(self.state.term, token, lazy)))
-        self._set_deadline(now)
-
-    def persisted(self, ticket: int, now: int, out: Out) -> None:
-        self.state.note_write_finished(now)
-        if not self.state.persisted(ticket, out):
-            return
-        if self.election.persisted(now):
-            self._become_leader(now, out)
-        elif self.leading is not None:
-            self.leading.persisted(now, out)
-        self._set_deadline(now)
-
-    def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
-        """Does nothing. Only the BFT core needs the digest: its members sign the state at certain entries."""
-
-    def snapshots_in_transfer(self, indexes: Collection[int]) -> None:
-        """Before `snapshot_taken`: name the older snapshots whose files stay, because peers are fetching them."""
-        self._in_transfer = indexes
-
-    def snapshot_offered(self, index: int, term: int, now: int, out: Out) -> None:
-        """Compare the log with a peer's snapshot, which ends with the entry at `index`, of `term`, before it is fetched."""
-        if not self.state.conflict_index and (differs_at := snapshot_conflict(self.state, index, term)):
-            self.state.record_conflict(differs_at, now, out)
-            self._become_follower(self.state.term, None, now, out)
-            self._set_deadline(now)
+    # ------------------------------------------------------------------------------------- snapshots (section 7)
 
     def snapshot_taken(self, meta: SnapshotMeta, now: int, out: Out) -> None:
         previous = self.state.snapshot
         if previous is not None and meta.index < previous.index:
             return
+
         keep = self.state.log.first_with_tail(meta.index, self.timing.retain_bytes)
         if self.leading is not None:
             self.acknowledgements.keep(self.leading.progress)  # while the log still has the terms of those entries
-            peers = self.leading.progress.values()
             keep = keep_for_fetchers(
-                peers=peers,
+                peers=self.leading.progress.values(),
                 log=self.state.log,
                 keep=keep,
                 meta=meta,
@@ -345,270 +486,61 @@ class RaftCore:
             )
         self.state.snapshot_taken(meta, keep)
 
-    def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        if meta.term > self.state.term:  # possible if the snapshot was lent
-            self._become_follower(meta.term, None, now, out)
-        elif self.leading and meta.index > self.state.delivered_index and not self.state.log.agrees(meta.index, meta.term):
-            # An entry of an earlier term was committed in a later one, of which this server has not heard (paper, figure 8).
-            self._become_follower(self.state.term, None, now, out)
-        if not self.state.snapshot_installed(meta, now, out):
-            return
-        leader = self.election.leader
-        # A lent snapshot can have entries that an outdated leader lacks. It would take the reply for a match with its own log.
-        leader_has_it = meta.term == self.state.term or (self.state.term, meta.index) <= self._offered
-        if self.role == FOLLOWER and leader is not None and leader_has_it:
-            out.wait.append((leader, follower.acknowledgement(self.state, meta.index, read_round=0)))
-
-    def disk_space(self, room: int, now: int, out: Out) -> None:
-        self.state.set_room(room, now)
-
-    def set_priority(self, priority: int) -> None:
-        """Set this server's priority as a leader: 0 while it runs on battery power, else the configured one. See
-        `consensus.raft.handover`."""
-        if self._priority and not priority:
-            # The battery may be empty before a pause ends that attempts for other reasons have earned.
-            self.backoff.reset()
-        self._priority = priority
-        if not self.election.resigned:
-            self.state.priority = priority
-
-    def set_load(self, busy: int, pace: int) -> None:
-        self.health.busy, self.health.pace = busy, pace
-
-    def slow_members(self, now: int) -> list[NodeId]:
-        """Return the voters that some voter calls slow."""
-        return sorted(self.health.slow)
-
-    def state_records(self) -> list[Record]:
-        return self.state.state_records()
-
-    def observe(self) -> CoreView:
-        state, leading = self.state, self.leading
-        self._was_member = self._was_member or self.node in state.log.membership.names
-        heard: dict[NodeId, int] = {}
-        if leading is not None:
-            heard = {peer: progress.heard for peer, progress in leading.progress.items()}
-        elif self.election.leader is not None:
-            heard = {self.election.leader: self.election.heard_leader_at}
-        full: tuple[NodeId, ...] = ()
-        if leading:
-            full = tuple(leading.full_members())
-        elif state.full:
-            full = (self.node,)
-        return CoreView(
-            node=self.node,
-            role=_NAMES[self.role],
-            term=state.term,
-            voted_for=state.voted_for,
-            leader=self.election.leader,
-            commit_index=state.commit_index,
-            durable_index=state.durable_index,
-            first_index=state.log.base_index + 1,
-            last_index=state.log.last_index,
-            members=state.log.membership.names,
-            quorums=state.log.membership.quorums,
-            membership=state.log.membership.texts,
-            members_settled=not state.log.membership.changing and state.commit_index >= state.log.membership_index,
-            match_index={peer: p.match_index for peer, p in leading.progress.items()} if leading else {},
-            heard=heard,
-            storage_stalled=state.stalled(self._now, self.timeouts.stall),
-            lacks_space=leading is not None and leading.lacks_space(self._now),
-            full=full,
-            lost_up_to=state.lost[1],
-            rolled_back_from=state.rolled_back_from,
-            conflict_index=state.conflict_index,
-            domains=leading.domains.of if leading else {},
-            commit_domains=leading.domains.needed if leading else 1,
-            round_trips=self.health.round_trips(),
-            timeout=self.timeouts.election,
-            sync_time=self.timeouts.sync_time if self.health.has_written_lately(self._now) else 0,
-            narrow_links=self._now < self.health.narrow_until,
-        )
-
-    # ------------------------------------------------------------------------------------------------ roles
-
-    def _become_follower(self, term: int, leader: NodeId | None, now: int, out: Out) -> None:
-        self.election.become_follower(term, leader, now, out)
-        self._refuse_reads(out)
-        if self.leading is not None:
-            self.acknowledgements.keep(self.leading.progress)
-        self.leading = None
-
-    def _become_leader(self, now: int, out: Out) -> None:
-        self.state.bound_term = self.state.term
-        self.election.become_leader(out)
-        handover = Handover(self.state, self.timeouts, self.backoff, self.health)
-        handover.pinned = self._pinned_term == self.state.term
-        self.leading = LeaderState(self.node, self.state, self.timeouts, now, self._domains, handover)
-        self.leading.begin(now, out)
-
-    def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
-        """Follow `sender`, which leads `term`. Returns False if this server is in a later term; the sender is then told that
-        term. Raises SafetyViolation if this server leads `term`, too."""
-        election, own_term = self.election, self.state.term
-        if term != own_term or election.leader != sender or election.role is not FOLLOWER:
-            if term < own_term:
-                sometimes("a leader of an earlier term is told of a later one")
-                out.wait.append((sender, follower.later_term_reply(own_term)))
-                return False
-            if term == own_term:
-                if election.role is LEADER:
-                    raise SafetyViolation(f"{self.node} and {sender} both lead term {term}")
-                if election.role is CANDIDATE:
-                    sometimes("a candidate becomes a follower: another one has won the term")
-            elif election.role is LEADER:
-                sometimes("a leader steps down: another one leads a later term")
-            self._become_follower(term, sender, now, out)
-            self.backoff.follows(sender)
-        election.heard_leader(now)
-        return True
-
-    # -------------------------------------------------------------------------------------------- elections
-
-    def _on_pre_vote(self, sender: NodeId, message: PreVote, now: int, out: Out) -> None:
-        self.acknowledgements.remind(sender, (message.last_term, message.last_index), out)
-        self.election.on_pre_vote(sender, message, now, out)
-
-    def _on_pre_vote_reply(self, sender: NodeId, message: PreVoteReply, now: int, out: Out) -> None:
-        self.reach.answered[sender] = now
-        if message.granted:
-            self.election.on_pre_vote_granted(sender, message, now, out)
-        elif message.term > self.state.term:
-            sometimes("a refused pre-vote tells of a later term")
-            self._become_follower(message.term, None, now, out)
-
-    def _on_request_vote(self, sender: NodeId, message: RequestVote, now: int, out: Out) -> None:
-        if message.term > self.state.term:
-            if self.election.hears_leader(now) and not message.planned:
-                sometimes("a request for votes is ignored: a leader is heard")
-                return  # without entering the later term (thesis 4.2.3)
-            self._become_follower(message.term, None, now, out)
-        self.election.on_request_vote(sender, message, now, out)
-
-    def _on_request_vote_reply(self, sender: NodeId, message: RequestVoteReply, now: int, out: Out) -> None:
-        if message.term > self.state.term:
-            sometimes("a refused vote tells of a later term")
-            self._become_follower(message.term, None, now, out)
-        elif self.election.on_request_vote_reply(sender, message, now):
-            self._become_leader(now, out)
-
-    def _on_timeout_now(self, sender: NodeId, message: TimeoutNow, now: int, out: Out) -> None:
-        if message.term != self.state.term or self.election.leader != sender or self.role != FOLLOWER:
-            sometimes("a request to take over is ignored: it comes from an earlier leader")
-        elif message.last_index > self.state.log.last_index:
-            sometimes("a request to take over is ignored: the last entries have not arrived yet")
-        else:
-            self._campaign(self.election.succeed, now, out)
-            if message.pinned:
-                self._pinned_term = self.state.term
-
-    def _on_pulse(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
-        self.health.on_pulse(sender, message, now, out)
-        if self.leading is not None and message.replaces == self.node and message.term == self.state.term:
-            self.leading.handover.choose(sender, now, by_operator=False)
-            self.leading.handover.able(sender, now, out)  # a quorum has just answered its rehearsal
-
-    def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
-        self.health.on_echo(sender, message, now)
-
-    def _on_ping(self, sender: NodeId, message: Ping, now: int, out: Out) -> None:
-        self.reach.on_ping(sender, message, now, out)
-
-    def _on_pong(self, sender: NodeId, message: Pong, now: int, out: Out) -> None:
-        if self.leading is None:
-            self.reach.on_pong(sender, message, now, out)
-        elif message.term == self.state.term:
-            self.leading.handover.answered(sender)
-            if message.able:
-                self.leading.handover.able(sender, now, out)
-
-    def _on_can_lead(self, sender: NodeId, message: CanLead, now: int, out: Out) -> None:
-        if self.leading is not None and message.term == self.state.term and message.node in self.leading.progress:
-            self.leading.handover.able(message.node, now, out)
-
-    def _on_lent_entries(self, sender: NodeId, message: LentEntries, now: int, out: Out) -> None:
-        if self.role == CANDIDATE or self.election.hears_leader(now):
-            sometimes("lent entries are ignored: an election or a leader has come first")
-            return
-        if message.term > self.state.term:
-            self._become_follower(message.term, None, now, out)
-        borrow(self.state, sender, message, now, out)
-
-    def _campaign(self, begin: Callable[[int, Out], None], now: int, out: Out) -> None:
-        """Call `begin`, a method of `Election` that begins an election if this server can lead. If this server then has no leader
-        any more, refuse the read barriers that it has requested from the former leader."""
-        former_leader = self.election.leader
-        begin(now, out)
-        if former_leader is not None and self.election.leader is None:
-            self._refuse_reads(out)
-
-    # ------------------------------------------------------------------------------------------ replication
-
-    def _on_append_entries(self, sender: NodeId, message: AppendEntries, now: int, out: Out) -> None:
-        if self._follow(sender, message.term, now, out):
-            self.health.rehearsal.received_bytes += sum(map(len, message.entries), MESSAGE_BYTES)
-            reply = follower.append_entries(self.state, message, now, out)
-            if reply is not None:
-                out.wait.append((sender, reply))
-                if reply.success:
-                    self.state.bound_term = message.term
-                self._excuse_slow_disk(sender, reply, now, out)
-            elif self.state.conflict_index:
-                self._become_follower(message.term, None, now, out)  # its read barriers say nothing about this log
-
-    def _excuse_slow_disk(self, leader: NodeId, reply: AppendEntriesReply, now: int, out: Out) -> None:
-        """Send a sign of life at once if a reply to the leader is likely to wait long for the disk."""
-        if self.state.is_slow_to_write(now, self.timing.heartbeat // 2):
-            sometimes("a follower sends a sign of life while its reply waits for the disk")
-            received = reply.index if reply.success else 0
-            self._show_life(leader, Alive(reply.term, received, is_receiving=False), now, out)
-
-    def _show_life(self, leader: NodeId, sign: Alive, now: int, out: Out) -> None:
-        # A server with a stalled disk is of no use to a quorum, so the leader should count it as failed.
-        if not self.state.stalled(now, self.timeouts.stall):
-            out.now.append((leader, sign))
-
-    def _on_alive(self, sender: NodeId, message: Alive, now: int, out: Out) -> None:
-        if self.leading is not None and message.term == self.state.term:
-            self.leading.on_alive(sender, message, now, out)
-
-    def _on_confirmed(self, sender: NodeId, message: Confirmed, now: int, out: Out) -> None:
-        state = self.state
-        if not has_forgotten(state, message):
-            return
-        entry = (message.index_term, message.index)
-        if message.term > state.term or (self.role != FOLLOWER and entry > state.position):
-            self._become_follower(max(message.term, state.term), None, now, out)
-        state.rolled_back(entry, self.election.leader, now, out)
-
-    def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
-        term = self.state.term
-        if message.term == term and self.leading is not None:
-            if message.lost:
-                self.acknowledgements.keep(self.leading.progress)  # the leader is about to forget them
-            self.leading.on_reply(sender, message, now, out)  # first: its own reminder names a later entry
-            if message.success:
-                if message.index < self.state.log.base_index:  # the answer to an offered snapshot, which shows no log
-                    self.acknowledgements.remind_if_beyond(sender, message.index, out)
-            else:
-                self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
-        elif message.term > term:
-            sometimes("a leader steps down: a peer knows a later term")
-            self._become_follower(message.term, None, now, out)
-        else:
-            sometimes("a reply is ignored: this server no longer leads the term of the reply")
+    def snapshots_in_transfer(self, indexes: Collection[int]) -> None:
+        """Before `snapshot_taken`: name the older snapshots whose files stay, because peers are fetching them."""
+        self._in_transfer = indexes
 
     def _on_install_snapshot(self, sender: NodeId, message: InstallSnapshot, now: int, out: Out) -> None:
         self.snapshot_offered(message.index, message.index_term, now, out)
-        if not self.state.conflict_index and self._follow(sender, message.term, now, out):
-            reply = follower.install_snapshot(self.state, sender, message, out)
-            if reply is not None:
-                self._offered = max(self._offered, (message.term, message.index))
-                out.wait.append((sender, reply))
-                self.state.bound_term = message.term
-                self._excuse_slow_disk(sender, reply, now, out)
+        if self.state.conflict_index or not self._follow(sender, message.term, now, out):
+            return
 
-    # ------------------------------------------------------------------------------------------------ reads
+        reply = follower.install_snapshot(self.state, sender, message, out)
+        if reply is not None:
+            self._offered = max(self._offered, (message.term, message.index))
+            self._reply_to_leader(sender, reply, now, out)
+
+    def snapshot_offered(self, index: int, term: int, now: int, out: Out) -> None:
+        """Compare the log with a peer's snapshot, which ends with the entry at `index`, of `term`, before it is fetched. If they
+        contradict each other, this server never takes part again, and steps down if it leads."""
+        if not self.state.conflict_index and (differs_at := self.rollback.snapshot_conflict(index, term)):
+            self.state.record_conflict(differs_at, now, out)
+            self._become_follower(self.state.term, None, now, out)
+            self._set_deadline(now)
+
+    def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
+        state = self.state
+
+        # A lent snapshot does not come from this server's leader. So it can be of a later term, or show a leader that its own
+        # log is out of date: another entry was committed, in a later term of which it has not heard.
+        leads_with_outdated_log = (
+            self.leading is not None and meta.index > state.delivered_index and not state.log.agrees(meta.index, meta.term)
+        )
+        if meta.term > state.term or leads_with_outdated_log:
+            self._become_follower(max(meta.term, state.term), None, now, out)
+
+        if not state.snapshot_installed(meta, now, out):
+            return
+
+        # A lent snapshot can have entries that an outdated leader lacks. It would take the reply for a match with its own log.
+        leader = self.election.leader
+        leader_has_it = meta.term == state.term or (state.term, meta.index) <= self._offered
+        if self.role == FOLLOWER and leader is not None and leader_has_it:
+            reply = follower.acknowledgement(state, meta.index, read_round=0)
+            reply.full, reply.priority = self.space.full, self.eligibility.priority
+            out.wait.append((leader, reply))
+
+    # ------------------------------------------------------------------------------------ read index (thesis 6.4)
+
+    def read(self, token: Token, now: int, out: Out, lazy: bool = False) -> None:
+        leader = self.election.leader
+        if self.leading is not None:
+            self.leading.read(None, token, lazy, now, out)
+        elif leader is None:
+            out.refused_reads.append((token, self._not_leader()))
+        else:
+            self.follower_reads.ask(leader, ReadRequest(self.state.term, token, lazy), now, out)
+        self._set_deadline(now)
 
     def _on_read_request(self, sender: NodeId, message: ReadRequest, now: int, out: Out) -> None:
         if self.leading is None or message.term > self.state.term:
@@ -618,32 +550,178 @@ class RaftCore:
             self.leading.read(sender, message.token, message.lazy, now, out)
 
     def _on_read_reply(self, sender: NodeId, message: ReadReply, now: int, out: Out) -> None:
-        if not self._requested_barriers.answered(message.token):
+        if not self.follower_reads.answered(message.token):
             sometimes("a read barrier is answered after it was given up")
-            return
-        if message.granted:
+        elif message.granted:
             out.reads.append((message.token, message.index))
         else:
             out.refused_reads.append((message.token, self._not_leader()))
 
     def _refuse_reads(self, out: Out) -> None:
+        """Refuse the reads that wait for a leader which this server no longer has, or no longer is."""
         refusal = self._not_leader()
         if self.leading is not None:
             self.leading.refuse_reads(refusal, out)
-        out.refused_reads.extend((token, refusal) for token in self._requested_barriers.drain())
+        self.follower_reads.refuse_all(refusal, out)
 
-    # ---------------------------------------------------------------------------------------------- helpers
+    # --------------------------------------------------------------------------------- inputs of the extensions
 
-    def _not_leader(self) -> Refusal:
-        leader, term = self.election.leader, self.state.term
-        if leader is None or leader == self.node:
-            return Refusal(RefusalCode.NO_QUORUM, f"{self.node} knows of no leader in term {term}")
-        return Refusal(RefusalCode.NOT_LEADER, f"{leader} leads term {term}", leader)
+    def _on_timeout_now(self, sender: NodeId, message: TimeoutNow, now: int, out: Out) -> None:
+        if self.transfer.accept(sender, message, now):
+            self._take_over(now, out)
 
-    def _set_deadline(self, now: int) -> None:
-        self._now = now
-        due = self.election.deadline if self.leading is None else self.leading.deadline
-        if self.health.deadline < due:
-            due = self.health.deadline
-        barrier_due = self._requested_barriers.deadline
-        self.deadline = due if due < barrier_due else barrier_due
+    def _take_over(self, now: int, out: Out) -> None:
+        """Become a candidate without pre-votes, which the voters would refuse while they hear the leader (thesis 3.10)."""
+        self.election.become_candidate(now, out, planned=True)
+        self._refuse_reads(out)
+
+    def move_leadership(self, successor: NodeId, now: int) -> Refusal | None:
+        """See `consensus.core.MovesLeadership`."""
+        if self.transfer.search is None:
+            return self._not_leader()
+        return self.transfer.search.on_operator_choice(successor, now)
+
+    def set_priority(self, priority: int) -> None:
+        """Set this server's priority as a leader: 0 while it runs on battery power, else the configured one."""
+        if self.eligibility.own_priority and not priority:
+            # Earlier failed transfers may have started a pause, but the battery may not last until it ends.
+            self.transfer.backoff.reset()
+        self.eligibility.set_priority(priority)
+
+    def resign(self, now: int, out: Out) -> None:
+        """Step down, and ask for no votes until `rejoin`."""
+        self.transfer.hand_over_at_once(now, out)
+        if self.role != FOLLOWER:
+            self._become_follower(self.state.term, None, now, out)
+        self.state.record_commit(now, out)
+        self.eligibility.set_resigned(True)
+        self._set_deadline(now)
+
+    def rejoin(self, now: int, out: Out) -> None:
+        self.eligibility.set_resigned(False)
+        self.election.reset(now)
+        self._set_deadline(now)
+
+    def _send_probes(self, now: int, out: Out) -> None:
+        self.adaptive_timeouts.update(self.slowness.fresh_links(), self.slowness.sync_time(now), now)
+        must_take_over = self.slowness.tick(now, out)
+        if must_take_over:
+            sometimes("a follower takes over from a slow leader without being asked")
+            self._take_over(now, out)
+
+    def _on_probe(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
+        self.slowness.on_probe(sender, message, now, out)
+        self.transfer.on_probe(sender, message, now, out)
+
+    def set_load(self, busy: int, pace: int) -> None:
+        self.slowness.busy, self.slowness.pace = busy, pace
+
+    def receiving(self, sender: NodeId, now: int, out: Out) -> None:
+        """Take a part of a long message as a heartbeat or as the reply to one, because these are stuck behind it."""
+        if self.leading is not None:
+            self.signs_of_life.on_data_from_follower(self.leading, sender, now)
+        elif self.signs_of_life.on_part_of_message(sender, now, out):
+            self._set_deadline(now)
+
+    def _on_alive(self, sender: NodeId, message: Alive, now: int, out: Out) -> None:
+        if self.leading is not None:
+            self.signs_of_life.on_alive(self.leading, sender, message, now, out)
+
+    def _on_confirmed(self, sender: NodeId, reminder: Confirmed, now: int, out: Out) -> None:
+        """A server that has forgotten an entry at the end of its log must not lead, so it steps down."""
+        if not self.rollback.has_forgotten(reminder):
+            return
+        entry = (reminder.index_term, reminder.index)
+        if self.role != FOLLOWER and entry > self.state.position:
+            self._become_follower(self.state.term, None, now, out)
+        self.rollback.note_forgotten(entry, self.election.leader, now, out)
+
+    def disk_space(self, room: int, now: int, out: Out) -> None:
+        self.space.set_room(room, now)
+
+    # ------------------------------------------------------------------------------ start, journal and status
+
+    def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
+        recovery.recover(self.state, journal, snapshot)
+
+    def recover_damaged(self, journal: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record]) -> None:
+        """Like `recover`, for a journal or snapshot of which a part is damaged. `after_damage`: the intact records after that
+        part. They must contain a record from `promise`, otherwise ValueError is raised."""
+        recovery.recover(self.state, journal, snapshot, after_damage)
+
+    def start(self, now: int, out: Out) -> None:
+        self.state.start(now, out)
+        self.slowness.start(now)
+        self.lending.start(now)
+        self.announcements.start(out)
+        self.election.reset(now)
+        out.changed = True
+        self._set_deadline(now)
+
+    def promise(self) -> Record:
+        """Return a record of what this server has promised to others: its term, its vote, and the last entry that it has
+        confirmed. Every batch of records in the journal must end with it."""
+        return self.state.promise()
+
+    def state_records(self) -> list[Record]:
+        return self.state.state_records()
+
+    def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
+        """Does nothing. Only the BFT core needs the digest: its members sign the state at certain entries."""
+
+    def slow_members(self, now: int) -> list[NodeId]:
+        """Return the voters that some voter calls slow."""
+        return sorted(self.slowness.slow)
+
+    def observe(self) -> CoreView:
+        state, leading, members = self.state, self.leading, self.state.log.membership
+        self._was_member = self._was_member or self.node in members.names
+
+        heard: dict[NodeId, int] = {}
+        if leading is not None:
+            heard = {peer: progress.heard for peer, progress in leading.progress.items()}
+        elif self.election.leader is not None:
+            heard = {self.election.leader: self.election.heard_leader_at}
+        domains = self.domains.current() if leading else None
+
+        return CoreView(
+            node=self.node,
+            role=_ROLE_NAMES[self.election.role],
+            term=state.term,
+            voted_for=state.voted_for,
+            leader=self.election.leader,
+            commit_index=state.commit_index,
+            durable_index=state.durable_index,
+            first_index=state.log.base_index + 1,
+            last_index=state.log.last_index,
+            members=members.names,
+            quorums=members.quorums,
+            membership=members.texts,
+            members_settled=not members.changing and state.commit_index >= state.log.membership_index,
+            match_index={peer: progress.match_index for peer, progress in leading.progress.items()} if leading else {},
+            heard=heard,
+            storage_stalled=self.disk_speed.is_stalled(self._now),
+            lacks_space=leading is not None and self.space.prevents_commits(leading, self._now),
+            full=tuple(self.space.full_members(leading)),
+            lost_up_to=state.lost[1],
+            rolled_back_from=self.rollback.rolled_back_from,
+            conflict_index=state.conflict_index,
+            domains=domains.of if domains else {},
+            commit_domains=domains.needed if domains else 1,
+            round_trips=self.slowness.round_trips(),
+            timeout=self.timeouts.election,
+            sync_time=self.adaptive_timeouts.sync_time if self.slowness.has_written_lately(self._now) else 0,
+            narrow_links=self._now < self.slowness.narrow_until,
+        )
+
+
+def _mark_later_term(kind: type, *, was_leader: bool) -> None:
+    """Count the rare ways to learn of a later term, so that a campaign can tell whether it has tested them."""
+    if kind is PreVoteReply:
+        sometimes("a refused pre-vote tells of a later term")
+    elif kind is RequestVoteReply:
+        sometimes("a refused vote tells of a later term")
+    elif kind is AppendEntriesReply:
+        sometimes("a leader steps down: a peer knows a later term")
+    elif was_leader and kind in (AppendEntries, InstallSnapshot):
+        sometimes("a leader steps down: another one leads a later term")

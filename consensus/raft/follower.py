@@ -2,87 +2,99 @@
 
 from __future__ import annotations
 
-from consensus.core import UNLIMITED_SPACE, EntryKind, NodeId, Out, SnapshotMeta, entry_payload, entry_position
+from collections.abc import Callable, Sequence
+
+from consensus.core import EntryKind, NodeId, Out, SnapshotMeta, entry_payload, entry_position
 from consensus.marks import sometimes
 from consensus.raft import membership
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from consensus.raft.persistent import PersistentState
-from consensus.raft.rollback import conflict
+
+SpaceLimit = Callable[[int, Sequence[bytes], Sequence[int], int], int]
+"""(index before the entries, entries, their terms, time) -> the index of the last entry for which the disk has space."""
 
 
-def append_entries(state: PersistentState, message: AppendEntries, now: int, out: Out) -> AppendEntriesReply | None:
-    """Add the entries of the current term's leader to the log. Returns the reply, or None if the message is malformed or
-    contradicts a committed entry; no reply is sent then."""
-    previous, entries = message.prev_index, message.entries
-    last = previous + len(entries)
-    terms = entry_terms(message) if entries else []
-    if terms is None:
-        return None
-    if previous <= state.commit_index and (index := conflict(state, message, terms)):
-        # If that leader has not committed its entry, it may only be out of date: an entry of a lent snapshot can have been
-        # committed in a term that neither server has heard of.
-        if index <= message.commit:
-            state.record_conflict(index, now, out)
-        return None
-    if last <= state.delivered_index:
-        # All these entries are committed and durable on this server, and may have been dropped from memory.
+def append_entries(
+    state: PersistentState, message: AppendEntries, terms: list[int], last_fitting: SpaceLimit | None, now: int, out: Out
+) -> AppendEntriesReply:
+    """Figure 2, AppendEntries. The caller has done step 1, the comparison of terms. `terms`: those of the message's entries.
+    `last_fitting` is None if the disk has plenty of space."""
+    log, previous, entries = state.log, message.prev_index, message.entries
+    last_new = previous + len(entries)
+
+    # The message has nothing new: this server has applied all of its entries, and may have dropped them from memory.
+    if last_new <= state.delivered_index:
         if entries:
             sometimes("entries come that are committed here already")
-        return AppendEntriesReply(
-            state.term, True, last, hint_index=0, hint_term=0, round=message.round, full=state.full, priority=state.priority
-        )
-    log = state.log
+        return acknowledgement(state, last_new, message.round)
+
+    # Step 2, the consistency check (5.3). Entries that a snapshot has replaced are committed, so they match the leader's.
     if previous < log.base_index:
-        # All entries up to `base_index` are committed and were dropped from memory. If the logs agree there, they agree before.
         sometimes("an append begins below what is in memory")
-        skip = log.base_index - previous
-        previous, entries, terms = log.base_index, entries[skip:], terms[skip:]
+        compacted = log.base_index - previous
+        previous, entries, terms = log.base_index, entries[compacted:], terms[compacted:]
     elif not log.agrees(previous, message.prev_term):
-        hint = min(log.highest_with_term_at_most(previous, message.prev_term), previous - 1)
-        hint = max(hint, state.commit_index)  # the logs agree on everything committed
-        if previous > log.last_index:
-            sometimes("an append is refused: earlier entries are missing here")
-        else:
-            sometimes("an append is refused: the entry before it is a different one here")
-        lost = state.lost != (0, 0) or state.rolled_back_from > 0
-        return AppendEntriesReply(
-            term=state.term,
-            success=False,
-            index=previous,
-            hint_index=hint,
-            hint_term=log.term_at(hint),
-            round=message.round,
-            full=state.full,
-            priority=state.priority,
-            lost=lost,
-        )
-    if entries and state.room < UNLIMITED_SPACE:
-        last = state.last_fitting(previous, entries, terms, now)
-        entries, terms = entries[: last - previous], terms[: last - previous]
-    state.accept(previous, entries, terms, now, out)
+        return _rejection(state, message)
+
+    # Not in the paper: a disk that is nearly full takes only the entries that fit.
+    if entries and last_fitting is not None:
+        last_new = last_fitting(previous, entries, terms, now)
+        entries, terms = entries[: last_new - previous], terms[: last_new - previous]
+
+    # Steps 3 and 4.
+    if entries:
+        store_entries(state, previous, entries, terms, now, out)
+
+    # Step 5: follow the leader's commit index, but only up to the last new entry. The leader may not have the ones after it.
     commit = message.commit
-    if commit > last:
-        # Commit up to `last`, not to the end of this log: the leader may not have the entries after `last`.
+    if commit > last_new:
         sometimes("a leader's commit index is beyond the last entry of its message")
-        commit = last
+        commit = last_new
     state.commit_to(commit, out)
-    return AppendEntriesReply(
-        state.term, True, last, hint_index=0, hint_term=0, round=message.round, full=state.full, priority=state.priority
-    )
+    return acknowledgement(state, last_new, message.round)
+
+
+def store_entries(state: PersistentState, previous: int, entries: list[bytes], terms: list[int], now: int, out: Out) -> None:
+    """Figure 2, AppendEntries, steps 3 and 4. The entries follow index `previous`, up to which the logs agree."""
+    log = state.log
+
+    # A duplicate or reordered message must not truncate the log (a bug of raftos, issue #26). So skip what the log has already.
+    known = 0
+    while known < len(entries) and log.agrees(previous + 1 + known, terms[known]):
+        known += 1
+    if known == len(entries):
+        sometimes("an append contains only entries that are in the log already")
+        return
+    if known:
+        sometimes("an append begins with entries that are in the log already")
+
+    # Step 3: if an existing entry conflicts with a new one, delete it and all that follow it.
+    if previous + known < log.last_index:
+        sometimes("a conflicting tail is cut off")
+        state.truncate(previous + known, out)
+
+    # Step 4: append the new entries.
+    state.extend(entries[known:], terms[known:], now, out)
 
 
 def acknowledgement(state: PersistentState, index: int, read_round: int) -> AppendEntriesReply:
-    """Return the reply that says that this log agrees with the leader's up to `index`. `append_entries` makes the same reply
-    itself, to spare a call for each heartbeat."""
+    """Return the reply that says that this log agrees with the leader's up to `index`."""
+    return AppendEntriesReply(state.term, True, index, 0, 0, read_round)
+
+
+def _rejection(state: PersistentState, message: AppendEntries) -> AppendEntriesReply:
+    """Return the reply to a message that has failed the consistency check. Its hint lets the leader skip whole terms of
+    conflicting entries, instead of going back one entry at a time (end of 5.3)."""
+    log, previous = state.log, message.prev_index
+    if previous > log.last_index:
+        sometimes("an append is refused: earlier entries are missing here")
+    else:
+        sometimes("an append is refused: the entry before it is a different one here")
+
+    hint = min(log.highest_with_term_at_most(previous, message.prev_term), previous - 1)
+    hint = max(hint, state.commit_index)  # the logs agree on everything committed
     return AppendEntriesReply(
-        state.term,
-        success=True,
-        index=index,
-        hint_index=0,
-        hint_term=0,
-        round=read_round,
-        full=state.full,
-        priority=state.priority,
+        state.term, success=False, index=previous, hint_index=hint, hint_term=log.term_at(hint), round=message.round
     )
 
 
@@ -111,18 +123,20 @@ def entry_terms(message: AppendEntries) -> list[int] | None:
 
 
 def install_snapshot(state: PersistentState, sender: NodeId, message: InstallSnapshot, out: Out) -> AppendEntriesReply | None:
-    """Request the offered snapshot (`Out.install`), unless its entries were already delivered (handed out to be applied). Returns
-    the reply, or None if the message is malformed."""
+    """Handle the leader's offer of a snapshot (section 7). Unlike in the paper, the message only describes the snapshot, and this
+    node fetches it (`Out.install`). Returns the reply, or None if the message is malformed."""
     try:
         membership.read_texts(message.members)
     except ValueError:
         return None
+
     if message.index > state.delivered_index:
+        sometimes("a follower is told to fetch a snapshot")
         meta = SnapshotMeta(message.index, message.index_term, message.chain, tuple(message.members), message.root, message.size)
         out.install = (sender, meta)
-        sometimes("a follower is told to fetch a snapshot")
     else:
         sometimes("a snapshot is offered that the log has overtaken")
+
     # Acknowledge only delivered entries, which are committed and durable. An outdated leader may lack those after its snapshot.
     agreed = min(state.delivered_index, message.index)
     return acknowledgement(state, agreed, message.round)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from consensus.core import NodeId, Refusal, RefusalCode
 from consensus.marks import sometimes
-from consensus.raft.handover import Handover
 from consensus.raft.membership import Membership
 from consensus.raft.persistent import PersistentState
-from consensus.raft.progress import Progress
-from consensus.raft.timeouts import Timeouts
+from consensus.raft.progress import Progress, Window
+from consensus.raft.timing import Timeouts
 
 FAREWELL: Final = 10
 """A removed member still gets the log for this many election timeouts, so that it learns that its removal is committed."""
@@ -20,12 +19,20 @@ FAREWELL: Final = 10
 class MemberChange:
     """A leader's part in a change of the members. Every step is in the log, so a new leader can continue the change."""
 
-    __slots__ = ("_handover", "_removed", "_state", "_timeouts")
+    __slots__ = ("_awaits_successor", "_new_window", "_removed", "_state", "_timeouts")
 
-    def __init__(self, state: PersistentState, timeouts: Timeouts, handover: Handover) -> None:
+    def __init__(
+        self,
+        state: PersistentState,
+        timeouts: Timeouts,
+        new_window: Callable[[], Window],
+        awaits_successor: Callable[[int], bool],
+    ) -> None:
+        """For the last two arguments, see `LeaderState`."""
         self._state = state
         self._timeouts = timeouts
-        self._handover = handover
+        self._new_window = new_window
+        self._awaits_successor = awaits_successor
         self._removed: dict[NodeId, int] = {}
         """Removed member -> time until which it still gets the log."""
 
@@ -47,9 +54,10 @@ class MemberChange:
         membership = log.membership
         if not membership.changing or state.commit_index < max(log.membership_index, term_start):
             return None
-        if not membership.joint and state.node not in membership.successors and self._handover.is_expected(peers, now):
+        if not membership.joint and state.node not in membership.successors and self._awaits_successor(now):
             sometimes("a leader that will be removed hands over before the members change")
             return None
+
         # Under load, the newest entries are always still on their way to the members. So only committed entries count.
         since, index = now - self._timeouts.election, state.commit_index
         caught_up = [peer for peer, progress in peers.items() if progress.is_near(log, index, since)]
@@ -62,9 +70,10 @@ class MemberChange:
         for name in names:
             self._removed.pop(name, None)
             if name != self._state.node and name not in peers:
-                peers[name] = Progress(max(log.last_index, log.base_index + 1), now)
+                peers[name] = Progress(max(log.last_index, log.base_index + 1), now, window=self._new_window())
+
         for name in [peer for peer in peers if peer not in names]:
-            if now > self._removed.setdefault(name, now + FAREWELL * self._timeouts.ballot):
+            if now > self._removed.setdefault(name, now + FAREWELL * self._timeouts.vote):
                 sometimes("a removed member gets no more entries")
                 del peers[name]
                 self._removed.pop(name, None)

@@ -1,34 +1,30 @@
-"""A server's persistent state (term, vote, log, snapshot), and how much of it is on disk already."""
+"""A server's persistent state (term, vote, log, snapshot), and how much of it is on disk already.
+
+The paper's servers stand still until a write has finished. Ours go on, so the state in memory may be ahead of the disk:
+
+- Records are written in the order of the changes, so after a power cut the disk contains a state that the server once had.
+- A write that is still in progress when the log is truncated counts only up to the truncation. It must not confirm the entries
+  that have replaced the removed ones.
+- A node applies an entry only when it is on its own disk, even if the other nodes have already committed it.
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
-from consensus.core import (
-    ENTRY_HEADER_SIZE,
-    UNLIMITED_SPACE,
-    EntryKind,
-    NodeId,
-    Out,
-    Record,
-    SnapshotMeta,
-    encode_entry,
-    entry_kind,
-    entry_payload,
-    entry_position,
-)
+from consensus.core import NodeId, Out, Record, SnapshotMeta, encode_entry
 from consensus.marks import sometimes
 from consensus.raft import records
 from consensus.raft.log import Log
-from consensus.raft.membership import Membership, decode, read_texts
+from consensus.raft.membership import Membership, read_texts
 from consensus.raft.records import Position
 from consensus.raft.timing import SafetyViolation
 
 
 @dataclass(slots=True)
-class _UnfinishedWrite:
+class UnfinishedWrite:
     """Records that are not durable yet."""
 
     ticket: int
@@ -38,14 +34,12 @@ class _UnfinishedWrite:
 
 
 class PersistentState:
-    """A server's persistent state (paper, figure 2) and its commit index. The state in memory may be ahead of the disk.
+    """Figure 2, State: what all servers have. `consensus.raft.recovery` fills it at a start.
 
     Every change adds journal records to an `Out` and gives them a ticket, a number that only grows. The caller reports with
-    `persisted` up to which ticket the records are durable. Records are written in the order of the changes, so the disk always
-    has a state that this server once had. Invariants (I3 is in `consensus.raft.progress`):
+    `persisted` up to which ticket the records are durable. Invariants (I3 is in `consensus.raft.progress`):
 
-    I1  delivered index <= commit index <= last index, and delivered index <= durable index <= last index. (Entries up to the
-        delivered index were handed out to be applied; those up to the durable index are on this server's disk.)
+    I1  delivered index <= commit index <= last index, and delivered index <= durable index <= last index.
     I2  The term never decreases. A vote never changes within its term.
     I4  Entries at or below the commit index are never truncated.
     """
@@ -53,155 +47,67 @@ class PersistentState:
     __slots__ = (
         "_durable_ticket",
         "_recorded_commit",
-        "_sync_took",
-        "_synced_at",
-        "_unfinished_writes",
-        "_unwritten",
         "_vote_ticket",
-        "bound_term",
         "commit_index",
         "conflict_index",
         "delivered_index",
         "durable_index",
-        "full",
-        "full_since",
         "log",
         "lost",
         "node",
-        "priority",
-        "rolled_back_from",
-        "room",
         "snapshot",
         "term",
+        "unfinished_writes",
+        "unwritten",
         "voted_for",
     )
 
     def __init__(self, node: NodeId, membership: Membership) -> None:
         """`membership`: the members before the first entry of the log."""
         self.node = node
+
+        # Figure 2, persistent state on all servers: currentTerm, votedFor and log[], whose start a snapshot may have replaced.
         self.term = 0
         self.voted_for: NodeId | None = None
         self.log = Log(membership)
         self.snapshot: SnapshotMeta | None = None
+
+        # Figure 2, volatile state on all servers: commitIndex and lastApplied.
         self.commit_index = 0
-        self.bound_term = 0
-        """The latest term in which this server may have confirmed entries to a leader, or led."""
-        self.lost: Position = (0, 0)
-        """If a damaged disk has lost entries that this server may have confirmed: position of the last one. Until the log is at
-        least as up-to-date again, the server may not lead. (0, 0): nothing is missing."""
-        self.rolled_back_from = 0
-        self.conflict_index = 0
-        """For these two, see `consensus.core.CoreView` and `consensus.raft.rollback`."""
+        self.delivered_index = 0
+        """The paper's lastApplied: the last entry that was handed out to the state machine."""
+
+        # How far the disk is behind the memory.
         self.durable_index = 0
         """Index up to which this server's log is on its disk."""
-        self.delivered_index = 0
-        """Index of the last entry that was handed out to be applied."""
-        self.room = UNLIMITED_SPACE
-        """Bytes of entries for which the disk has space. Terms, votes and entries without a payload do not count."""
-        self.full = False
-        """Whether the disk has no space for entries."""
-        self.full_since = 0
-        """When `full` last became true (microseconds)."""
-        self.priority = 1
-        """This server's priority as a leader (`consensus.raft.handover`)."""
-        self._unfinished_writes: deque[_UnfinishedWrite] = deque()
-        """Unfinished writes: [ticket, index up to which the write makes the log durable, start time]."""
-        self._synced_at = self._sync_took = 0  # of the latest write that has finished
+        self.unfinished_writes: deque[UnfinishedWrite] = deque()
+        self.unwritten: list[Record] = []
+        """Records that recovery has found missing in the journal. `start` writes them."""
         self._durable_ticket = 0
         self._vote_ticket = 0
         self._recorded_commit = 0  # commit index in the latest COMMIT record
-        self._unwritten: list[Record] = []  # records that recovery found missing in the journal
 
-    # ---------------------------------------------------------------------------------------------- recovery
+        # The paper's disks never forget. For real ones, the journal holds two more facts.
+        self.lost: Position = (0, 0)
+        """The last entry that this server may have acknowledged, if its disk has lost that entry since. Otherwise (0, 0)."""
+        self.conflict_index = 0
+        """An index at which this server and another one have committed different entries. It then never takes part again."""
 
-    def recover(
-        self, journal: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record] | None = None
-    ) -> None:
-        """Rebuild the state from the journal and the newest snapshot. Raises ValueError if they contradict each other.
-        `after_damage`: the intact records after a damaged part of the journal (all records if only the snapshot is damaged); None
-        if nothing is damaged. They show how long the log was and how this server has voted. The leader will send the lost entries
-        again."""
-        replayed = records.replay(journal)
-        before: list[bytes] = []
-        if after_damage is not None:
-            before = [*replayed.entries, *(record[1] for record in after_damage if record[0] == records.ENTRY)]
-        if after_damage is not None and replayed.base_index > (snapshot.index if snapshot else 0):
-            sometimes("recovery: the log is dropped, because the snapshot before it is damaged")
-            start = (snapshot.index, snapshot.term) if snapshot else (0, 0)
-            replayed.restart(*start)
-            self._unwritten.append(records.dropped(*start))  # the next entries in the journal follow this one
-        end = (replayed.last_term, replayed.last_index)
-        if replayed.last_term > replayed.term:
-            raise ValueError(f"the log ends in term {replayed.last_term}, but the latest term in the journal is {replayed.term}")
-        self.term, self.voted_for = replayed.term, replayed.voted_for
-        if snapshot is None:
-            if replayed.base_index:
-                raise ValueError(
-                    f"the journal starts after entry {replayed.base_index}, and no snapshot covers the entries before"
-                )
-        else:
-            if snapshot.index < replayed.base_index:
-                raise ValueError(
-                    f"the journal starts after entry {replayed.base_index}, but the newest snapshot ends at {snapshot.index}"
-                )
-            # The snapshot and the journal are written independently. After a power failure, the snapshot may be on disk although
-            # the journal lacks the record of it, or even the record of the term in which it was fetched.
-            if snapshot.term > self.term:
-                sometimes("recovery: the snapshot is of a later term than the journal knows")
-                self.term, self.voted_for = snapshot.term, None
-                self._unwritten.append(records.hard_state(self.term, None))
-            if snapshot.index > replayed.base_index:
-                sometimes("recovery: the snapshot is ahead of the journal's base")
-                self._unwritten.append(records.base(snapshot.index, snapshot.term))
-            replayed.rebase(snapshot.index, snapshot.term)
-            self.snapshot = snapshot
-        members = read_texts(snapshot.members) if snapshot is not None and snapshot.members else self.log.membership
-        self.log.restart(replayed.base_index, replayed.base_term, members)
-        for entry, term in zip(replayed.entries, replayed.terms, strict=True):
-            self.log.append(entry, term)
-        if after_damage is not None:
-            self._remember(*records.last_promise(after_damage), replayed.term, before)
-        elif replayed.confirmed > max(end, self.position):
-            # A snapshot was damaged earlier, and has been removed since. The leader has not sent all lost entries yet.
-            self.lost = replayed.confirmed
+    # ------------------------------------------------------------------------------------------------- start
+
+    def set_recovered_indexes(self, recorded_commit: int) -> None:
+        """Set the indexes for a log that was just read from the disk."""
         self.durable_index = self.log.last_index
-        self.bound_term = self.term
-        # Keep the commit index within the log (I1), even if the recorded one is beyond its end.
-        self.commit_index = max(min(replayed.commit, self.log.last_index), self.log.base_index)
-        self._recorded_commit = self.commit_index
         self.delivered_index = self.log.base_index
-        self.conflict_index = replayed.conflict_index or records.conflict_in(after_damage or ())
-        if self.conflict_index:
-            # The other records would drop entries. The verdict is repeated, so that no single damaged batch takes it away.
-            self._unwritten = [records.conflict(self.conflict_index)]
-
-    def _remember(self, term: int, voted_for: NodeId | None, last: Position, journal_term: int, entries: Sequence[bytes]) -> None:
-        """Restore what this server had promised before a part of its journal was damaged: its term, its vote, and the last entry
-        that it had confirmed (`last`). `entries`: all that are still readable, also those that were dropped. Raises ValueError
-        if the intact part of the journal is of a later term (`journal_term`), or if no other member has the lost entries."""
-        if term < journal_term:
-            raise ValueError(f"the journal has term {journal_term}, but the records after its damage say {term}")
-        if term >= self.term:  # otherwise the term of a fetched snapshot is later, and this server has not voted in it
-            self.term, self.voted_for = term, voted_for
-            self._unwritten.append(records.hard_state(term, voted_for))
-        if last > self.position:
-            # A cluster may have begun with one server, and an entry that the log lacks now may have added the others. Entries
-            # that the snapshot covers are older than its membership.
-            found = [
-                decode(entry_payload(entry))
-                for entry in entries
-                if entry_kind(entry) == EntryKind.MEMBERS and entry_position(entry)[0] > self.log.base_index
-            ]
-            if [self.log.membership, *found][-1].voters == (self.node,):
-                raise ValueError(f"entries up to {last[1]} are damaged, and no other member has them")
-            sometimes("recovery: this server has lost entries that it had confirmed")
-            self.lost = last
+        # Keep the commit index within the log (I1), even if the recorded one is beyond its end.
+        self.commit_index = max(min(recorded_commit, self.log.last_index), self.log.base_index)
+        self._recorded_commit = self.commit_index
 
     def start(self, now: int, out: Out) -> None:
         """Write the records that recovery found missing, and hand out the entries that are known to be committed."""
-        if self._unwritten:
-            out.records += self._unwritten
-            self._unwritten = []
+        if self.unwritten:
+            out.records += self.unwritten
+            self.unwritten = []
             self._vote_ticket = self._ticket(now, out)
         self.deliver(out)
 
@@ -221,6 +127,8 @@ class PersistentState:
             self.promise(),
         ]
 
+    # ------------------------------------------------------------------------------------------ lost entries
+
     @property
     def position(self) -> Position:
         """Position of the last entry in the log, or of the last confirmed entry that a damaged disk has lost (`lost`), if that is
@@ -231,17 +139,9 @@ class PersistentState:
         """Return the record that ends every batch of journal records (`records.PROMISE`)."""
         return records.promise(self.term, self.voted_for, self.position)
 
-    def rolled_back(self, entry: Position, leader: NodeId | None, now: int, out: Out) -> None:
-        """Note that this server had confirmed `entry`, which its disk lacks. `leader`: that of the current term, if known."""
-        self.rolled_back_from = entry[1]
-        if entry > self.position:
-            self.lost = entry
-        # A vote in this term may be forgotten, too. So give it to a server that makes no use of it.
-        if self.voted_for is None:
-            self.vote(leader or self.node, now, out)
-        out.records.append(self.promise())  # so that `lost` outlasts a restart
+    def record_promise(self, now: int, out: Out) -> None:
+        out.records.append(self.promise())
         self._ticket(now, out)
-        out.changed = True
 
     def record_conflict(self, index: int, now: int, out: Out) -> None:
         """Note for good that another server has committed another entry at `index`."""
@@ -313,65 +213,28 @@ class PersistentState:
         self._add_commit_hint(out)
         self._ticket(now, out)
 
-    def set_room(self, room: int, now: int) -> None:
-        """Set the number of bytes of entries for which the disk has space."""
-        if room <= 0 and not self.full:
-            self.full_since = now
-        self.room, self.full = room, room <= 0
-
-    def take_room(self, size: int, now: int) -> bool:
-        """Reserve disk space for `size` bytes of entries. Returns False if there is not enough; the disk then counts as
-        full until the next `set_room`."""
-        if size > self.room:
-            self.set_room(0, now)
-            return False
-        self.room -= size
-        return True
-
-    def last_fitting(self, previous: int, entries: Sequence[bytes], terms: Sequence[int], now: int) -> int:
-        """Reserve disk space for as many of these entries as possible, in order. Return the index of the last one that fits, or
-        `previous` if none does. Entries that are in the log already and entries without a payload need no space."""
-        last = previous
-        for entry, term in zip(entries, terms, strict=True):
-            needs = len(entry) > ENTRY_HEADER_SIZE and not self.log.agrees(last + 1, term)
-            if needs and not self.take_room(len(entry), now):
-                sometimes("a follower takes no more entries: its disk is full")
-                break
-            last += 1
-        return last
-
-    def accept(self, previous: int, entries: Sequence[bytes], terms: Sequence[int], now: int, out: Out) -> None:
-        """Add a leader's entries after `previous`; the logs agree up to there. Existing entries are truncated only if they
-        conflict with the new ones. A duplicate or reordered message must not truncate the log (a bug of raftos, issue #26)."""
-        if not entries:
-            return
+    def extend(self, entries: list[bytes], terms: list[int], now: int, out: Out) -> None:
+        """Append entries that another server has sent."""
         log, before = self.log, self.log.membership
-        known = 0  # how many of the entries are in the log already
-        while known < len(entries) and log.agrees(previous + 1 + known, terms[known]):
-            known += 1
-        if known == len(entries):
-            sometimes("an append contains only entries that are in the log already")
-            return
-        if known:
-            sometimes("an append begins with entries that are in the log already")
-        if previous + known < log.last_index:
-            sometimes("a conflicting tail is cut off")
-            self._truncate(previous + known)
-        for entry, term in zip(entries[known:], terms[known:], strict=True):
+        for entry, term in zip(entries, terms, strict=True):
             log.append(entry, term)
             out.records.append((records.ENTRY, entry))
         if log.membership is not before:
             out.changed = True
+
         if self.lost != (0, 0):
             self._regain(out)
         self._add_commit_hint(out)
         self._ticket(now, out)
 
-    def _truncate(self, last: int) -> None:
+    def truncate(self, last: int, out: Out) -> None:
+        """Delete the entries after `last`. This needs no record, because the record of the next entry replaces them."""
         if last < self.commit_index:  # I4
             raise SafetyViolation(
                 f"{self.node}: the log would be truncated after {last}, but is committed up to {self.commit_index}"
             )
+        if self.log.membership_index > last:
+            out.changed = True
         self.log.truncate(last)
         self._forget_durable(last)
 
@@ -381,7 +244,7 @@ class PersistentState:
         if self.durable_index > last:
             sometimes("durable entries are dropped from the log")
             self.durable_index = last
-        for write in self._unfinished_writes:
+        for write in self.unfinished_writes:
             if write.last_index > last:
                 sometimes("an unfinished write contains entries that are dropped from the log")
                 write.last_index = last
@@ -394,7 +257,8 @@ class PersistentState:
             self.deliver(out)
 
     def deliver(self, out: Out) -> None:
-        """Hand out the entries that are committed *and* durable on this node."""
+        """Figure 2, all servers: if commitIndex > lastApplied, hand the entries between them to the state machine. They must
+        also be durable on this node."""
         last = self.commit_index
         if last > self.durable_index:
             sometimes("committed entries wait until they are durable on this node")
@@ -411,29 +275,11 @@ class PersistentState:
         if ticket <= self._durable_ticket:
             return False
         self._durable_ticket = ticket
-        writes = self._unfinished_writes
+        writes = self.unfinished_writes
         while writes and writes[0].ticket <= ticket:
             self.durable_index = max(self.durable_index, writes.popleft().last_index)
         self.deliver(out)
         return True
-
-    def note_write_finished(self, now: int) -> None:
-        """Note that the oldest write in progress has finished. Call it before `persisted`."""
-        if self._unfinished_writes:
-            self._synced_at, self._sync_took = now, now - self._unfinished_writes[0].began_at
-
-    def sync_time(self, since: int, now: int) -> int:
-        """Return how long the latest write took if it finished after `since`, or the one in progress if that is longer."""
-        finished = self._sync_took if self._synced_at > since else 0
-        return max(finished, now - self._unfinished_writes[0].began_at) if self._unfinished_writes else finished
-
-    def is_slow_to_write(self, now: int, limit: int) -> bool:
-        """Return whether a write is in progress, and it or the one before has taken more than `limit` microseconds."""
-        return bool(self._unfinished_writes) and (self._sync_took > limit or self.stalled(now, limit))
-
-    def stalled(self, now: int, limit: int) -> bool:
-        """Return whether a write has taken more than `limit` microseconds and is still not finished."""
-        return bool(self._unfinished_writes) and now - self._unfinished_writes[0].began_at > limit
 
     def record_commit(self, now: int, out: Out) -> None:
         """Write the commit index to the journal, unless it is there already."""
@@ -442,8 +288,8 @@ class PersistentState:
 
     def _add_commit_hint(self, out: Out) -> bool:
         """Add a record of the commit index, if the index has changed since the last such record. Returns whether a record was
-        added. Raft does not need this record. After a restart it saves waiting, and lets `consensus.raft.rollback` detect lost
-        entries. To spare a sync, it is usually written together with other records."""
+        added. Raft does not need this record. After a restart it saves waiting, and shows which entries a leader must have.
+        To spare a sync, it is usually written together with other records."""
         if self.commit_index == self._recorded_commit:
             return False
         self._recorded_commit = self.commit_index
@@ -453,7 +299,7 @@ class PersistentState:
     def _ticket(self, now: int, out: Out) -> int:
         """Give a ticket to the records that were added to `out`, and return it."""
         out.ticket += 1
-        self._unfinished_writes.append(_UnfinishedWrite(out.ticket, self.log.last_index, now))
+        self.unfinished_writes.append(UnfinishedWrite(out.ticket, self.log.last_index, now))
         return out.ticket
 
     # -------------------------------------------------------------------------------------------- snapshots
@@ -468,6 +314,8 @@ class PersistentState:
         entries that it covers have been handed out in the meantime."""
         if meta.index <= self.delivered_index:
             return False
+
+        # Figure 13, steps 6 and 7: keep the entries after the snapshot if the log agrees with it, or else discard the whole log.
         if self.log.agrees(meta.index, meta.term):
             sometimes("a snapshot is installed, and the log keeps the entries after it")
             self.log.compact(meta.index)
@@ -479,12 +327,14 @@ class PersistentState:
             self.log.restart(meta.index, meta.term, read_texts(meta.members) if meta.members else before)
             out.changed = out.changed or self.log.membership.texts != before.texts
             self._forget_durable(meta.index)
+
         self.snapshot = meta
         self.durable_index = max(self.durable_index, meta.index)
         self.commit_index = max(self.commit_index, meta.index)
         self.delivered_index = meta.index
         if self.lost != (0, 0):
             self._regain(out)
+
         out.records.append(records.base(meta.index, meta.term))
         self._ticket(now, out)
         self.deliver(out)

@@ -10,7 +10,6 @@ from typing import Final
 from consensus.core import SnapshotMeta
 from consensus.marks import sometimes
 from consensus.raft.log import Log
-from consensus.raft.window import Window
 
 MAX_APPEND_BYTES: Final = 1 << 20
 """Maximum bytes of entries in one message. A single entry may be larger."""
@@ -42,14 +41,35 @@ Span = tuple[int, int]
 heartbeat."""
 
 
+class Window:
+    """How many bytes of entries may be on their way to one peer. This window is fixed. A subclass can adapt it to the link."""
+
+    __slots__ = ("bytes",)
+
+    def __init__(self) -> None:
+        self.bytes = MAX_INFLIGHT_BYTES
+
+    def sent(self, last_index: int, flight: int, now: int) -> None:
+        """Called when the entries up to `last_index` are sent, so that `flight` bytes are on their way."""
+
+    def arrived(self, index: int, now: int) -> None:
+        """Called when the entries up to `index` have reached the peer."""
+
+    def lost(self) -> None:
+        """Called when the entries that were on their way must be sent again."""
+
+
 @dataclass(slots=True)
 class Progress:
-    """A leader's view of one peer. Invariant I3 (the others are in `persistent`): match_index < next_index."""
+    """Figure 2, volatile state on leaders: a leader's view of one peer. Invariant I3 (the others are in `persistent`):
+    match_index < next_index."""
 
     next_index: int
+    """The paper's nextIndex: the next entry to send. It grows when entries are sent, and not only when they are acknowledged."""
     heard: int
     """When the last reply or sign of life of this term arrived. Before the first: when this object was created (microseconds)."""
     match_index: int = 0
+    """The paper's matchIndex: up to here, the peer's log is known to agree with the leader's, and to be durable."""
     mode: Mode = PROBE
     probing: bool = False
     """A probe has been sent and not been answered. The next one is sent with the next heartbeat."""
@@ -74,6 +94,7 @@ class Progress:
         """Return which entries to send in which messages now, and count them as sent. With `heartbeat` there is at least one
         message. Must not be called in mode SNAPSHOT."""
         previous = self.next_index - 1
+
         if self.mode is PROBE:
             if self.probing:
                 # The first probe carried entries. Repeating it without them is enough to find out where the logs agree.
@@ -85,8 +106,10 @@ class Progress:
                 return []
             self.probing = True
             return [(previous, last)]
+
         if previous == log.last_index:  # the most common case
             return [(previous, previous)] if heartbeat else []
+
         # If the log in memory begins after the acknowledged entries, many are on their way already.
         found = self._next_spans(log, now) if self.match_index >= log.base_index else []
         if heartbeat and not found:
@@ -101,12 +124,14 @@ class Progress:
         unacknowledged = log.bytes_between(self.match_index, previous)
         flight = unacknowledged if self.received <= self.match_index else log.bytes_between(self.received, previous)
         room = min(window.bytes - flight, MAX_INFLIGHT_BYTES - unacknowledged, BURST_BYTES)
+
         sent = 0
         while previous < log.last_index and sent < room:
             last = log.last_within(previous, min(room - sent, MAX_APPEND_BYTES))
             found.append((previous, last))
             sent += log.bytes_between(previous, last)
             previous = last
+
         if found:
             window.sent(previous, flight + sent, now)
         self.next_index = previous + 1
@@ -117,8 +142,7 @@ class Progress:
         # A late message may speak of entries that the peer has lost since, and is about to get again.
         if self.received < index < self.next_index:
             self.received = index
-        if index >= self.window.timed_index:
-            self.window.arrived(now)
+        self.window.arrived(index, now)
 
     def is_near(self, log: Log, index: int, since: int) -> bool:
         """Return whether the peer has answered after `since`, has disk space, and lacks only a few entries up to `index`."""
@@ -138,6 +162,7 @@ class Progress:
             self.next_index = max(self.next_index, index + 1)
         elif index < self.match_index:
             sometimes("an acknowledgement is overtaken by a later one")
+
         if self.mode is REPLICATE:
             return advanced
         if self.mode is SNAPSHOT:
@@ -174,6 +199,7 @@ class Progress:
         if self.mode is PROBE and index != self.next_index - 1:
             sometimes("an outdated mismatch is ignored: it answers an earlier probe")
             return False
+
         # The highest index at which the logs may agree: not above the hint, and of no later term than the hint.
         may_agree = log.highest_with_term_at_most(hint_index, hint_term)
         if hint_index < log.base_index:
@@ -181,6 +207,7 @@ class Progress:
             may_agree = hint_index  # not in memory; with this `next_index` the leader will offer a snapshot
         if may_agree < index - 1:
             sometimes("a hint saves probes")
+
         self._go_back_to(max(min(may_agree, index - 1), self.match_index))
         self.probing = False
         return True
@@ -214,6 +241,7 @@ def keep_for_fetchers(
         else:
             progress.fetched = None
             continue
+
         if log.bytes_between(needed_after, log.last_index) > max_bytes + 2 * size:
             sometimes("a peer fetches a snapshot for so long that the entries after it are dropped")
         elif needed_after < keep:

@@ -1,6 +1,7 @@
-"""Read barriers (ReadIndex, thesis 6.4): `ReadRounds` for a leader, `RequestedBarriers` for a follower that asks its leader.
+"""Linearizable reads without log entries (thesis 6.4). `ReadRounds` is the leader's part, and `FollowerReads` the follower's.
 
-A read barrier asks the leader for a log index. A server that has applied the log up to there can answer the read linearizably.
+A *read index* is a commit index of a leader that has confirmed that it still leads. A server that has applied the log up to there
+can answer the read. Only the leader can give a read index, so a follower asks its leader for one.
 
 Reads that arrive during a round wait for the next one. If reads are frequent, the leader sends each round only to the fastest
 majority, and the next heartbeat completes a round whose messages were lost. A new leader serves no read until it has committed an
@@ -14,25 +15,30 @@ from __future__ import annotations
 
 from typing import Final
 
-from consensus.core import NEVER, NodeId, Token
+from consensus.core import NEVER, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
+from consensus.raft.messages import ReadRequest
+from consensus.raft.timing import Timeouts
 
 Asker = NodeId | None
-"""The follower that has asked for a barrier, or None for the leader itself."""
+"""The follower that has asked for a read index, or None for the leader itself."""
 
 FREQUENT: Final = 3
 """Rounds count as frequent when this many have been completed within one heartbeat interval."""
+READ_INDEX_TIMEOUTS: Final = 4
+"""A follower waits for a read index for this many vote time-outs, each of which covers a round trip. A read index needs up to
+three: one to the leader, one for the round that is already under way, and one for its own round."""
 
 
 class ReadRounds:
-    """A leader's read barriers, processed in rounds.
+    """The reads that wait at a leader for a read index. They get it in rounds.
 
     When a round starts, the leader notes its commit index. The round is complete when a quorum has answered a message that was
     sent after the start. This proves that no later leader had committed anything before the start. If messages of a round are
     lost, replies to a later heartbeat complete it, because heartbeats contain the number of the current round.
 
-    Barriers requested during a round wait for the next one, so any number of reads costs one exchange of messages.
-    Barriers for which no client waits (`lazy`) are not urgent: their round starts with the next message to all peers.
+    Reads that arrive during a round wait for the next one, so any number of reads costs one exchange of messages.
+    Reads for which no client waits (`lazy`) are not urgent: their round starts with the next message to all peers.
 
     While rounds are frequent, they go only to the peers that answered first, which form a bare quorum with the leader. Nobody
     would need the answers of the others. The peers are chosen again in each heartbeat interval.
@@ -46,16 +52,16 @@ class ReadRounds:
         self.round = 0
         self.waiting: list[tuple[Asker, Token]] = []
         self.urgent = False
-        """Whether a waiting barrier needs a round at once, instead of with the next message to all peers."""
+        """Whether a waiting read needs a round at once, instead of with the next message to all peers."""
         self.running: list[tuple[Asker, Token]] = []
-        """The barriers of the current round. Empty if there is no round."""
+        """The reads of the current round. Empty if there is no round."""
         self.quickest: list[NodeId] = []
         """The peers to which the next round is sent. Empty: to all."""
         self._completed = 0  # rounds since the last call of `ask_everybody`
         self._index = 0  # commit index at the start of the current round
 
     def ask(self, peer: Asker, token: Token, lazy: bool = False) -> None:
-        """Add a barrier for the follower `peer`, or for this node if `peer` is None."""
+        """Add a read for the follower `peer`, or for this node if `peer` is None."""
         self.waiting.append((peer, token))
         if not lazy:
             self.urgent = True
@@ -63,7 +69,7 @@ class ReadRounds:
                 sometimes("a barrier waits for the next round")
 
     def begin(self, commit_index: int) -> bool:
-        """Start a round if barriers are waiting and there is no current round. Returns True if one was started; the caller must
+        """Start a round if reads are waiting and there is no current round. Returns True if one was started; the caller must
         then send the round's number to the peers."""
         if self.running or not self.waiting:
             return False
@@ -74,7 +80,7 @@ class ReadRounds:
         return True
 
     def finish(self, agreed_round: int) -> list[tuple[Asker, Token, int]]:
-        """End the current round if a quorum has answered it, and return its barriers as (asker, token, read index).
+        """End the current round if a quorum has answered it, and return its reads as (asker, token, read index).
         `agreed_round` is the highest round that a quorum has answered. Returns an empty list if the round is not
         complete."""
         if not self.running or agreed_round < self.round:
@@ -94,27 +100,31 @@ class ReadRounds:
         self.quickest, self._completed = [], 0
 
     def drain(self) -> list[tuple[Asker, Token]]:
-        """Remove and return all barriers."""
+        """Remove and return all reads."""
         given_up = self.running + self.waiting
         self.running, self.waiting, self.urgent = [], [], False
         return given_up
 
 
-class RequestedBarriers:
-    """The barriers that a follower has requested from its leader, each with a deadline. Tokens are never reused, so a
+class FollowerReads:
+    """The reads for which a follower has asked its leader for a read index, each with a deadline. Tokens are never reused, so a
     late answer cannot be taken for the answer to another request."""
 
-    __slots__ = ("_until", "deadline")
+    __slots__ = ("_timeouts", "_until", "deadline")
 
-    def __init__(self) -> None:
+    def __init__(self, timeouts: Timeouts) -> None:
+        self._timeouts = timeouts
         self._until: dict[Token, int] = {}
         self.deadline = NEVER
         """The earliest deadline."""
 
-    def ask(self, token: Token, until: int) -> None:
-        """Note a request to the leader. It is given up at time `until`."""
-        self._until[token] = until
+    def ask(self, leader: NodeId, request: ReadRequest, now: int, out: Out) -> None:
+        timeout_us = READ_INDEX_TIMEOUTS * self._timeouts.vote
+        if request.lazy:
+            timeout_us += self._timeouts.timing.heartbeat  # the leader may delay its round until the next heartbeat
+        self._until[request.token] = now + timeout_us
         self._update_deadline()
+        out.now.append((leader, request))
 
     def answered(self, token: Token) -> bool:
         """Remove a request that has been answered. Returns False if there is no such request, for example because it was
@@ -123,22 +133,18 @@ class RequestedBarriers:
         self._update_deadline()
         return known
 
-    def late(self, now: int) -> list[Token]:
-        """Remove and return the requests whose deadline has passed."""
-        if now < self.deadline:
-            return []
-        tokens = [token for token, until in self._until.items() if until <= now]
-        for token in tokens:
+    def refuse_late(self, leader: NodeId | None, now: int, out: Out) -> None:
+        """Refuse the reads whose deadline has passed."""
+        for token in [token for token, until in self._until.items() if until <= now]:
+            sometimes("a read barrier is given up: the leader does not answer")
             del self._until[token]
+            out.refused_reads.append((token, Refusal(RefusalCode.NO_QUORUM, "the leader did not answer a read barrier", leader)))
         self._update_deadline()
-        return tokens
 
-    def drain(self) -> list[Token]:
-        """Remove and return all requests."""
-        tokens = list(self._until)
+    def refuse_all(self, refusal: Refusal, out: Out) -> None:
+        out.refused_reads.extend((token, refusal) for token in self._until)
         self._until = {}
         self._update_deadline()
-        return tokens
 
     def _update_deadline(self) -> None:
         self.deadline = min(self._until.values(), default=NEVER)

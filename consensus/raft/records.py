@@ -29,7 +29,7 @@ DROPPED: Final = 6
 older snapshot: index and term of that entry (u64 each); both 0 if there is no older snapshot."""
 CONFLICT: Final = 7
 """Another server has committed another entry than this one at this index (u64). This log may be the only copy of acknowledged
-writes, so the server never changes it again (`consensus.raft.rollback`)."""
+writes, so the server never changes it again (`consensus.raft.extensions.disk_rollback`)."""
 LAST_KIND: Final = CONFLICT
 
 _U64: Final = struct.Struct("<Q")

@@ -39,13 +39,13 @@ class Timing:
     """An entry is committed only when a majority has it on disk, and when it is on disks in at least this many power domains. If
     the voters are in fewer domains, it must be in all of these."""
     pulse: int = 0
-    """How often the voters measure their links, to find a slow one (`consensus.raft.health`). 0: they do not."""
+    """How often the voters measure their links, with probes (`consensus.raft.extensions.probes`). 0: they do not."""
     slow: int = SLOW_US
     """A leader is replaced if it takes twice as long for a write as a follower would, and at least this much longer. 0: a slow
     leader is only reported."""
     longest: int = LONGEST_US
-    """While the whole cluster is slow, `election` and `stall` grow up to this (`consensus.raft.timeouts`). They stay fixed if
-    this is 0, or if `pulse` is, because the pulses measure the cluster."""
+    """While the whole cluster is slow, `election` and `stall` grow up to this (`consensus.raft.extensions.adaptive_timeouts`).
+    They stay fixed if this is 0, or if `pulse` is, because the probes measure the cluster."""
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat < self.election:
@@ -59,3 +59,24 @@ class Timing:
             raise ValueError(f"commit_domains must be at least 1, not {self.commit_domains}")
         if min(self.pulse, self.slow, self.longest) < 0:
             raise ValueError(f"pulse, slow and longest must not be negative: {self}")
+
+
+class Timeouts:
+    """The time-outs that one server uses at present, in microseconds. They have the values of `Timing`, unless an extension has
+    stretched them."""
+
+    __slots__ = ("election", "round_trip", "silence", "stall", "timing", "vote")
+
+    def __init__(self, timing: Timing) -> None:
+        self.timing = timing
+        self.election = timing.election
+        """For what needs only the links, such as a heartbeat or a pre-vote."""
+        self.vote = timing.election
+        """For what also needs a write at the peer, such as a vote or an acknowledgement."""
+        self.stall = timing.stall
+        """For a write to this server's disk."""
+        self.silence = timing.election
+        """After this long without a message from its leader, a server helps to elect another one. This is the only time-out by
+        which a server can make others wait, so it must not be stretched by a trouble that is over."""
+        self.round_trip = 0
+        """The round trip to a quorum, or 0 if it is not known."""

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from consensus.core import NodeId, Record
-from consensus.raft import records
+from consensus.raft import records, recovery
 from consensus.raft.log import Log
 from consensus.raft.membership import of_names
 from consensus.raft.persistent import PersistentState
@@ -48,7 +48,7 @@ def read(disk: Disk, identity: Identity) -> Remains:
     segment, _, _ = choose_segment(disk, disk.names(), identity)
     newest = snapshot.newest(disk, identity)
     state = PersistentState(identity.node, of_names(()))
-    state.recover([record for batch in segment.batches for record in batch.records], newest[0] if newest else None)
+    recovery.recover(state, [record for batch in segment.batches for record in batch.records], newest[0] if newest else None)
     if state.lost != (0, 0):
         raise ValueError(f"entries up to {state.lost[1]} were lost with a damaged snapshot, and not all had been sent again")
     return Remains(identity.node, newest[1] if newest else [], state.log, state.commit_index, state.conflict_index)

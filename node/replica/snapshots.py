@@ -5,8 +5,8 @@ which has no state, asks another member for a snapshot instead. In a BFT cluster
 entries of the log. So all have the same ones, and a quorum can sign them.
 
 A replica asks its peers in three cases: its own state is wrong (`node.replica.repair`); it is a witness; or it cannot be elected
-without entries that its peers have only in a snapshot (`consensus.raft.lending`). A follower that is far behind need not ask: its
-leader offers a snapshot."""
+without entries that its peers have only in a snapshot (`consensus.raft.extensions.log_lending`). A follower that is far
+behind need not ask: its leader offers a snapshot."""
 
 from __future__ import annotations
 

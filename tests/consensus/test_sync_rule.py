@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
 
 import pytest
+from built_in_messages import messages_of
 
 from consensus import core
-from consensus.bft import messages as bft_messages
-from consensus.raft import messages as raft_messages
 from node.replica.replica import Replica
 from sim.explore.swarm import Options, draw
 from sim.virtual.world import observed
@@ -24,9 +22,9 @@ def documented(beginning: str) -> set[str]:
     return set(re.findall(r"`([A-Z]\w+)`", item))
 
 
-@pytest.mark.parametrize(("protocol", "module"), [("Raft", raft_messages), ("BFT", bft_messages)])
-def test_the_rule_names_each_message_of_a_protocol_once(protocol, module):
-    classes = [item for item in vars(module).values() if dataclasses.is_dataclass(item) and item.__module__ == module.__name__]
+@pytest.mark.parametrize(("protocol", "package"), [("Raft", "consensus.raft"), ("BFT", "consensus.bft")])
+def test_the_rule_names_each_message_of_a_protocol_once(protocol, package):
+    classes = messages_of(package)
 
     named = [*documented(f"{protocol} waits"), *documented(f"{protocol} sends at once")]
 

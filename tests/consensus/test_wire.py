@@ -9,26 +9,17 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 import msgpack
 import pytest
+from built_in_messages import MESSAGES
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from work import lines_executed, peak_bytes
 
-import consensus.bft.messages
-import consensus.raft.messages
 import node.protocol
 from consensus import wire
-from consensus.raft.messages import AppendEntriesReply, Ping
+from consensus.raft.extensions.survey import Ping
+from consensus.raft.messages import AppendEntriesReply
 from consensus.wire import LONGEST_LIST, MAX_INT, SHORT_BYTES, SMALL, WireError, decode, encode
 
-MESSAGES = sorted(
-    {
-        cls
-        for module in (consensus.bft.messages, consensus.raft.messages, node.protocol)
-        for cls in vars(module).values()
-        if dataclasses.is_dataclass(cls) and isinstance(cls, type)
-    },
-    key=lambda cls: cls.__name__,
-)
 plain: Any = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.text(max_size=5) | st.binary(max_size=5),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections import Counter
 from random import Random
 from typing import Any, get_args, get_origin, get_type_hints
@@ -10,11 +9,9 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgpack
 import pytest
 import trio.testing
+from built_in_messages import MESSAGES
 from fuzzing import VALUES, damage_bytes, damage_value, pieces, seeded
 
-import consensus.bft.messages
-import consensus.raft.messages
-import node.protocol
 from consensus import wire
 from node.io.net import frames
 from node.kv import machine as kv
@@ -27,12 +24,6 @@ WORDS = [
     b"\xdd\xff\xff\xff\xff", b"\xdb\xff\xff\xff\xff", b"\xd6\xff\0\0\0\0", b"\x91" * 1000, b"\x91" * 100_000, b"\x81\x90\0",
 ]  # fmt: skip
 """The first bytes of msgpack's types; false lengths, a timestamp, deep nesting, and a key that cannot be hashed."""
-MESSAGES = [
-    cls
-    for module in (consensus.bft.messages, consensus.raft.messages, node.protocol)
-    for cls in vars(module).values()
-    if isinstance(cls, type) and dataclasses.is_dataclass(cls) and cls.__module__ == module.__name__
-]
 
 
 def damaged(rng: Random, valid: bytes) -> bytes:

@@ -7,8 +7,9 @@ from typing import Any
 from consensus.raft.election import Election
 
 
-def _wait(self: Election, now: int, out: Any) -> None:
+def _wait(self: Election, also_ask: Any, now: int, out: Any) -> bool:
     self.reset(now)
+    return False
 
 
 Election.campaign = _wait  # type: ignore[method-assign]

@@ -7,8 +7,8 @@ from typing import Any
 from consensus.raft.election import Election
 
 
-def _trip(self: Election, sender: str, message: Any, now: int, out: Any) -> None:
+def _trip(self: Election, sender: str, message: Any) -> None:
     raise ZeroDivisionError(f"{sender} asked")
 
 
-Election.on_request_vote = _trip  # type: ignore[method-assign]
+Election.why_refuse_vote = _trip  # type: ignore[method-assign]

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from consensus.core import EntryKind, NodeId, entry_position
 from consensus.raft import RaftCore
-from consensus.raft.messages import LentEntries
+from consensus.raft.extensions.log_lending import LentEntries
 from sim.bench.reproduce.comparison import Reproduction, Tolerance
 from sim.bench.reproduce.plain_raft import intercept
 from sim.virtual.cores import FaultlessDriver
@@ -46,8 +46,8 @@ class Case:
     downtime_s: Tolerance
     pre_votes: bool = True
     lending: bool = False
-    """Whether a server that lacks entries can get them from a follower, to win an election (`consensus.raft.lending`). Standard
-    Raft has no such thing."""
+    """Whether a server that lacks entries can get them from a follower, to win an election. Standard Raft has no such
+    thing (see `consensus.raft.extensions.log_lending`)."""
 
 
 def constrained(seconds: int, pre_votes: bool = True) -> Case:

@@ -194,20 +194,28 @@ def _reset(core: RaftCore, ticket: int) -> None:
     state = core.state
     state._durable_ticket = max(0, state._durable_ticket - ticket)
     state._vote_ticket = max(0, state._vote_ticket - ticket)
-    for write in state._unfinished_writes:
+    for write in state.unfinished_writes:
         write.ticket -= ticket
+
     core.acknowledgements.of.clear()  # no disk is rolled back in a search
-    core.reach.answered.clear()
-    core.election.lender.loans.clear()  # they only space out repetitions in time, which stands still in a search
-    state._synced_at = state._sync_took = core.health.rehearsal.received_bytes = 0  # no pulse is sent in a search
-    core.election._awaits_writes = False  # the time-outs are fixed in a search
-    core.election.announcements.heard.clear()  # they only refuse votes, so no run is left out without them
-    core.election.announcements.sent_at.clear()
+    core.survey.answered.clear()
+    core.lending.loans.clear()  # they only space out repetitions in time, which stands still in a search
+    core.disk_speed._finished_at = core.disk_speed._took = core.slowness.bandwidth.received_bytes = 0  # no probe is sent
+    core.election.awaits_writes = False  # the time-outs are fixed in a search
+    core.announcements.heard.clear()  # they only refuse votes, so no run is left out without them
+    core.announcements.sent_at.clear()
+    core.domains.current()  # it keeps its last result
+
     # These are the beginnings of waits. Time stands still in a search, so they must lie far back, or the waits would never end.
-    core.election.made_way_at = None
-    core.backoff._paused_until = 0
-    if core.leading is not None:
-        core.leading.handover._asked_at = core.leading.handover._surveyed_at = 0
+    core.eligibility.made_way_at = None
+    core.transfer.backoff._paused_until = 0
+    if core.transfer.search is not None:
+        core.transfer.search._asked_at = core.transfer.search._surveyed_at = 0
+
+    # What is left over from an earlier term makes no difference.
+    if core.leading is None:
+        core.step_down.begin_term(NOW)
+        core.rollback.begin_term(NOW)
     if core._offered[0] < state.term:
         core._offered = (0, 0)
 
@@ -215,7 +223,7 @@ def _reset(core: RaftCore, ticket: int) -> None:
 def _alarm(core: RaftCore) -> str:
     if core.state.conflict_index:
         return f"an alarm: a leader contradicts the committed entry {core.state.conflict_index}"
-    return f"an alarm: its disk has forgotten entry {core.state.rolled_back_from}" if core.state.rolled_back_from else ""
+    return f"an alarm: its disk has forgotten entry {core.rollback.rolled_back_from}" if core.rollback.rolled_back_from else ""
 
 
 def _log(core: RaftCore) -> tuple[int, Sequence[bytes]]:

@@ -27,7 +27,8 @@ from random import Random
 from typing import Any, Final
 
 from consensus.raft import RaftCore
-from consensus.raft.messages import AppendEntries, Confirmed, InstallSnapshot
+from consensus.raft.extensions.disk_rollback import Confirmed
+from consensus.raft.messages import AppendEntries, InstallSnapshot
 from consensus.raft.records import Position, last_promise
 from node.storage.journal import Journal, JournalError
 from sim.faults.fault import Params, Topology

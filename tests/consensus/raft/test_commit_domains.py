@@ -59,9 +59,7 @@ def test_the_log_says_the_domain_of_later_members_and_fewer_domains_need_fewer()
     wanted: Membership = read_texts(["n1 voter 10.0.0.1:7101 A", "n2 voter 10.0.0.2:7101 A"])
     assert [member.domain for member in wanted.members] == ["A", "A"]
     solo = InDomains()
-    leading = solo.core.leading
-    assert leading is not None
-    assert leading._domains.needed == 2
+    assert solo.core.observe().commit_domains == 2
     solo.core.change_members(wanted, solo.clock, solo.out)
     solo.take()
     for _ in range(4):
@@ -69,7 +67,7 @@ def test_the_log_says_the_domain_of_later_members_and_fewer_domains_need_fewer()
         for peer in ("n2", "n3"):
             solo.ack(peer, solo.core.state.log.last_index)
     assert solo.core.state.log.membership.voters == ("n1", "n2")
-    assert leading._domains.needed == 1, "all voters are in one domain now"
+    assert solo.core.observe().commit_domains == 1, "all voters are in one domain now"
 
 
 def lead_for(solo: Solo, duration: int, acknowledged: dict[str, int]) -> Role:

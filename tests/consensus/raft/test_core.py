@@ -9,8 +9,11 @@ from raft_solo import THREE, Solo, entries, snapshot
 
 from consensus.core import EntryKind, Role, encode_entry
 from consensus.raft import Timing
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
+from consensus.raft.extensions.log_lending import LentEntries
+from consensus.raft.extensions.survey import Ping
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import AppendEntriesReply, LentEntries, Ping, ReadReply, RequestVote, RequestVoteReply, TimeoutNow
+from consensus.raft.messages import AppendEntriesReply, ReadReply, RequestVote, RequestVoteReply
 
 TIMING = Timing()
 

@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import random
-
 import pytest
 from raft_solo import FIVE, THREE, Solo, entries, snapshot
 
-from consensus.core import Out, Role
+from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.election import Election
-from consensus.raft.membership import of_names
-from consensus.raft.messages import LentEntries, PreVote, PreVoteReply, RequestVote, RequestVoteReply, TimeoutNow
-from consensus.raft.persistent import PersistentState
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
+from consensus.raft.extensions.log_lending import LentEntries
+from consensus.raft.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply
 
 ELECTION = Timing().election
 WITH_A_LEARNER = ("n1 learner", "n2", "n3")
@@ -24,14 +21,18 @@ WITH_A_LEARNER = ("n1 learner", "n2", "n3")
 def test_a_new_follower_restarts_its_timeout_and_only_a_former_leader_with_a_full_disk_lets_others_go_first(
     led: bool, full: bool, timeouts: int
 ) -> None:
-    state, out = PersistentState("n1", of_names(THREE)), Out()
-    election = Election("n1", state, Timing(), random.Random(1))
+    solo = Solo()
     if led:
-        election.become_leader(out)
+        solo.lead()
     if full:
-        state.set_room(0, 0)
-    election.become_follower(1, None if led else "n2", 0, out)
-    assert timeouts * ELECTION <= election.deadline < (timeouts + 1) * ELECTION
+        solo.core.disk_space(0, solo.clock, solo.out)
+
+    if led:
+        solo.give("n2", RequestVoteReply(2, False))  # tells of a later term, but of no leader
+    else:
+        solo.append("n2", 2, 0, 0)
+
+    assert timeouts * ELECTION <= solo.core.deadline - solo.clock < (timeouts + 1) * ELECTION
 
 
 @pytest.mark.parametrize("changed_before", [False, True])

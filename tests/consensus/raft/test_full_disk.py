@@ -112,8 +112,8 @@ def test_a_proposal_that_is_refused_as_busy_uses_up_no_disk_space() -> None:
         refusal = solo.propose(bytes(50))
         assert refusal is not None
         assert refusal.code == RefusalCode.BUSY
-    assert not solo.core.state.full
-    assert solo.core.state.room == 100
+    assert not solo.core.space.full
+    assert solo.core.space.room == 100
 
 
 def test_a_leader_refuses_a_proposal_that_does_not_fit_on_its_own_disk() -> None:

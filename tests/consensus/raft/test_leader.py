@@ -9,9 +9,11 @@ from raft_solo import FIVE, THREE, Solo, snapshot
 
 from consensus.core import ENTRY_HEADER_SIZE, EntryKind, RefusalCode, Role, encode_entry
 from consensus.raft import Timing
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
+from consensus.raft.extensions.survey import Ping, Pong
 from consensus.raft.member_change import FAREWELL
 from consensus.raft.membership import of_names, read_texts
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, Ping, Pong, TimeoutNow
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from consensus.raft.progress import MAX_APPEND_BYTES
 from consensus.raft.reads import FREQUENT
 

@@ -7,7 +7,8 @@ from raft_solo import FIVE, Solo, entries, snapshot
 
 from consensus.core import UNLIMITED_SPACE, EntryKind, Role, encode_entry
 from consensus.raft import records
-from consensus.raft.messages import AppendEntriesReply, InstallSnapshot, LentEntries, PreVote
+from consensus.raft.extensions.log_lending import LentEntries
+from consensus.raft.messages import AppendEntriesReply, InstallSnapshot, PreVote
 from sim.bench.reproduce.comparison import Tolerance
 from sim.bench.reproduce.partitions import Case, Experiment
 

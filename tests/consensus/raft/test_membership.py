@@ -12,14 +12,12 @@ from raft_solo import Solo
 from consensus.core import EntryKind, Out, Refusal, RefusalCode, Role, encode_entry
 from consensus.quorum import is_quorum
 from consensus.raft import records
-from consensus.raft.handover import Backoff, Handover
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
 from consensus.raft.log import Log
 from consensus.raft.member_change import FAREWELL, MemberChange
 from consensus.raft.membership import MAX_MEMBER_CHARS, MAX_MEMBERS, Member, Membership, decode, of_names, read_member, read_texts
-from consensus.raft.messages import AppendEntriesReply, PreVote, TimeoutNow
-from consensus.raft.persistent import PersistentState
-from consensus.raft.progress import REPLICATE, Progress
-from consensus.raft.timeouts import Timeouts
+from consensus.raft.messages import AppendEntriesReply, PreVote
+from consensus.raft.progress import REPLICATE, Progress, Window
 from consensus.raft.timing import Timing
 
 NAMES = [f"n{number}" for number in range(1, 7)]
@@ -248,14 +246,15 @@ class Leader:
     """Leader n1. Its log has one entry, with these members, and all peers have acknowledged it."""
 
     def __init__(self, *members: str, commit: int = 1) -> None:
-        self.state = PersistentState("n1", of_names(["n1", "n2", "n3"]))
+        core = Solo().core
+        self.state = core.state
         self.append(*members)
         self.state.commit_to(commit, Out())
-        self.backoff = Backoff(Timeouts(TIMING))
-        self.handover = Handover(self.state, Timeouts(TIMING), self.backoff, Solo().core.health)
-        self.change = MemberChange(self.state, Timeouts(TIMING), self.handover)
+        self.backoff = core.transfer.backoff
+        self.change = MemberChange(self.state, core.timeouts, Window, core.transfer.awaits_successor)
         names = self.state.log.membership.names
         self.peers = {name: Progress(2, NOW, match_index=1, mode=REPLICATE, priority=1) for name in names if name != "n1"}
+        core.transfer.begin_term(self.peers)
 
     def append(self, *members: str) -> None:
         self.state.append([(EntryKind.MEMBERS, read_texts(members).encode())], NOW, Out())

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 from raft_solo import FIVE, Solo, entries
 
-from consensus.core import RefusalCode
+from consensus.core import Out, Refusal, RefusalCode
 from consensus.raft import Timing
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, ReadReply, ReadRequest
-from consensus.raft.reads import FREQUENT, ReadRounds, RequestedBarriers
+from consensus.raft.reads import FREQUENT, READ_INDEX_TIMEOUTS, FollowerReads, ReadRounds
+from consensus.raft.timing import Timeouts
 
 ELECTION = Timing().election
 
@@ -322,15 +323,21 @@ def test_read_rounds_do_not_overlap_and_each_barrier_is_returned_once() -> None:
     assert rounds.finish(2) == []
 
 
-def test_requested_barriers_are_answered_once_or_given_up_once() -> None:
-    asked = RequestedBarriers()
-    asked.ask(1, 100)
-    asked.ask(2, 200)
-    asked.ask(3, 50)
-    assert asked.deadline == 50
+def test_a_request_for_a_read_index_is_answered_once_or_given_up_once() -> None:
+    asked, out = FollowerReads(Timeouts(Timing())), Out()
+    wait = READ_INDEX_TIMEOUTS * ELECTION
+    for token, now in ((1, 100), (2, 200), (3, 50)):
+        asked.ask("n2", ReadRequest(1, token), now, out)
+    assert asked.deadline == 50 + wait
+
     assert asked.answered(3)
     assert not asked.answered(3)
-    assert asked.late(99) == []
-    assert asked.late(100) == [1]
-    assert asked.drain() == [2]
+
+    asked.refuse_late("n2", 99 + wait, out)
+    assert out.refused_reads == []
+    asked.refuse_late("n2", 100 + wait, out)
+    assert [token for token, _ in out.refused_reads] == [1]
+
+    asked.refuse_all(Refusal(RefusalCode.NO_QUORUM, "no leader"), out)
+    assert [token for token, _ in out.refused_reads] == [1, 2]
     assert not asked.answered(2)

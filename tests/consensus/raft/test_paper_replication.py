@@ -8,6 +8,7 @@ from raft_solo import FIVE, Solo, entries
 
 from consensus.core import EntryKind, RefusalCode, Role, entry_payload, entry_position
 from consensus.raft import SafetyViolation, Timing, progress, records
+from consensus.raft.follower import store_entries
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 
 HEARTBEAT = Timing().heartbeat
@@ -88,7 +89,7 @@ def test_a_committed_entry_is_never_overwritten() -> None:
     assert solo.append("n3", 2, 0, 0, entries(2)) is None
     assert solo.terms() == [1, 1]
     with pytest.raises(SafetyViolation, match="committed up to 2"):
-        solo.core.state.accept(0, entries(2), [2], solo.clock, solo.out)
+        store_entries(solo.core.state, 0, entries(2), [2], solo.clock, solo.out)
 
 
 def test_committed_entries_are_delivered_only_when_they_are_durable_on_this_server() -> None:

@@ -8,9 +8,14 @@ import pytest
 from raft_solo import FIVE, THREE, entries, snapshot
 
 from consensus.core import EntryKind, Out, Record, encode_entry, entry_position
-from consensus.raft import records
+from consensus.raft import Timing, records
+from consensus.raft.extensions.disk_space import DiskSpace
+from consensus.raft.extensions.disk_speed import DiskSpeed
+from consensus.raft.follower import store_entries
 from consensus.raft.membership import of_names, read_texts
 from consensus.raft.persistent import PersistentState
+from consensus.raft.recovery import recover
+from consensus.raft.timing import Timeouts
 
 
 def empty() -> PersistentState:
@@ -27,7 +32,7 @@ def members_entry(index: int, term: int, members: Sequence[str]) -> bytes:
 
 def accept(state: PersistentState, log: Sequence[bytes], out: Out, now: int = 0) -> None:
     """Give the server these entries of a leader."""
-    state.accept(entry_position(log[0])[0] - 1, log, [entry_position(entry)[1] for entry in log], now, out)
+    store_entries(state, entry_position(log[0])[0] - 1, log, [entry_position(entry)[1] for entry in log], now, out)
 
 
 def records_at_start(state: PersistentState) -> list[Record]:
@@ -44,13 +49,13 @@ AFTER_FOUR = [records.hard_state(1, None), records.base(4, 1), *written(entries(
 
 def test_a_damaged_journal_keeps_its_intact_entries_after_an_intact_snapshot() -> None:
     state = empty()
-    state.recover(AFTER_FOUR, snapshot(4, 1), [records.promise(1, None, (1, 7))])
+    recover(state, AFTER_FOUR, snapshot(4, 1), [records.promise(1, None, (1, 7))])
     assert (state.log.base_index, state.log.last_index, state.lost) == (4, 6, (1, 7))
 
 
 def test_the_log_begins_again_after_the_older_snapshot_if_the_newest_one_is_damaged() -> None:
     state = empty()
-    state.recover(AFTER_FOUR, snapshot(2, 1), [*AFTER_FOUR, records.promise(1, None, (1, 6))])
+    recover(state, AFTER_FOUR, snapshot(2, 1), [*AFTER_FOUR, records.promise(1, None, (1, 6))])
     assert (state.log.base_index, state.log.last_index, state.lost) == (2, 2, (1, 6))
     assert records_at_start(state) == [records.dropped(2, 1), records.hard_state(1, None)]
 
@@ -58,14 +63,14 @@ def test_the_log_begins_again_after_the_older_snapshot_if_the_newest_one_is_dama
 @pytest.mark.parametrize(("index", "missing"), [(4, []), (5, [records.base(5, 1)])])
 def test_recovery_records_the_snapshot_only_if_the_journal_does_not_know_it(index: int, missing: list[Record]) -> None:
     state = empty()
-    state.recover(AFTER_FOUR, snapshot(index, 1))
+    recover(state, AFTER_FOUR, snapshot(index, 1))
     assert records_at_start(state) == missing
 
 
 @pytest.mark.parametrize(("named", "members"), [(FIVE, FIVE), ((), THREE)])
 def test_recovery_takes_the_members_of_the_snapshot_if_it_names_any(named: tuple[str, ...], members: tuple[str, ...]) -> None:
     state = empty()
-    state.recover(AFTER_FOUR, snapshot(4, 1, named))
+    recover(state, AFTER_FOUR, snapshot(4, 1, named))
     assert state.log.membership.names == members
 
 
@@ -74,7 +79,7 @@ def test_after_a_restart_entries_are_lost_only_if_more_were_confirmed_than_the_l
     confirmed: int, lost: records.Position
 ) -> None:
     state = empty()
-    state.recover([*AFTER_FOUR, records.promise(1, None, (1, confirmed))], snapshot(4, 1))
+    recover(state, [*AFTER_FOUR, records.promise(1, None, (1, confirmed))], snapshot(4, 1))
     assert state.lost == lost
     assert state.may_lead() == (lost == (0, 0))
 
@@ -85,9 +90,9 @@ def test_only_a_membership_after_the_snapshot_shows_that_others_have_the_lost_en
     journal = [records.hard_state(2, None), *written([*entries(1), members_entry(2, 1, two)])]
     promise = records.promise(2, None, (2, 3))
     with pytest.raises(ValueError, match="no other member has them"):
-        empty().recover(journal, alone, [promise])
+        recover(empty(), journal, alone, [promise])
     state = empty()
-    state.recover(journal, alone, [*written([members_entry(3, 2, two)]), promise])
+    recover(state, journal, alone, [*written([members_entry(3, 2, two)]), promise])
     assert state.lost == (2, 3)
 
 
@@ -113,10 +118,10 @@ def test_new_entries_are_reported_as_a_change_only_if_they_contain_a_membership(
 
 
 def test_a_disk_counts_as_full_since_the_first_of_several_reports_that_it_has_no_room() -> None:
-    state, found = empty(), []
+    space, found = DiskSpace(empty(), Timeouts(Timing())), []
     for now, room in enumerate([1, 0, 0, 1, 1, 0], 10):
-        state.set_room(room, now)
-        found.append((state.full, state.full_since))
+        space.set_room(room, now)
+        found.append((space.full, space.full_since))
     assert found == [(False, 0), (True, 11), (True, 11), (False, 11), (False, 11), (True, 15)]
 
 
@@ -142,8 +147,9 @@ def test_a_ticket_is_news_only_once_and_a_late_one_takes_nothing_back() -> None:
 def test_a_write_has_stalled_only_when_it_takes_longer_than_the_limit() -> None:
     state = empty()
     accept(state, entries(1), Out(), now=100)
-    assert not state.stalled(150, 50)
-    assert state.stalled(151, 50)
+    disk = DiskSpeed(state, Timeouts(Timing(stall=50)))
+    assert not disk.is_stalled(150)
+    assert disk.is_stalled(151)
 
 
 def test_a_commit_index_is_recorded_once_and_gets_one_ticket() -> None:

@@ -78,7 +78,6 @@ def test_sending_stops_when_exactly_the_maximum_of_bytes_is_not_acknowledged() -
 
 def test_a_peer_that_is_far_behind_gets_its_entries_in_bursts() -> None:
     peer, log = Progress(1, 0, 0, REPLICATE), log_of(5, MAX_APPEND_BYTES)
-    peer.window.bytes = MAX_INFLIGHT_BYTES
     assert [peer.spans(log, heartbeat=False, now=0) for _ in range(4)] == [[(0, 1), (1, 2)], [(2, 3), (3, 4)], [(4, 5)], []]
 
 

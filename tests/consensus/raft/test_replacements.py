@@ -2,7 +2,7 @@
 
 import pytest
 
-from consensus.raft.replacements import Replacements
+from consensus.raft.extensions.slow_leader.replacements import Replacements
 
 PULSES_A_MINUTE = 400
 

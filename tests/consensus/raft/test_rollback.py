@@ -9,18 +9,17 @@ from raft_solo import Solo, entries, snapshot
 
 from consensus.core import Out, Role
 from consensus.raft import RaftCore
+from consensus.raft.extensions.disk_rollback import ANNOUNCEMENT_TIMEOUTS, Confirmed
+from consensus.raft.extensions.log_lending import LentEntries
 from consensus.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
-    Confirmed,
     InstallSnapshot,
-    LentEntries,
     PreVote,
     PreVoteReply,
     RequestVote,
     RequestVoteReply,
 )
-from consensus.raft.rollback import ANNOUNCEMENT_TIMEOUTS
 
 
 def leader_of_three_entries() -> Solo:

@@ -5,7 +5,8 @@ from raft_solo import Solo, entries
 from consensus.core import RECEIVING_US, Role
 from consensus.patience import LONGEST_US
 from consensus.raft import Timing
-from consensus.raft.messages import Alive, PreVote
+from consensus.raft.extensions.signs_of_life import Alive
+from consensus.raft.messages import PreVote
 
 MS, SECOND = 1000, 1_000_000
 DEFAULT = Timing()

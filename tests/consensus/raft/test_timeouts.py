@@ -5,29 +5,31 @@ from raft_solo import FIVE, THREE, Solo
 
 from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.link import Link
-from consensus.raft.membership import read_texts
-from consensus.raft.messages import Echo, PreVote, PreVoteReply, ReadRequest, RequestVote, RequestVoteReply
-from consensus.raft.timeouts import Timeouts
+from consensus.raft.extensions.probes import Echo, Link
+from consensus.raft.messages import PreVote, PreVoteReply, ReadRequest, RequestVote, RequestVoteReply
 
 MS, SECOND = 1000, 1_000_000
 DEFAULT = Timing()
 
 
-def measure(timeouts, *, members=THREE, round_trips=None, syncs=None, leader=None, since=0):
-    """Lets n1 measure the same for three seconds. Peers without a round trip are silent, and disks without a time are quick."""
+def measure(core=None, *, round_trips=None, syncs=None, leader=None, since=0):
+    """Lets n1 measure the same for three seconds, and returns its time-outs. Peers without a round trip are silent, and disks
+    without a time are quick."""
+    core = core or Solo().core
+    members = core.state.log.membership.names
+    core.election.leader = leader
     round_trips = dict.fromkeys(members[1:], MS) if round_trips is None else round_trips
     syncs = syncs or {}
     links = {peer: Link() for peer in round_trips}
     for now in range(since, since + 3 * SECOND, 150 * MS):
         for peer, round_trip in round_trips.items():
             links[peer].echoed(Echo(now - round_trip, syncs.get(peer, MS)), now)
-        timeouts.tick("n1", read_texts(members), leader, links, syncs.get("n1", MS), now)
-    return timeouts
+        core.adaptive_timeouts.update(links, syncs.get("n1", MS), now)
+    return core.timeouts
 
 
 def values(timeouts):
-    return timeouts.election, timeouts.ballot, timeouts.stall
+    return timeouts.election, timeouts.vote, timeouts.stall
 
 
 CONFIGURED = (DEFAULT.election, DEFAULT.election, DEFAULT.stall)
@@ -45,19 +47,19 @@ CONFIGURED = (DEFAULT.election, DEFAULT.election, DEFAULT.stall)
     ],
 )
 def test_the_time_outs_keep_their_configured_values_while_a_quorum_is_quick_or_silent(world):
-    assert values(measure(Timeouts(DEFAULT), **world)) == CONFIGURED
+    assert values(measure(**world)) == CONFIGURED
 
 
 def test_late_copies_of_echoes_stretch_nothing():
-    timeouts, links = Timeouts(DEFAULT), {"n2": Link(), "n3": Link()}
+    core, links = Solo().core, {"n2": Link(), "n3": Link()}
 
     for now in range(3 * SECOND, 5 * SECOND, 150 * MS):
         for link in links.values():
             link.echoed(Echo(now - MS, MS), now)
             link.echoed(Echo(now - MS - 1_950 * MS, MS), now)
-        timeouts.tick("n1", read_texts(THREE), None, links, MS, now)
+        core.adaptive_timeouts.update(links, MS, now)
 
-    assert values(timeouts) == CONFIGURED
+    assert values(core.timeouts) == CONFIGURED
 
 
 def test_the_first_of_several_echoes_that_arrive_together_shows_how_long_a_link_has_stood_still():
@@ -70,55 +72,57 @@ def test_the_first_of_several_echoes_that_arrive_together_shows_how_long_a_link_
 
 
 def test_late_links_to_a_quorum_stretch_the_election_time_out_beyond_the_round_trip():
-    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND})
+    timeouts = measure(round_trips={"n2": SECOND, "n3": SECOND})
 
     assert SECOND < timeouts.election < 2 * SECOND
 
 
 def test_a_follower_allows_for_the_link_to_its_leader_although_its_other_links_are_quick():
-    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": MS}, leader="n2")
+    timeouts = measure(round_trips={"n2": SECOND, "n3": MS}, leader="n2")
 
     assert timeouts.election > SECOND
 
 
 def test_slow_disks_stretch_what_waits_for_a_disk_but_not_the_wait_for_a_heartbeat():
-    timeouts = measure(Timeouts(DEFAULT), syncs=dict.fromkeys(THREE, SECOND))
+    timeouts = measure(syncs=dict.fromkeys(THREE, SECOND))
 
     assert timeouts.election == DEFAULT.election
-    assert timeouts.ballot > 2 * SECOND
+    assert timeouts.vote > 2 * SECOND
     assert timeouts.stall > 2 * SECOND
 
 
 def test_a_slow_disk_counts_once_the_quorum_needs_it_because_another_peer_has_failed():
-    timeouts = measure(Timeouts(DEFAULT), syncs={"n2": SECOND})
+    core = Solo().core
+    measure(core, syncs={"n2": SECOND})
 
-    measure(timeouts, round_trips={"n2": MS}, syncs={"n2": SECOND}, since=3 * SECOND)
+    measure(core, round_trips={"n2": MS}, syncs={"n2": SECOND}, since=3 * SECOND)
 
-    assert timeouts.sync_time == SECOND
+    assert core.adaptive_timeouts.sync_time == SECOND
 
 
 def test_disks_that_hang_one_after_the_other_never_add_up_to_a_slow_quorum():
-    timeouts = Timeouts(DEFAULT)
+    core = Solo().core
 
     for turn, node in enumerate(THREE):
-        measure(timeouts, syncs={node: 3 * SECOND}, since=turn * 3 * SECOND)
+        measure(core, syncs={node: 3 * SECOND}, since=turn * 3 * SECOND)
 
-    assert values(timeouts) == CONFIGURED
+    assert values(core.timeouts) == CONFIGURED
 
 
 def test_the_time_outs_shrink_again_within_ten_seconds():
-    timeouts = measure(Timeouts(DEFAULT), round_trips={"n2": SECOND, "n3": SECOND}, syncs=dict.fromkeys(THREE, SECOND))
+    core = Solo().core
+    measure(core, round_trips={"n2": SECOND, "n3": SECOND}, syncs=dict.fromkeys(THREE, SECOND))
 
-    measure(timeouts, since=10 * SECOND)
+    timeouts = measure(core, since=10 * SECOND)
 
     assert values(timeouts) == CONFIGURED
 
 
 def recovered_follower():
-    """Returns a follower of n2 whose links were late until a moment ago. It has just heard its leader."""
+    """Returns a follower of n2 whose links were late until just before its last probe. It has just heard its leader."""
     solo = Solo()
-    measure(solo.core.timeouts, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, leader="n2")
-    solo.core.timeouts.tick("n1", read_texts(THREE), "n2", {}, MS, 3 * SECOND)
+    measure(solo.core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, leader="n2", since=solo.clock - 13 * SECOND)
+    solo.core.adaptive_timeouts.update({}, MS, solo.clock - 10 * SECOND)
     assert solo.core.timeouts.election > 4 * SECOND
     solo.follow(1)
     return solo
@@ -145,7 +149,7 @@ def test_it_also_campaigns_at_once_if_the_peer_that_has_lost_the_leader_cannot_b
 
 def test_a_follower_whose_links_are_late_at_present_keeps_its_leader():
     solo = Solo()
-    measure(solo.core.timeouts, round_trips={"n2": SECOND, "n3": SECOND}, leader="n2")
+    measure(solo.core, round_trips={"n2": SECOND, "n3": SECOND}, leader="n2")
     solo.follow(1)
 
     solo.later(4 * DEFAULT.election)
@@ -158,13 +162,11 @@ def test_a_follower_whose_links_are_late_at_present_keeps_its_leader():
 
 def test_a_wait_that_began_during_a_trouble_shrinks_with_the_time_outs():
     solo = recovered_follower()
-    timeouts, election = solo.core.timeouts, solo.core.election
+    assert solo.core.election.deadline > solo.clock + 4 * SECOND
 
-    before = timeouts.election, timeouts.ballot
-    measure(timeouts, since=10 * SECOND)
-    election.follow_timeouts(*before, solo.clock)
+    measure(solo.core, leader="n2", since=solo.clock - 3 * SECOND)
 
-    assert election.deadline < solo.clock + 2 * DEFAULT.election
+    assert solo.core.election.deadline < solo.clock + 2 * DEFAULT.election
 
 
 def test_a_server_that_will_not_campaign_asks_for_no_term_so_that_nobody_waits_for_it():
@@ -181,7 +183,7 @@ def test_a_server_that_will_not_campaign_asks_for_no_term_so_that_nobody_waits_f
 def on_slow_disks(members=THREE):
     """Returns a follower without a leader that has measured syncs of a second everywhere."""
     solo = Solo(members)
-    measure(solo.core.timeouts, members=members, syncs=dict.fromkeys(members, SECOND))
+    measure(solo.core, syncs=dict.fromkeys(members, SECOND), since=solo.clock - 3 * SECOND)
     return solo
 
 
@@ -192,7 +194,7 @@ def test_a_slow_disk_is_reported_to_the_peers_until_a_write_shows_that_it_is_qui
     solo.clock += SECOND
     solo.sync()
 
-    assert solo.core.health.sync_time(solo.clock + 10 * SECOND) == SECOND
+    assert solo.core.slowness.sync_time(solo.clock + 10 * SECOND) == SECOND
 
 
 def test_a_candidate_on_slow_disks_waits_for_the_votes():

@@ -14,9 +14,8 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.payload import Payloads
 from consensus.bft.tree import Tree, TreeBlock
 from consensus.raft import reads
-from consensus.raft.election import Election
-from consensus.raft.leader import LeaderState
-from consensus.raft.rollback import Announcements
+from consensus.raft.extensions.disk_rollback import Announcements
+from consensus.raft.extensions.step_down import StepDown
 from sim.faults.fault import Fault
 from sim.virtual import plan
 from sim.virtual.context import ActiveFault
@@ -87,8 +86,8 @@ def run_as_it_failed(name: str) -> RunResult:
     other messages, the same seed leads to other events."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(reads, "FREQUENT", 0)
-        patch.setattr(Election, "announce", lambda self, out: None)
-        patch.setattr(Election, "_must_announce", lambda self, sender, message, now: False)
+        patch.setattr(Announcements, "start", lambda self, out: None)
+        patch.setattr(Announcements, "answer", lambda self, sender, message, now, out: None)
         patch.setattr(Announcements, "against", lambda self, end, now: [])
         patch.setattr(AnnouncedCommits, "_check_start", lambda self, started: None)
         return run.__wrapped__(name)
@@ -110,7 +109,7 @@ def test_if_it_did_not_step_down_a_leader_that_commits_nothing_would_prevent_an_
     """The leader is connected with two nodes. One answers heartbeats, but its disk is dead. The other one, the hub, is connected
     with the two remaining nodes. It hears the leader's heartbeats and therefore votes for nobody."""
     if not steps_down:
-        monkeypatch.setattr(LeaderState, "_commits_nothing", lambda self, now: False)
+        monkeypatch.setattr(StepDown, "_commits_nothing", lambda self, leader, now: False)
     world = observed(plan.Plan(1, timing={"retain_bytes": 200}, settings={"snapshot_bytes": 500}))
     world.begin()
     world.timeline.run(1_000_000)

@@ -6,7 +6,8 @@ import pytest
 
 from consensus.raft import core as raft_core
 from consensus.raft import records, rollback
-from consensus.raft.messages import Confirmed, PreVoteReply, RequestVote
+from consensus.raft.extensions.disk_rollback import Confirmed
+from consensus.raft.messages import PreVoteReply, RequestVote
 from sim.cli.partition.output import ending
 from sim.explore.replay import verdict_lines
 from sim.explore.request import Request

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from consensus.raft.health import Health
+from consensus.raft.extensions.slow_leader.detector import SlownessDetector
 from sim.explore.shrink import plainer, shorter
 from sim.explore.swarm import draw
 from sim.faults.fault import Fault, ScheduleError
@@ -57,7 +57,7 @@ def test_stragglers_on_the_link_to_a_voter_with_several_votes_make_nobody_look_s
 
 
 def test_the_oracle_finds_a_sick_leader_that_stays(monkeypatch):
-    monkeypatch.setattr(Health, "_offer", lambda *arguments: None)
+    monkeypatch.setattr(SlownessDetector, "_offer", lambda *arguments: None)
 
     result = observed(replace(PLAN, sick_rounds=("priority",))).run()
 

@@ -3,8 +3,9 @@
 import pytest
 from raft_solo import Solo
 
-from consensus.raft.messages import Alive, AppendEntries, AppendEntriesReply
-from consensus.raft.window import MAX_WINDOW_BYTES, MIN_WINDOW_BYTES, Window
+from consensus.raft.extensions.flow_control import MAX_WINDOW_BYTES, MIN_WINDOW_BYTES, AdaptiveWindow
+from consensus.raft.extensions.signs_of_life import Alive
+from consensus.raft.messages import AppendEntries, AppendEntriesReply
 
 MS, SECOND = 1000, 1_000_000
 
@@ -14,12 +15,12 @@ def fill(window, *, bytes_per_s, round_trip, rounds):
     for _ in range(rounds):
         took = max(round_trip, window.bytes * SECOND // bytes_per_s)
         window.sent(1, window.bytes, 0)
-        window.arrived(took)
+        window.arrived(1, took)
     return took
 
 
 def test_the_window_of_a_wide_link_opens_at_once():
-    window = Window()
+    window = AdaptiveWindow()
 
     fill(window, bytes_per_s=10**9, round_trip=200, rounds=2)
 
@@ -28,7 +29,7 @@ def test_the_window_of_a_wide_link_opens_at_once():
 
 @pytest.mark.parametrize(("bytes_per_s", "round_trip"), [(250_000, MS), (250_000, SECOND), (2_500_000, MS), (10**7, 100 * MS)])
 def test_a_link_is_kept_busy_with_a_short_queue(bytes_per_s, round_trip):
-    window = Window()
+    window = AdaptiveWindow()
 
     took = fill(window, bytes_per_s=bytes_per_s, round_trip=round_trip, rounds=50)
 
@@ -37,7 +38,7 @@ def test_a_link_is_kept_busy_with_a_short_queue(bytes_per_s, round_trip):
 
 
 def test_the_window_closes_when_the_link_becomes_narrow():
-    window = Window()
+    window = AdaptiveWindow()
     fill(window, bytes_per_s=10**9, round_trip=200, rounds=2)
 
     fill(window, bytes_per_s=250_000, round_trip=200, rounds=1)
@@ -46,7 +47,7 @@ def test_the_window_closes_when_the_link_becomes_narrow():
 
 
 def test_the_window_opens_again_when_the_link_has_only_become_late():
-    window = Window()
+    window = AdaptiveWindow()
     fill(window, bytes_per_s=10**7, round_trip=200, rounds=5)
 
     fill(window, bytes_per_s=10**7, round_trip=SECOND, rounds=12)

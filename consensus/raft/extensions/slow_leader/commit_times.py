@@ -1,10 +1,6 @@
-"""Estimates how long each voter would take to commit a write if it led (an addition to Raft).
+"""Estimates how long each voter would take to commit a write if it led.
 
-Every voter sends every other one a `Pulse` several times a second, and gets an `Echo` at once. Both travel with the entries, and
-through the same main loop. So a round trip grows with whatever would delay a write: a late, narrow or lossy link, or a process
-that waits for its CPU. A pulse also carries what its sender has measured, so each voter knows all links and all disks.
-
-`consensus.raft.link` keeps the measurements, and `consensus.raft.health` draws the conclusions.
+A probe carries what its sender has measured, so each voter knows the round trips of all links and the sync times of all disks.
 """
 
 from __future__ import annotations
@@ -13,33 +9,33 @@ from collections.abc import Mapping
 
 from consensus import quorum
 from consensus.core import NEVER, NodeId
+from consensus.raft.extensions.commit_domains import Domains
+from consensus.raft.extensions.probes import Pulse
 from consensus.raft.membership import Membership
-from consensus.raft.messages import Pulse
-from consensus.raft.reach import Domains
 
 
-class Estimates:
-    """What follows from the latest pulses of the voters. A time is NEVER if the server is not known to reach a quorum."""
+class CommitTimes:
+    """What follows from the latest probes of the voters. A time is NEVER if the server is not known to reach a quorum."""
 
-    __slots__ = ("_domains", "_membership", "_pulses", "_round_trips")
+    __slots__ = ("_domains", "_membership", "_probes", "_round_trips")
 
-    def __init__(self, pulses: Mapping[NodeId, Pulse], membership: Membership, domains: Domains) -> None:
-        self._pulses = pulses
+    def __init__(self, probes: Mapping[NodeId, Pulse], membership: Membership, domains: Domains) -> None:
+        self._probes = probes
         self._membership = membership
         self._domains = domains
-        self._round_trips: dict[NodeId, dict[NodeId, int]] = {node: {} for node in pulses}
-        for node, pulse in pulses.items():
-            for peer, measured in zip(pulse.peers, pulse.round_trips, strict=False):
-                if peer in pulses:
-                    # The worse view of a link counts. A process that is often stopped sends pulses only while it runs, so it
+        self._round_trips: dict[NodeId, dict[NodeId, int]] = {node: {} for node in probes}
+        for node, probe in probes.items():
+            for peer, measured in zip(probe.peers, probe.round_trips, strict=False):
+                if peer in probes:
+                    # The worse view of a link counts. A process that is often stopped sends probes only while it runs, so it
                     # measures short round trips itself.
                     longest = max(measured, self._round_trips[node].get(peer, 0))
                     self._round_trips[node][peer] = self._round_trips[peer][node] = longest
 
     def commit_time(self, node: NodeId) -> int:
         """Return how long a write would take if `node` led: until it is on the disks of a quorum, and on the leader's own."""
-        own_sync = self._pulses[node].sync
-        acknowledged = {peer: took + self._pulses[peer].sync for peer, took in self._round_trips[node].items()}
+        own_sync = self._probes[node].sync
+        acknowledged = {peer: took + self._probes[peer].sync for peer, took in self._round_trips[node].items()}
         return max(own_sync, self.quorum_time(node, acknowledged))
 
     def distance(self, node: NodeId) -> int:
@@ -62,5 +58,5 @@ class Estimates:
         return -reached
 
     def _reported_distance(self, node: NodeId, peer: NodeId) -> int:
-        pulse = self._pulses[node]
-        return dict(zip(pulse.peers, pulse.distances, strict=False)).get(peer, NEVER)
+        probe = self._probes[node]
+        return dict(zip(probe.peers, probe.distances, strict=False)).get(peer, NEVER)

@@ -8,7 +8,9 @@ from raft_solo import Solo
 
 from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.messages import AppendEntriesReply, Ping, Pong, RequestVote, TimeoutNow
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
+from consensus.raft.extensions.survey import Ping, Pong
+from consensus.raft.messages import AppendEntriesReply, RequestVote
 
 SECOND = 1_000_000
 

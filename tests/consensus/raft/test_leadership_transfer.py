@@ -9,12 +9,10 @@ from raft_solo import Solo, entries
 
 from consensus.core import Out, RefusalCode, Role
 from consensus.raft import Timing
-from consensus.raft.handover import Backoff, Handover
-from consensus.raft.membership import read_texts
-from consensus.raft.messages import AppendEntriesReply, Ping, Pong, PreVote, RequestVote, RequestVoteReply, TimeoutNow
-from consensus.raft.persistent import PersistentState
+from consensus.raft.extensions.leadership_transfer import TimeoutNow
+from consensus.raft.extensions.survey import Ping, Pong
+from consensus.raft.messages import AppendEntriesReply, PreVote, RequestVote, RequestVoteReply
 from consensus.raft.progress import REPLICATE, Progress
-from consensus.raft.timeouts import Timeouts
 
 TIMING = Timing(settle=1_000_000)
 
@@ -166,19 +164,23 @@ class Search:
     """The search of leader n1, which has priority 2. Its peers n2 and n3 always answer with the whole log, and could lead."""
 
     def __init__(self, priorities: Sequence[int], stage: str = "voter") -> None:
-        state = PersistentState("n1", read_texts([f"n1 {stage}", "n2", "n3"]))
-        state.priority = 2
-        self.priorities = dict(zip(("n2", "n3"), priorities, strict=True))
-        self.handover = Handover(state, Timeouts(DEFAULTS), Backoff(Timeouts(DEFAULTS)), Solo().core.health)
+        core = Solo([f"n1 {stage}", "n2", "n3"]).core
+        core.state.enter_term(1, "n1", 0, Out())
+        core.set_priority(2)
+        named = dict(zip(("n2", "n3"), priorities, strict=True))
+        self.peers = {name: Progress(1, 0, mode=REPLICATE, priority=priority) for name, priority in named.items()}
+        core.transfer.begin_term(self.peers)
+        self.search = core.transfer.search
 
     def asked(self, now: int) -> list[str]:
         """Returns the peers that are asked to take over at this time."""
         out = Out()
-        peers = {name: Progress(1, now, mode=REPLICATE, priority=priority) for name, priority in self.priorities.items()}
-        self.handover.tick(peers, False, now, out)
+        for progress in self.peers.values():
+            progress.heard = now
+        self.search.tick(False, now, out)
         for peer in [peer for peer, message in out.now if type(message) is Ping]:
-            self.handover.answered(peer)
-            self.handover.able(peer, now, out)
+            self.search.answered(peer)
+            self.search.able(peer, now, out)
         return [peer for peer, message in out.now if type(message) is TimeoutNow]
 
 
@@ -203,20 +205,20 @@ def test_the_request_is_repeated_for_one_election_timeout_and_then_the_leader_re
     assert search.asked(0) == ["n2"]
     assert search.asked(DEFAULTS.election - 1) == ["n2"]
     assert search.asked(DEFAULTS.election) == []
-    assert search.handover.successor is None
+    assert search.search.successor is None
     assert search.asked(DEFAULTS.election + DEFAULTS.stall - 1) == []
     assert search.asked(DEFAULTS.election + DEFAULTS.stall) == ["n2"]
 
 
 def test_a_leader_on_battery_power_does_not_wait_for_the_pause_after_earlier_attempts() -> None:
     solo = leader()
-    while solo.core.backoff.until < solo.clock + 4_000_000 or solo.core.leading.handover.successor:
+    while solo.core.transfer.backoff.until < solo.clock + 4_000_000 or solo.core.transfer.search.successor:
         beat(solo, {"n2": 1, "n3": 5})
     solo.quiet()
     solo.core.set_priority(0)
     beat(solo, {"n2": 1, "n3": 5})
     assert solo.said(TimeoutNow) == [("n3", TimeoutNow(1, 1))]
     # The node checks its power supply again and again. That must not end the pause after an attempt on battery.
-    until = solo.core.backoff.until
+    until = solo.core.transfer.backoff.until
     solo.core.set_priority(0)
-    assert solo.core.backoff.until == until > solo.clock
+    assert solo.core.transfer.backoff.until == until > solo.clock

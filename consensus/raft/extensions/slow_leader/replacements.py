@@ -1,7 +1,7 @@
 """What a server remembers of slow leaders that were replaced, so that the leadership does not go round in circles.
 
-Every voter keeps its own record, from the offers that it sees in the pulses. A restart forgets it. All times are counted in
-pulses, of which there are 400 a minute with a node's default settings.
+Every voter keeps its own record, from the offers that it sees in the probes. A restart forgets it. All times are counted in
+probes, of which there are 400 a minute with a node's default settings.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ example, may show only while it carries a leader's load. The ban doubles with ea
 class Replacements:
     """One server's record."""
 
-    __slots__ = ("_ban", "_banned_until", "_pause", "_paused_until", "_pulses", "_term")
+    __slots__ = ("_ban", "_banned_until", "_pause", "_paused_until", "_probes", "_term")
 
     def __init__(self) -> None:
-        self._pulses = 0
+        self._probes = 0
         self._term = 0  # the latest term in which somebody has offered to take over
         self._pause = 0
         self._paused_until = 0
@@ -35,24 +35,26 @@ class Replacements:
         self._banned_until: dict[str, int] = {}
 
     def tick(self) -> None:
-        """Let the time of one pulse pass."""
-        self._pulses += 1
+        """Let the time of one probe pass."""
+        self._probes += 1
 
     def offered(self, term: int, domain: str) -> None:
         """Note that somebody has offered to take over from the leader of `term`, which is in `domain`."""
         if term <= self._term:
             return
         self._term = term
-        was_futile = self._pause > 0 and self._pulses < self._paused_until + HELPED_AFTER
+
+        was_futile = self._pause > 0 and self._probes < self._paused_until + HELPED_AFTER
         self._pause = min(PAUSE_FACTOR * self._pause, LONGEST_PAUSE) if was_futile else FIRST_PAUSE
-        self._paused_until = self._pulses + self._pause
-        is_relapse = domain in self._ban and self._pulses < self._banned_until[domain] + LONGEST_BAN
+        self._paused_until = self._probes + self._pause
+
+        is_relapse = domain in self._ban and self._probes < self._banned_until[domain] + LONGEST_BAN
         self._ban[domain] = min(2 * self._ban[domain], LONGEST_BAN) if is_relapse else FIRST_BAN
-        self._banned_until[domain] = self._pulses + self._ban[domain]
+        self._banned_until[domain] = self._probes + self._ban[domain]
 
     def allows_offer(self, term: int) -> bool:
         """Return whether the leader of `term` may be replaced now."""
-        return term == self._term or self._pulses >= self._paused_until
+        return term == self._term or self._probes >= self._paused_until
 
     def is_banned(self, domain: str) -> bool:
-        return self._pulses < self._banned_until.get(domain, 0)
+        return self._probes < self._banned_until.get(domain, 0)

@@ -1,5 +1,8 @@
-"""What a Raft server has measured of its link to one peer, from the echoes of its pulses (`consensus.raft.pulses`). The rule
-against slow leaders and the time-outs both use it.
+"""Measures a server's links, because plain Raft knows only whether a peer answers, and not how quickly.
+
+Every server sends each voter a *probe* several times a second, and gets an echo at once. Both travel with the entries, and
+through the same main loop. So a round trip grows with whatever would delay a write: a late, narrow or lossy link, or a process
+that waits for its CPU. `slow_leader` sends the probes, and both it and `adaptive_timeouts` use the measurements.
 
 The *distance* of a link is the shortest round trip that it has had. It belongs to the link and not to a quorum, so it outlasts a
 change of the members. Both ends remember it, so it also outlasts a restart of one of them.
@@ -9,21 +12,60 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from consensus.core import NEVER, NodeId
-from consensus.raft.messages import Echo, Pulse
+from consensus.wire import register
 
 WINDOW: Final = 8
-"""A measurement is recent for this many pulses."""
-FRESH_PULSES: Final = 4
-"""A peer that has answered none of this many pulses may have failed, so the time-outs no longer follow it."""
-SILENT_PULSES: Final = 12
-"""What has not been measured again after this many pulses is forgotten. A silent peer has failed, and is not slow."""
+"""A measurement is recent for this many probes."""
+FRESH_PROBES: Final = 4
+"""A peer that has answered none of this many probes may have failed, so the time-outs no longer follow it."""
+SILENT_PROBES: Final = 12
+"""What has not been measured again after this many probes is forgotten. A silent peer has failed, and is not slow."""
 SURPRISE_FACTOR: Final = 3
 """A sudden delay is added this many times more. If a retransmission is lost too, a link stands still three times as long."""
 DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
+
+
+@register(16, since=8, added={"distances": 9, "received_bytes": 9})
+@dataclass(slots=True)
+class Pulse:
+    """A probe. It asks another voter for an `Echo`, and tells it what the sender has measured and concluded. Times are in
+    microseconds."""
+
+    term: int
+    sent_at: int
+    peers: list[str]
+    round_trips: list[int]
+    """The latest round trip to each of `peers`."""
+    sync: int
+    """How long a write to the sender's disk takes at present, or 0 if it writes nothing."""
+    busy: int
+    pace: int
+    """This field and the one before are those of `consensus.core.WeighsLoad`."""
+    slow: list[str]
+    """The voters that the sender calls slow."""
+    replaces: str
+    """The leader of `term`, if the sender offers to take over from it. Otherwise empty."""
+    padding: bytes
+    """See `consensus.raft.extensions.slow_leader.bandwidth_probe`."""
+    distances: list[int] = field(default_factory=list)
+    """The shortest round trip that the link to each of `peers` has had."""
+    received_bytes: int = 0
+    """The most that the sender has lately received from a leader between two probes."""
+
+
+@register(17, since=8, added={"sync": 9})
+@dataclass(slots=True)
+class Echo:
+    """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""
+
+    sent_at: int
+    sync: int = 0
+    """How long the sender's latest write has taken, or the one in progress so far."""
 
 
 class Link:
@@ -34,8 +76,8 @@ class Link:
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=WINDOW)
         self._unanswered = 0
-        self._echoed = -NEVER  # when the newest pulse was sent that the peer has answered
-        self._longest = 0  # of the latest round trips that ended between the same two pulses
+        self._echoed = -NEVER  # when the newest probe was sent that the peer has answered
+        self._longest = 0  # of the latest round trips that ended between the same two probes
         self.peer_sync_time = 0
         self.distance = NEVER
         self._distance_at = 0
@@ -47,29 +89,31 @@ class Link:
 
     @property
     def is_fresh(self) -> bool:
-        return self.answers and self._unanswered < FRESH_PULSES
+        return self.answers and self._unanswered < FRESH_PROBES
 
     def sent(self) -> None:
         self._unanswered += 1
-        if self._unanswered >= SILENT_PULSES:
+        if self._unanswered >= SILENT_PROBES:
             self._round_trips.clear()
 
     def echoed(self, echo: Echo, now: int) -> None:
         if echo.sent_at <= self._echoed:
             return  # a late copy says nothing about the link, because the same or a newer echo has come sooner
+
         round_trip = now - echo.sent_at
         # After a lost packet, several echoes arrive together, and only the first shows how long the link has stood still.
         self._longest = round_trip if self._unanswered else max(self._longest, round_trip)
         self._echoed, self._unanswered, self.peer_sync_time = echo.sent_at, 0, echo.sync
         self._round_trips.append(round_trip)
+
         self.distance = round_trip if now - self._distance_at > DISTANCE_US else min(self.distance, round_trip)
         if 2 * round_trip <= 3 * self.distance:  # the record itself is seldom reached again
             self._distance_at = now
 
-    def inherit_distance(self, pulse: Pulse, ways: Mapping[NodeId, int], now: int) -> None:
-        """Learn from the peer's pulse how quick this link was before a restart. If the link is new, it is no longer than a detour
+    def inherit_distance(self, probe: Pulse, ways: Mapping[NodeId, int], now: int) -> None:
+        """Learn from the peer's probe how quick this link was before a restart. If the link is new, it is no longer than a detour
         over another voter. `ways`: voter -> its distance from this server, which is 0 for this server itself."""
-        for voter, distance in zip(pulse.peers, pulse.distances, strict=False):
+        for voter, distance in zip(probe.peers, probe.distances, strict=False):
             if ways.get(voter, NEVER) + distance < self.distance:
                 self.distance, self._distance_at = ways[voter] + distance, now
 

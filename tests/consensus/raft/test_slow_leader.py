@@ -10,10 +10,9 @@ import pytest
 from consensus import wire
 from consensus.core import EntryKind, Out
 from consensus.raft import RaftCore, Timing
-from consensus.raft.health import Health
-from consensus.raft.link import DISTANCE_US, Link
+from consensus.raft.extensions.probes import DISTANCE_US, Echo, Link, Pulse
+from consensus.raft.extensions.slow_leader.detector import SlownessDetector
 from consensus.raft.membership import read_texts
-from consensus.raft.messages import Echo, Pulse
 
 MS, SECOND = 1000, 1_000_000
 
@@ -61,9 +60,12 @@ class Cluster:
     def restart(self, name):
         """Let a node forget its measurements and verdicts, none of which is on its disk."""
         core = self.cores[name]
-        core.health = Health(core.state, core.election, core.timing, self.domains, random.Random(name))
-        core.health.start(self.now)
-        core.deadline = core.election.started_at = self.now
+        # The core's handlers refer to this very object, so it is emptied, and not replaced.
+        SlownessDetector.__init__(
+            core.slowness, core.state, core.election, core.eligibility, core.disk_speed, core.domains, random.Random(name)
+        )
+        core.slowness.start(self.now)
+        core.deadline = self.now
 
     def change_voters(self, voters):
         self._call(self.leaders[-1], "change_members", read_texts(voters))
@@ -435,7 +437,7 @@ def test_distant_candidates_spread_their_attempts_further_so_that_they_seldom_sp
 
     deadlines = []
     for _ in range(100):
-        election.campaign(cluster.now, Out())
+        election.campaign([], cluster.now, Out())
         deadlines.append(election.deadline)
 
     assert max(deadlines) - min(deadlines) == pytest.approx(spread_ms * MS, rel=0.1)
