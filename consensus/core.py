@@ -53,7 +53,7 @@ NodeId = str
 """A member's name, as in its TLS certificate."""
 
 Record = tuple[int, bytes]
-"""A journal record: (kind, data). Each protocol has its own kinds (`consensus.raft.records`, `consensus.bft.records`)."""
+"""A journal record: (kind, data). Each protocol has its own kinds (`consensus.raft.records`, `consensus.bft.storage.records`)."""
 
 Token = int
 """Identifies one read barrier (see `Core.read`). The caller chooses it and never uses it twice, unless the node is started on an
@@ -394,11 +394,11 @@ class ChangesMembers(Protocol):
 
 
 class ChangesCommittee(Protocol):
-    """With this, the operators of a quorum can replace a BFT committee (`consensus.bft.lineage`). Such a core also implements
-    `KnowsPastMembers` and `TakesAttendance`."""
+    """With this, the operators of a quorum can replace a BFT committee (`consensus.bft.epochs.lineage`). Such a core also
+    implements `KnowsPastMembers` and `TakesAttendance`."""
 
     lineage: Any
-    """A `consensus.bft.lineage.Lineage`: the committees so far."""
+    """A `consensus.bft.epochs.lineage.Lineage`: the committees so far."""
 
     @property
     def final_index(self) -> int:

@@ -305,7 +305,7 @@ COMMITTEES_SINCE: Final = 9
 @register(96, since=COMMITTEES_SINCE)
 @dataclass(slots=True)
 class ChangeCommittee:
-    """Ask a member of a BFT cluster to consent to the next committee, as soon as that is ready (`consensus.bft.change`).
+    """Ask a member of a BFT cluster to consent to the next committee, as soon as that is ready (`consensus.bft.epochs.change`).
     `roster`: its encoded `consensus.bft.roster.Roster`, or nothing to withdraw the request. The request holds for `seconds`, or
     until the node restarts. Only the member's operator may send this."""
 
@@ -441,8 +441,8 @@ class Committees:
     """Answer to `CommitteeRequest`. `request` is 0 if the node sends it unasked, because it has entered another epoch.
 
     `epoch`: the newest one that the node knows. `handovers`: the first few of those that lead there from `first_epoch`
-    (`consensus.bft.lineage`). `roster`: only for a client that knows none, the newest roster that has all the members which the
-    client has named. It is that of `first_epoch`. Nothing proves it, so enough nodes must send the same."""
+    (`consensus.bft.epochs.lineage`). `roster`: only for a client that knows none, the newest roster that has all the members
+    which the client has named. It is that of `first_epoch`. Nothing proves it, so enough nodes must send the same."""
 
     request: int
     epoch: int

@@ -20,10 +20,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.bft import rotation as rotating
 from consensus.bft.block import MAX_BATCHES, Block, Ending, Rotation, make_block
 from consensus.bft.certificates import QuorumCertificate, decode_qc
 from consensus.bft.committee import Committee
+from consensus.bft.policy import rotation as rotating
 from consensus.bft.signing import Keyring, change_statement
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, NodeId

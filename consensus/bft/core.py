@@ -43,16 +43,13 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from consensus.bft import chain, records, rules
-from consensus.bft.attendance import Attendance
+from consensus.bft import chain, rules
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, Ending, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
-from consensus.bft.change import Change
 from consensus.bft.committee import Committee
-from consensus.bft.health import Health
-from consensus.bft.ledger import Ledger
-from consensus.bft.lineage import Lineage
-from consensus.bft.mempool import Check, Mempool, accept_all
+from consensus.bft.epochs.change import Change
+from consensus.bft.epochs.lineage import Lineage
+from consensus.bft.epochs.news import News
 from consensus.bft.messages import (
     Batch,
     BatchRequest,
@@ -75,22 +72,26 @@ from consensus.bft.messages import (
     Timeout,
     Vote,
 )
-from consensus.bft.news import News
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.pacing import Pacing
-from consensus.bft.reads import Reads
-from consensus.bft.rejoining import Nonces, Rejoining
+from consensus.bft.policy.trials import Trials
 from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
-from consensus.bft.slowness import Slowness
-from consensus.bft.switch import Switch
-from consensus.bft.sync import PendingBlock, Responder, Synchronizer
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.mempool import Check, Mempool, accept_all
+from consensus.bft.storage.reads import Reads
+from consensus.bft.storage.rejoining import Nonces, Rejoining
+from consensus.bft.storage.sync import PendingBlock, Responder, Synchronizer
+from consensus.bft.storage.tree import TreeBlock
+from consensus.bft.storage.withheld import Withheld
 from consensus.bft.timing import Timing
-from consensus.bft.tree import TreeBlock
-from consensus.bft.trials import Trials
+from consensus.bft.tuning.attendance import Attendance
+from consensus.bft.tuning.health import Health
+from consensus.bft.tuning.pacing import Pacing
+from consensus.bft.tuning.slowness import Slowness
+from consensus.bft.tuning.switch import Switch
 from consensus.bft.voter import Voter
 from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
-from consensus.bft.withheld import Withheld
 from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, SnapshotMeta, Token
 from consensus.marks import sometimes
 
@@ -255,7 +256,7 @@ class BftCore:
     def forget(self) -> None:
         """Declare that the journal may lack messages that this member has signed: its disk was lost, damaged or restored. Call
         this between `recover` and `start`, which records it. Until that record is durable, the caller must call it again after
-        every restart. The member signs nothing until it has rejoined (`consensus.bft.rejoining`)."""
+        every restart. The member signs nothing until it has rejoined (`consensus.bft.storage.rejoining`)."""
         self._missing_records.insert(0, self.ledger.forget())
 
     def start(self, now: int, out: Out) -> None:
@@ -264,7 +265,9 @@ class BftCore:
             self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
         if self.lineage is not None and self.ledger.lacks_state:
-            self.ledger.fetch_first_state(self.lineage, now, out)
+            handover = self.lineage.beginning(self.committee.epoch)
+            assert handover is not None
+            self.ledger.fetch_first_state(handover, self.lineage.roster(self.committee.epoch - 1).names, now, out)
         self.ledger.deliver(now, out)
         self._enter(self.state.certified_round + 1, now)
         self.sync.request_highest(now)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from consensus.bft.waits import Waits
+from consensus.bft.policy.waits import Waits
 from consensus.core import NEVER
 from consensus.marks import sometimes
 

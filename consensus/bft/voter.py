@@ -12,11 +12,11 @@ from consensus.bft import rules
 from consensus.bft.block import Block
 from consensus.bft.certificates import TimeoutCertificate
 from consensus.bft.chain import Leader
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Proposal, Timeout, Vote
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.signing import Keyring, proposal_statement, timeout_statement, vote_statement
-from consensus.bft.tree import TreeBlock
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.tree import TreeBlock
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 

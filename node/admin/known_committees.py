@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from consensus.bft.committee import Committee
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder, node_names

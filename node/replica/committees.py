@@ -1,5 +1,5 @@
 """Answers the requests about the committee of a BFT cluster: an operator's request to change it, and clients' questions about
-the committees that have followed the one they know (`consensus.bft.lineage`)."""
+the committees that have followed the one they know (`consensus.bft.epochs.lineage`)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from node.effects import Connection, Effects
 from node.protocol import ChangeCommittee, Code, CommitteeRequest, Committees, MembersAnswer
 
 if TYPE_CHECKING:
-    from consensus.bft.lineage import Lineage
+    from consensus.bft.epochs.lineage import Lineage
 
 NOT_THE_OPERATOR: Final = "only the operator may change the members; `operator` in the node's configuration names the certificate"
 MAX_HANDOVERS: Final = 8

@@ -9,7 +9,7 @@ as two blocks are in consecutive rounds. The proof also contains the certificate
 the blocks: each contains that of its parent.
 
 If the committee has changed, the proof also contains the handovers, which lead from any earlier committee to the one that has
-signed the blocks (`consensus.bft.lineage`).
+signed the blocks (`consensus.bft.epochs.lineage`).
 
 No function does I/O. A proof is transferred as JSON (`to_json`, `from_json`), with bytes in hexadecimal."""
 
@@ -27,7 +27,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.signing import Keyring
 
 if TYPE_CHECKING:
-    from consensus.bft.lineage import Lineage
+    from consensus.bft.epochs.lineage import Lineage
 
 VERSION: Final = 2
 """The format of a proof with handovers."""

@@ -79,8 +79,9 @@ def submit_statement(
 
 
 def nonce_batch(cluster: str, key: bytes, sign: Callable[[bytes], bytes]) -> tuple[int, bytes]:
-    """Return (kind, payload) of a batch with which a member can rejoin (`consensus.bft.rejoining`). `key` is the public half of a
-    new random key, and `sign` signs with it. The batch opens a session that is never used, so every release accepts it."""
+    """Return (kind, payload) of a batch with which a member can rejoin (`consensus.bft.storage.rejoining`). `key` is the public
+    half of a new random key, and `sign` signs with it. The batch opens a session that is never used, so every release accepts
+    it."""
     opening = signed_open_group(key, 0, sign(open_statement(cluster, key, 0)))
     return BLOCK_KINDS[SHA256], encode_block([opening])
 

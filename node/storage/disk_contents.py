@@ -56,7 +56,7 @@ def read_disk(
         sometimes("recovery: a BFT member finds damage, and gives up its files")
         forgetting.declare_lost(disk)
         cause = found
-    from consensus.bft.records import forgotten  # here, because a Raft node starts faster without these modules
+    from consensus.bft.storage.records import forgotten  # here, because a Raft node starts faster without these modules
 
     consequence = forgetting.start_anew(disk, identity, [forgotten()], salt=int.from_bytes(entropy(4), "little"))
     anew = _read(disk, identity, archive, reserve, heals=False)
@@ -115,7 +115,7 @@ def _read_or_explain(disk: Disk, identity: Identity, archive: bool, reserve: int
 def _base_index(records: Sequence[Record]) -> int:
     """Return the last entry that a BFT journal leaves to a snapshot."""
     from consensus.bft.block import decode_block
-    from consensus.bft.records import BASE
+    from consensus.bft.storage.records import BASE
 
     return max((decode_block(data).index for kind, data in records if kind == BASE), default=0)
 

@@ -21,7 +21,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.admin import blocking, joining
 from node.admin.errors import FAILED, ClusterError

@@ -20,11 +20,11 @@ USUAL_LEVEL: Final = "2"
 
 _PACKAGES: Final = {
     "consensus": "core hashing marks patience quorum wire",
-    "consensus.bft": (
-        "attendance block certificates chain change checkpoints committee core health ledger mempool messages news pacemaker "
-        "pacing pauses payload reads records rejoining rotation rules signing slowness sources switch sync tree trials voter "
-        "votes waits withheld"
-    ),
+    "consensus.bft": "block certificates chain committee core messages pacemaker rules signing voter votes",
+    "consensus.bft.epochs": "change news",
+    "consensus.bft.policy": "rotation trials waits",
+    "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining sources sync tree withheld",
+    "consensus.bft.tuning": "attendance health pacing pauses slowness switch",
     "consensus.raft": (
         "core election follower handover health leader lending log member_change membership messages persistent progress pulses "
         "reach reads records rehearsal replacements rollback timeouts timing window"

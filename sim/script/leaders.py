@@ -1,4 +1,4 @@
-"""Switches a local BFT cluster to the schedule of leaders that follows the power domains (`consensus.bft.switch`)."""
+"""Switches a local BFT cluster to the schedule of leaders that follows the power domains (`consensus.bft.tuning.switch`)."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import RosterMember
 from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError

@@ -15,8 +15,8 @@ from release_samples import RELEASES, make_usable, unpack
 from script_inside import ROOT, run_inside
 
 from consensus import wire
-from consensus.bft import records as bft_records
 from consensus.bft.block import ENDING_VERSION
+from consensus.bft.storage import records as bft_records
 from consensus.core import EntryKind, encode_entry
 from consensus.raft import records as raft_records
 from node.admin.backup import bft_history, surveying

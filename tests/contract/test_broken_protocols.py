@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from consensus.bft import records as bft_records
 from consensus.bft.core import BftCore
+from consensus.bft.storage import records as bft_records
 from consensus.bft.timing import Timing as BftTiming
 from consensus.core import CoreView, Out, Record, Refusal, encode_entry
 from consensus.raft import RaftCore, Timing, records

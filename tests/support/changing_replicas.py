@@ -10,7 +10,7 @@ from bft_replicas import COMMITTEE, NAMES, SETTINGS, Cluster
 from signers import Signer
 
 from consensus.bft.core import BftCore
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterKeyring, RosterMember
 from node.kv import append, get
 from node.protocol import ChangeCommittee, MembersAnswer, Outcome

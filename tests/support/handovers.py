@@ -8,7 +8,7 @@ from functools import cache
 from consensus.bft import chain
 from consensus.bft.block import Ending, genesis, genesis_qc
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from consensus.bft.signing import checkpoint_statement
 from consensus.bft.timing import Timing

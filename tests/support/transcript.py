@@ -35,8 +35,8 @@ from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, BatchRequest, Certificates, Proposal, Timeout, Vote
-from consensus.bft.records import forgotten
 from consensus.bft.signing import proposal_statement
+from consensus.bft.storage.records import forgotten
 from consensus.bft.timing import Timing as BftTiming
 from consensus.core import Core, EntryKind, SnapshotMeta, entry_payload, entry_position
 from consensus.raft import RaftCore, Timing

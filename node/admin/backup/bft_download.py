@@ -1,7 +1,7 @@
 """Fetches the history of a running BFT cluster over the network, for a backup. No member is trusted. There are three steps:
 
 1. Ask all members for their highest quorum certificate, until a quorum has answered. Every acknowledged write is in the block of
-   the highest one, or below it (the proof is in `consensus.bft.reads`).
+   the highest one, or below it (the proof is in `consensus.bft.storage.reads`).
 2. From one member, fetch its newest checkpoint certificate and the blocks after it, until a block of that round or a later one is
    final. A member that is behind must catch up first.
 3. From the same member, fetch the snapshot that the checkpoint names, as for Raft (`node.admin.backup.download`).
@@ -11,7 +11,7 @@ slow or the network is. So while steps 2 and 3 go on, other members are tried be
 
 If a member shows the handover of a later committee, all steps begin again with that one. No backup is made of a history that ends
 its epoch, because the next committee may have acknowledged writes. Once it has, every quorum in step 1 has an honest member that
-shows the handover, or leads step 2 to that end (`consensus.bft.lineage`)."""
+shows the handover, or leads step 2 to that end (`consensus.bft.epochs.lineage`)."""
 
 from __future__ import annotations
 

@@ -16,10 +16,10 @@ import msgpack
 
 from consensus.bft.block import Block, batch_digest, decode_block, genesis
 from consensus.bft.certificates import CheckpointCertificate, QuorumCertificate, decode_checkpoint, decode_qc
-from consensus.bft.checkpoints import read_header
 from consensus.bft.committee import Committee
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster
+from consensus.bft.storage.checkpoints import read_header
 from consensus.core import NodeId, encode_entry
 from node.admin.known_committees import known_lineage
 from node.formats import NewerFormat, newer

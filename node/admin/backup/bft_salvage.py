@@ -1,8 +1,8 @@
 """Puts the history of a BFT cluster together from its members' disks, as `node.replica.salvage` does for Raft.
 
 No disk is trusted. Blocks and batches are found by their hashes, and certificates are verified. Of any quorum of disks, an honest
-one has the certificate of every block with an acknowledged write, or a later one (the proof is in `consensus.bft.reads`). So the
-highest certified block leads back over all these writes.
+one has the certificate of every block with an acknowledged write, or a later one (the proof is in `consensus.bft.storage.reads`).
+So the highest certified block leads back over all these writes.
 
 The disks may be in different epochs. Their handovers lead to the newest committee, and the quorum must be one of that committee.
 A member whose disk is in an earlier epoch has signed nothing in the newest one."""
@@ -12,9 +12,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
-from consensus.bft import records
 from consensus.bft.block import Block, batch_digest, genesis
 from consensus.bft.certificates import Checkpoint, decode_qc
+from consensus.bft.storage import records
 from consensus.core import Record
 from node.admin.backup.bft_history import History, PublicKeys
 from node.disk import Disk

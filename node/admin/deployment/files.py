@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 
 from consensus.bft.committee import Committee
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.quorum import majority
 from node.admin import client_files, joining
 from node.admin.deployment.install import CHECKSUMS

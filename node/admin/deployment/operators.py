@@ -32,7 +32,7 @@ from typing import Annotated, Any, Final
 
 from consensus.bft.certificates import decode_checkpoint
 from consensus.bft.committee import MAX_MEMBERS, Committee, CommitteeError
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.admin.deployment import files as deployment
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment, Platform

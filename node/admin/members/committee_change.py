@@ -1,7 +1,7 @@
 """The steps of a change of a BFT committee that need only a client. They are the same for local, deployed and virtual clusters.
 
-The members decide by themselves when the next committee is ready (`consensus.bft.change`). These functions only pass on the
-operator's request, wait, and explain a refusal.
+The members decide by themselves when the next committee is ready (`consensus.bft.epochs.change`). These functions only pass on
+the operator's request, wait, and explain a refusal.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import trio
 
-from consensus.bft.change import BEHIND, SILENT, WRONG_KEY
 from consensus.bft.committee import Committee, CommitteeError
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.change import BEHIND, SILENT, WRONG_KEY
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.admin.errors import FAILED, ClusterError
 from node.admin.members.member_changes import ChangeRefused, Progress

@@ -1,5 +1,5 @@
 """Plain `replace` for a BFT cluster. A member whose disk is lost, damaged or restored from a copy keeps its name and key, so the
-committee need not change. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.rejoining`)."""
+committee need not change. It gives up its files (`node.storage.forgetting`) and rejoins (`consensus.bft.storage.rejoining`)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 Every node verifies, stores and answers every bundle, so a bundle of four commands costs hardly more than a bundle of one. The
 client therefore pauses after a bundle, but only while its commands overlap and keep coming during the pauses
-(`consensus.bft.pauses`). A program that waits for its results before it sends more is not slowed down.
+(`consensus.bft.tuning.pauses`). A program that waits for its results before it sends more is not slowed down.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from consensus.bft.pauses import Pauses
+from consensus.bft.tuning.pauses import Pauses
 
 PAUSE: Final = 3
 """Time from one bundle to the next, as a multiple of the shortest recent latency."""

@@ -20,7 +20,7 @@ import random
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, Final
 
-from consensus.bft.pauses import FULL_BYTES
+from consensus.bft.tuning.pauses import FULL_BYTES
 from node.io.client.bft_pacing import BundlePacing
 from node.io.client.commands import COPY_BYTES, NEVER, TICK_S, Commands, PendingCommand, doubled
 from node.io.client.link import Channel, Links, Sender

@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol, cast
 
 import trio
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster
 from consensus.patience import LONGEST_US
 from node.io import fork

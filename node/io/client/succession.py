@@ -1,4 +1,4 @@
-"""How a client of a BFT cluster follows the committee from one epoch to the next (`consensus.bft.lineage`).
+"""How a client of a BFT cluster follows the committee from one epoch to the next (`consensus.bft.epochs.lineage`).
 
 The client trusts one roster, and replaces it only by a handover that a quorum of this roster has signed. So it may take handovers
 from any node, and never goes back to an earlier committee.
@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 from consensus.bft.committee import CommitteeError
-from consensus.bft.lineage import successor
+from consensus.bft.epochs.lineage import successor
 from consensus.bft.roster import Roster, decode_roster
 from node.io.client.link import Channel
 from node.io.client.types import Event, EventHook, ProtocolViolation, Signing

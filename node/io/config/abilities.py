@@ -23,7 +23,7 @@ class ProtocolAbilities:
     changes_members: bool = False
     """Nodes can be added, removed and replaced, as with Raft."""
     changes_committee: bool = False
-    """Nodes can be added, removed and replaced by ending an epoch (`consensus.bft.lineage`)."""
+    """Nodes can be added, removed and replaced by ending an epoch (`consensus.bft.epochs.lineage`)."""
     moves_leadership: bool = False
     """The operator can choose the leader."""
     rejoins: bool = False

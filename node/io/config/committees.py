@@ -1,6 +1,6 @@
 """The folder `committees`, in which a node or a client of a BFT cluster keeps the committees that it knows of
-(`consensus.bft.lineage`). It lies beside the configuration and not in the data folder. So a node that has lost its disk, or a
-client that has restarted, does not trust members again that have left.
+(`consensus.bft.epochs.lineage`). It lies beside the configuration and not in the data folder. So a node that has lost its disk,
+or a client that has restarted, does not trust members again that have left.
 
 The folder has one file for each epoch, with its roster and the handover that began it. A file is never changed, so processes that
 share a folder cannot set each other back. A node has all the files, because others may ask it for any handover. A client needs
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from consensus.bft.committee import MAX_MEMBERS
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from node.formats import NewerFormat, check_version
 from node.io import documents

@@ -143,8 +143,8 @@ class CommitteeConfig:
     key: Path
     """This node's private Ed25519 key."""
     leaders: Annotated[str, one_of(BY_NAMES, BY_DOMAINS)] = BY_NAMES
-    """The schedule of leaders that this node asks for (`consensus.bft.switch`). The default is that of clusters that were made
-    before there was a choice."""
+    """The schedule of leaders that this node asks for (`consensus.bft.tuning.switch`). The default is that of clusters that were
+    made before there was a choice."""
     probation: bool = False
     """Whether the chain has probation from its first block on. Otherwise it switches when all members have consented."""
     epoch: Annotated[int, Whole(0, 1 << 30)] = 0

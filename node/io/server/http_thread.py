@@ -32,7 +32,7 @@ from node.replica.finality import NoProof, Proof
 from node.requests.queries import Read, T
 
 if TYPE_CHECKING:
-    from consensus.bft.lineage import Lineage
+    from consensus.bft.epochs.lineage import Lineage
     from node.io.client.client import Client, Result
     from node.io.monitoring.metrics import Metrics
 

@@ -117,7 +117,7 @@ def _bft(config: NodeConfig, requests: RequestCheck, rng: random.Random) -> Core
 
 
 def draw_nonce(cluster: str) -> tuple[int, bytes]:
-    """Returns a new nonce, with which a BFT member can rejoin (`consensus.bft.rejoining`)."""
+    """Returns a new nonce, with which a BFT member can rejoin (`consensus.bft.storage.rejoining`)."""
     # The key comes from the operating system, not from the node's `rng`, whose seed may be the same after a restart.
     key = keys.SigningKey()
     return nonce_batch(cluster, key.public, key.sign)

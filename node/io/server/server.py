@@ -75,7 +75,7 @@ SLOW_TURN_US: Final = 50_000
 """Time between two heartbeats. A turn that takes longer delays them, so it is counted and logged."""
 
 if TYPE_CHECKING:
-    from consensus.bft.lineage import Lineage
+    from consensus.bft.epochs.lineage import Lineage
     from node.io.monitoring.metrics import Metrics
     from node.io.server.committee_watch import CommitteeWatch
 

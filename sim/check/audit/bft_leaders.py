@@ -1,8 +1,8 @@
 """Checks who leads the rounds of a BFT chain, for the audit of journals and for the simulator's oracles.
 
 To be independent of the code under test, this module decodes blocks itself, and has its own code for the rules L1 to L5 of
-`consensus.bft.rotation`, with and without probation. Of a chain that has not switched to these rules, it checks only that authors
-follow its schedule.
+`consensus.bft.policy.rotation`, with and without probation. Of a chain that has not switched to these rules, it checks only that
+authors follow its schedule.
 """
 
 from __future__ import annotations

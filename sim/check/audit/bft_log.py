@@ -20,11 +20,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from consensus.bft import records as bft
 from consensus.bft.block import Block, batch_digest, decode_stored_block, genesis
 from consensus.bft.certificates import QuorumCertificate, decode_checkpoint, decode_qc
-from consensus.bft.checkpoints import read_header
 from consensus.bft.committee import Committee
+from consensus.bft.storage import records as bft
+from consensus.bft.storage.checkpoints import read_header
 from consensus.core import Record, encode_entry
 from consensus.formats import NewerFormat
 from consensus.raft import records as raft

@@ -19,21 +19,21 @@ from functools import cache
 from hashlib import sha512
 from typing import Any, Final
 
-from consensus.bft import records
-from consensus.bft.attendance import Attendance
 from consensus.bft.block import Block, batch_digest, genesis, genesis_qc
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import extend
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
-from consensus.bft.pacing import Pacing
 from consensus.bft.rules import Safety
 from consensus.bft.signing import timeout_statement, vote_statement
-from consensus.bft.slowness import Slowness
-from consensus.bft.sources import Sources
+from consensus.bft.storage import records
+from consensus.bft.storage.sources import Sources
+from consensus.bft.storage.withheld import Withheld
 from consensus.bft.timing import Timing
+from consensus.bft.tuning.attendance import Attendance
+from consensus.bft.tuning.pacing import Pacing
+from consensus.bft.tuning.slowness import Slowness
 from consensus.bft.votes import Timeouts, Votes
-from consensus.bft.withheld import Withheld
 from consensus.core import NEVER, EntryKind, NodeId, Out, Record
 from sim.explore.exhaust.protocol import NO_CHANCE, NOW
 

@@ -1,4 +1,4 @@
-"""Byzantine behaviour in a BFT cluster whose committee changes (`consensus.bft.lineage`). Only the simulator uses it."""
+"""Byzantine behaviour in a BFT cluster whose committee changes (`consensus.bft.epochs.lineage`). Only the simulator uses it."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class Notary:
         return signer
 
     def nonce_signer(self, entropy: bytes) -> Signer:
-        """Like `client`, for the key with which a member signs one nonce (`consensus.bft.rejoining`)."""
+        """Like `client`, for the key with which a member signs one nonce (`consensus.bft.storage.rejoining`)."""
         signer = self.client(f"nonce/{entropy.hex()}")
         self.nonce_keys.add(signer.public)
         return signer

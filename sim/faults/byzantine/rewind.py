@@ -1,4 +1,4 @@
-"""The strategy of a Byzantine node against members that have forgotten what they signed (`consensus.bft.rejoining`)."""
+"""The strategy of a Byzantine node against members that have forgotten what they signed (`consensus.bft.storage.rejoining`)."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.chain import extend
 from consensus.bft.messages import Proposal
 from consensus.bft.signing import consent_statement
-from consensus.bft.switch import TO_PROBATION
+from consensus.bft.tuning.switch import TO_PROBATION
 from consensus.core import NodeId
 from sim.faults.byzantine import forging
 from sim.faults.byzantine.base import ByzantineContext, Send

@@ -1,5 +1,5 @@
-"""A Byzantine strategy that tries to make healthy members give up their turns (`consensus.bft.health`), and to stretch their
-time-outs (`consensus.bft.waits`)."""
+"""A Byzantine strategy that tries to make healthy members give up their turns (`consensus.bft.tuning.health`), and to stretch
+their time-outs (`consensus.bft.policy.waits`)."""
 
 from __future__ import annotations
 

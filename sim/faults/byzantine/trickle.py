@@ -1,4 +1,4 @@
-"""The strategy of a Byzantine node against members that catch up (`consensus.bft.sources`)."""
+"""The strategy of a Byzantine node against members that catch up (`consensus.bft.storage.sources`)."""
 
 from __future__ import annotations
 

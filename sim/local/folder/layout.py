@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 
 from consensus.bft.committee import Committee, CommitteeError, committee_counts
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
 from consensus.hashing import SHA256
 from consensus.quorum import max_witnesses

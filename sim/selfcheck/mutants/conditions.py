@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 _NODE: Final = ("node/*.py", "node/replica/*.py", "node/requests/*.py", "node/state/*.py", "node/storage/*.py")
-SOURCES: Final = {protocol: ("consensus/*.py", f"consensus/{protocol}/*.py", *_NODE) for protocol in ("raft", "bft")}
+SOURCES: Final = {protocol: ("consensus/*.py", f"consensus/{protocol}/**/*.py", *_NODE) for protocol in ("raft", "bft")}
 """Protocol -> the files whose conditions are changed: the protocol and the part of a node that does no I/O."""
 _IMPORT_HELPERS: Final = ("lazy_exports.py", "moved.py")
 """No part of a protocol, and imported before any mutant can be applied."""

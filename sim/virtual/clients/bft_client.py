@@ -9,7 +9,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus.bft.certificates import CertificateError
-from consensus.bft.lineage import successor
+from consensus.bft.epochs.lineage import successor
 from consensus.hashing import BLAKE3, SHA256
 from node.io.config.plugins import is_plugin
 from node.protocol import (

@@ -1,5 +1,5 @@
 """What the faults `wipe`, `rot` and `older disk` do with the parameter `rejoin`: a BFT member forgets what it has signed, and
-must rejoin (`consensus.bft.rejoining`).
+must rejoin (`consensus.bft.storage.rejoining`).
 
 A member counts as failed until it votes again, and it needs a quorum of the others to get there. So these faults wait until the
 cluster can spare one more member. In this way, all members of a run may lose their disks, one after the other.

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from consensus.bft.messages import BatchRequest, BlockRequest
-from consensus.bft.sync import MAX_DOUBLINGS
+from consensus.bft.storage.sync import MAX_DOUBLINGS
 from consensus.bft.timing import Timing
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host

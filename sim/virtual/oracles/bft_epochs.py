@@ -1,4 +1,4 @@
-"""The oracles for a BFT log whose committee changes. The rules E1 to E7 are those of `consensus.bft.lineage`."""
+"""The oracles for a BFT log whose committee changes. The rules E1 to E7 are those of `consensus.bft.epochs.lineage`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The oracle for the quorums of BFT read barriers (`consensus.bft.reads`)."""
+"""The oracle for the quorums of BFT read barriers (`consensus.bft.storage.reads`)."""
 
 from __future__ import annotations
 

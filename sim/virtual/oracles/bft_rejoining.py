@@ -1,4 +1,4 @@
-"""The oracle for BFT members that have forgotten what they signed (`consensus.bft.rejoining`).
+"""The oracle for BFT members that have forgotten what they signed (`consensus.bft.storage.rejoining`).
 
 `OneMessagePerRound` and `VoteRules` remember a member's messages across the loss of its disk, too. But they fire only if it
 really contradicts itself, and a member that rejoins too early rarely gets the chance. This oracle detects its first message.

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from consensus.bft.mempool import IGNORED_US
 from consensus.bft.roster import Roster
+from consensus.bft.storage.mempool import IGNORED_US
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config.plugins import is_plugin

@@ -1,4 +1,4 @@
-"""What a run knows of the committees of a BFT cluster whose members can change (`consensus.bft.lineage`)."""
+"""What a run knows of the committees of a BFT cluster whose members can change (`consensus.bft.epochs.lineage`)."""
 
 from __future__ import annotations
 

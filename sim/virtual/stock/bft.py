@@ -9,7 +9,7 @@ from random import Random
 
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import Keyring
 from consensus.bft.timing import Timing

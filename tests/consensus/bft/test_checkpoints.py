@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from consensus.bft.block import Block
 from consensus.bft.certificates import CertificateError, Checkpoint, CheckpointCertificate, decode_checkpoint
-from consensus.bft.checkpoints import MAX_EARLY, Checkpoints, StateTransfer, read_header
 from consensus.bft.messages import CheckpointVote
+from consensus.bft.storage.checkpoints import MAX_EARLY, Checkpoints, StateTransfer, read_header
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind
 from sim.faults.byzantine.keys import Notary

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 from bft_solo import BLOCK, NO_MARKS, Solo
 
-from consensus.bft import records
 from consensus.bft.block import Block, decode_block, make_block
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate, QuorumCertificate, TimeoutCertificate
 from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY_US, BftCore
@@ -28,6 +27,7 @@ from consensus.bft.messages import (
     Vote,
 )
 from consensus.bft.signing import checkpoint_statement
+from consensus.bft.storage import records
 from consensus.bft.timing import Timing
 from consensus.bft.votes import WINDOW_ROUNDS
 from consensus.core import SnapshotMeta

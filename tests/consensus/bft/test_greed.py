@@ -11,12 +11,12 @@ import pytest
 from bft_chain import committee_of
 from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
 
-from consensus.bft import records
 from consensus.bft.block import MAX_ENCODED_BYTES, BlockError, batch_digest, decode_block, genesis
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.committee import MAX_MEMBERS
 from consensus.bft.core import INVALID_AT_ONCE, INVALID_EVERY_US
 from consensus.bft.messages import Batch, BatchRequest, Certificates, Proposal, Timeout, Vote
+from consensus.bft.storage import records
 from consensus.core import EntryKind, RefusalCode
 
 TIMING = dataclasses.replace(NO_MARKS, block_bytes=1000, batch_bytes=600)

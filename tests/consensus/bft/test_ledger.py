@@ -10,14 +10,14 @@ from bft_chain import Growing, checkpoint_at, checkpoint_vote
 from bft_checkpoints import CHAIN, FOUR, ONE, STATE, THREE, TWO, certificate_of, meta_of, vote_of
 from bft_solo import bare_core
 
-from consensus.bft import records
 from consensus.bft.block import Block, batch_digest
 from consensus.bft.certificates import CheckpointCertificate
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Certificates
-from consensus.bft.sync import PendingBlock
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.sync import PendingBlock
+from consensus.bft.storage.tree import TreeBlock
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import TreeBlock
 from consensus.core import EntryKind, Out, SnapshotMeta, entry_position
 from sim.faults.byzantine.keys import Notary
 

@@ -14,8 +14,8 @@ from consensus.bft.chain import leader_of
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import BlockRequest, Blocks, Certificates, Proposal, Vote
+from consensus.bft.storage.withheld import PATIENCE_US
 from consensus.bft.timing import Timing
-from consensus.bft.withheld import PATIENCE_US
 from consensus.core import EntryKind, entry_payload
 from sim.bench.wan.network import ROUND_TRIPS_MS
 from sim.faults.byzantine.keys import Notary

@@ -9,13 +9,14 @@ import pytest
 from bft_solo import BLOCK, Solo
 from handovers import handover_of, key_of, lineage_of, roster_of
 
-from consensus.bft import chain, records
+from consensus.bft import chain
 from consensus.bft.block import Block, BlockError, Ending, SignedConsent, batch_digest, decode_block, genesis, make_block
 from consensus.bft.certificates import CertificateError
 from consensus.bft.committee import CommitteeError
 from consensus.bft.messages import Vote
 from consensus.bft.roster import Roster, RosterMember, decode_roster
 from consensus.bft.signing import change_statement
+from consensus.bft.storage import records
 from consensus.core import EntryKind
 
 FIRST, SECOND = roster_of(1, "n1 n2 n3 n4"), roster_of(2, "n1 n2 n3 n5")

@@ -9,10 +9,10 @@ from dataclasses import replace
 import pytest
 from bft_solo import BLOCK, NO_MARKS, Solo
 
-from consensus.bft import records
 from consensus.bft.block import batch_digest
 from consensus.bft.messages import Batch, Timeout, Vote
-from consensus.bft.payload import OVERHEAD_BYTES
+from consensus.bft.storage import records
+from consensus.bft.storage.payload import OVERHEAD_BYTES
 from consensus.core import Refusal, RefusalCode
 
 QUEUE = 2 * (OVERHEAD_BYTES + 100)

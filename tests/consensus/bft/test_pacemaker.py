@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from consensus.bft.pacemaker import Pacemaker
+from consensus.bft.policy.waits import Waits
 from consensus.bft.timing import Timing
-from consensus.bft.waits import Waits
 from consensus.core import NEVER
 
 TIMING = Timing()

@@ -11,7 +11,7 @@ from bft_solo import BLOCK, NO_MARKS, Solo
 
 from consensus.bft.block import decode_block
 from consensus.bft.messages import Batch, Proposal
-from consensus.bft.pauses import ENOUGH_OVERLAP, RESTS, Pauses
+from consensus.bft.tuning.pauses import ENOUGH_OVERLAP, RESTS, Pauses
 
 EAGER = replace(NODE, pause=0)
 GAP = 4348

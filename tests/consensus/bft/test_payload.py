@@ -11,9 +11,9 @@ from bft_chain import committee_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from consensus.bft import payload as module
 from consensus.bft.block import batch_digest
-from consensus.bft.payload import OVERHEAD_BYTES, RESEND_BYTES, Payloads
+from consensus.bft.storage import payload as module
+from consensus.bft.storage.payload import OVERHEAD_BYTES, RESEND_BYTES, Payloads
 
 FOUR = committee_of(4)
 ROOM = 10 * (OVERHEAD_BYTES + 100)

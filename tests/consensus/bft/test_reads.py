@@ -8,7 +8,7 @@ from bft_solo import BLOCK, FOUR, Solo, bare_core
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.messages import Batch, Blocks, Certificates, ReadReply, ReadRequest
-from consensus.bft.reads import Reads
+from consensus.bft.storage.reads import Reads
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, Out, RefusalCode
 

@@ -7,14 +7,14 @@ import pytest
 from bft_solo import BLOCK, Solo
 
 from consensus import wire
-from consensus.bft import records
 from consensus.bft.block import Block, genesis
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.messages import Vote
-from consensus.bft.records import JournalContents, JournalWriter, LastSigned, PersistentState
 from consensus.bft.rules import Safety
-from consensus.bft.tree import Tree
+from consensus.bft.storage import records
+from consensus.bft.storage.records import JournalContents, JournalWriter, LastSigned, PersistentState
+from consensus.bft.storage.tree import Tree
 from consensus.core import UNLIMITED_SPACE, Out, Record
 
 SOLO = Solo()

@@ -11,14 +11,14 @@ from bft_chain import checkpoint_at, checkpoint_vote
 from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
 from bft_world import BftWorld
 
-from consensus.bft import records
 from consensus.bft.block import Block, batch_digest, decode_block, genesis
 from consensus.bft.certificates import CheckpointCertificate, decode_qc
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Blocks, Certificates, CheckpointVote, Proposal, Timeout, Vote
 from consensus.bft.rules import Safety
-from consensus.bft.tree import Tree
+from consensus.bft.storage import records
+from consensus.bft.storage.tree import Tree
 from consensus.core import EntryKind, Record, SnapshotMeta, entry_payload
 from sim.faults.byzantine.keys import Notary
 

@@ -12,13 +12,13 @@ from bft_solo import BLOCK, NO_MARKS, Solo
 from bft_world import BftWorld
 
 from consensus import wire
-from consensus.bft import records
 from consensus.bft.block import Block
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, CheckpointVote, Proposal, ReadReply, ReadRequest, Timeout, Vote
 from consensus.bft.signing import checkpoint_statement
+from consensus.bft.storage import records
 from consensus.bft.timing import SafetyViolation, Timing
 from consensus.core import Out, Record, SnapshotMeta
 

@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from bft_solo import BLOCK, NO_MARKS, Solo
 
-from consensus.bft import records
 from consensus.bft.block import Block
 from consensus.bft.messages import Batch, Timeout, Vote
+from consensus.bft.storage import records
 
 LINGER = 20_000
 TIMING = replace(NO_MARKS, linger=LINGER, deferred_bytes=100)

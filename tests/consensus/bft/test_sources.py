@@ -16,7 +16,7 @@ from bft_solo import BLOCK, NO_MARKS, Solo
 from consensus.bft.block import Block, batch_digest, genesis, genesis_qc
 from consensus.bft.chain import extend, leader_of
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates
-from consensus.bft.sources import Sources
+from consensus.bft.storage.sources import Sources
 
 RESEND = NO_MARKS.resend
 JUST_IN_TIME = RESEND * 19 // 20

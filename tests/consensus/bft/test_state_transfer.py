@@ -10,13 +10,13 @@ from bft_checkpoints import FOUR, ONE, STATE, THREE, TWO, certificate_of, meta_o
 from bft_solo import BLOCK, NO_MARKS, Solo
 from bft_world import BftWorld
 
-from consensus.bft import records
 from consensus.bft.block import Block, batch_digest, decode_block
 from consensus.bft.certificates import Checkpoint, CheckpointCertificate
 from consensus.bft.chain import leader_of
-from consensus.bft.checkpoints import StateTransfer
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, CheckpointVote, Proposal
 from consensus.bft.signing import checkpoint_statement
+from consensus.bft.storage import records
+from consensus.bft.storage.checkpoints import StateTransfer
 from consensus.bft.timing import Timing
 from consensus.core import NEVER, EntryKind, Out, SnapshotMeta, entry_position
 from sim.faults.byzantine.keys import Notary

@@ -14,7 +14,7 @@ from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Vote
 from consensus.bft.signing import consent_statement
-from consensus.bft.switch import TO_PROBATION
+from consensus.bft.tuning.switch import TO_PROBATION
 from sim.faults.byzantine.forging import with_fields
 
 DOMAINS = ("A", "A", "B", "C")

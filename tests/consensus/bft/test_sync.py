@@ -11,13 +11,13 @@ import pytest
 from bft_chain import Growing, batch, checkpoint_at, checkpoint_vote, committee_of, seal
 from bft_solo import Solo, bare_core
 
-from consensus.bft import records
 from consensus.bft.block import Block, batch_digest, genesis, make_block
 from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import extend, leader_of
 from consensus.bft.committee import Committee
 from consensus.bft.messages import BatchRequest, BlockRequest, Blocks, Certificates, Rejected, Vote
-from consensus.bft.sync import MAX_AHEAD, MAX_BLOCKS, REPLY_BYTES, PendingBlock, Responder, Synchronizer
+from consensus.bft.storage import records
+from consensus.bft.storage.sync import MAX_AHEAD, MAX_BLOCKS, REPLY_BYTES, PendingBlock, Responder, Synchronizer
 from consensus.bft.timing import SafetyViolation, Timing
 from consensus.core import EntryKind, Out
 

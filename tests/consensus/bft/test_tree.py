@@ -7,8 +7,8 @@ from bft_chain import batch, committee_of, seal
 
 from consensus.bft.block import genesis
 from consensus.bft.chain import extend
+from consensus.bft.storage.tree import Tree, TreeBlock
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import Tree, TreeBlock
 
 FOUR = committee_of(4)
 

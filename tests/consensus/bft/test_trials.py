@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from consensus import wire
-from consensus.bft.trials import BATCH_US, FRACTION, INTERVAL_US, LONG_BYTES, Trials
+from consensus.bft.policy.trials import BATCH_US, FRACTION, INTERVAL_US, LONG_BYTES, Trials
 from consensus.core import Out
 
 SECOND = 1_000_000

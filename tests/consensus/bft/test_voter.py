@@ -11,9 +11,9 @@ from bft_solo import BLOCK, FOUR, NO_MARKS, Solo
 from consensus.bft.block import batch_digest, make_block
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.committee import Committee
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, BatchRequest, Proposal, Timeout, Vote
 from consensus.bft.pacemaker import Pacemaker
+from consensus.bft.storage.ledger import Ledger
 from consensus.bft.voter import Voter
 from consensus.core import NEVER, Out
 

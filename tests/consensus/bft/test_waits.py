@@ -16,8 +16,8 @@ from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
 from consensus.bft.messages import Batch, Probe, ProbeReply, Proposal, ReadRequest, Timeout
 from consensus.bft.pacemaker import Pacemaker
+from consensus.bft.policy.waits import Waits
 from consensus.bft.timing import Timing
-from consensus.bft.waits import Waits
 from consensus.core import Core, EntryKind, Record
 from sim.faults.byzantine.keys import Notary
 from sim.virtual.cores import CoreHost, FaultlessDriver

@@ -8,9 +8,9 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import KEY, ChangingCluster
 
-from consensus.bft import records
-from consensus.bft.change import BEHIND, SILENT, WRONG_KEY
+from consensus.bft.epochs.change import BEHIND, SILENT, WRONG_KEY
 from consensus.bft.messages import Blocks, CheckpointVote, Handover, NewsRequest, Vote
+from consensus.bft.storage import records
 from node.kv import append, get
 from node.protocol import Answer, Chunk, Code, CommitteeRequest, Committees, Consistency, Outcome, Query, QueryRefused, Refused
 

@@ -9,7 +9,7 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import ChangingCluster
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from node.io.server.protocols import proof_of
 from node.replica.finality import NoProof, Proof, from_json, to_json, verify_across_epochs
 

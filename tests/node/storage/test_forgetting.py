@@ -9,10 +9,10 @@ from random import Random
 import msgpack
 import pytest
 
-from consensus.bft import records
 from consensus.bft.block import genesis
 from consensus.bft.committee import Committee
 from consensus.bft.core import BftCore
+from consensus.bft.storage import records
 from consensus.raft import RaftCore
 from node.disk import Append, Create, Op, Sync, SyncDirectory
 from node.io.security import keys

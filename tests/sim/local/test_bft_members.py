@@ -13,7 +13,7 @@ import handovers
 import pytest
 from kills import killed_at_each_step
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster
 from node.admin import joining
 from node.admin.errors import ClusterError

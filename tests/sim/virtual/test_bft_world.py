@@ -16,7 +16,7 @@ from consensus.bft import core as cores
 from consensus.bft import rules
 from consensus.bft.certificates import QuorumCertificate
 from consensus.bft.core import BftCore
-from consensus.bft.sources import Sources
+from consensus.bft.storage.sources import Sources
 from consensus.bft.voter import Voter
 from node.io.config.plugins import byzantine_budget_of as budget
 from node.io.config.plugins import byzantine_quorum_of as quorum

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.payload import Payloads
-from consensus.bft.tree import Tree, TreeBlock
+from consensus.bft.storage.payload import Payloads
+from consensus.bft.storage.tree import Tree, TreeBlock
 from consensus.raft import reads
 from consensus.raft.election import Election
 from consensus.raft.leader import LeaderState

@@ -9,7 +9,7 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import ChangingCluster
 
-from consensus.bft import records
+from consensus.bft.storage import records
 from sim.check.audit.audit import ArchivedLog
 from sim.check.audit.bft_leaders import check_leaders
 from sim.check.audit.bft_log import translate

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from bft_chain import Growing, committee_of, seal
 
-from consensus.bft import records as bft
 from consensus.bft.block import Block, batch_digest
 from consensus.bft.rules import Safety
+from consensus.bft.storage import records as bft
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Record, encode_entry
 from consensus.formats import NewerFormat

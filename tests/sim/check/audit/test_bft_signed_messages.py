@@ -9,12 +9,12 @@ import pytest
 from bft_chain import Growing, committee_of
 
 from consensus import wire
-from consensus.bft import records as bft
 from consensus.bft.block import genesis_qc
 from consensus.bft.certificates import Checkpoint, QuorumCertificate, TimeoutCertificate
 from consensus.bft.messages import Timeout, Vote
 from consensus.bft.rules import Safety
 from consensus.bft.signing import checkpoint_statement, proposal_statement, timeout_statement, vote_statement
+from consensus.bft.storage import records as bft
 from consensus.bft.timing import Timing
 from consensus.core import Record
 from sim.check.audit.bft_promises import Signatures, check_evidence, check_rejoined, collect, judge

@@ -12,7 +12,7 @@ import handovers
 import pytest
 from four_operators import deploy, make_committee, run
 
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from node.admin.deployment import files as deployment
 from node.admin.deployment import operators, systemd
 from node.admin.errors import ClusterError

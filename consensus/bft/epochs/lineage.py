@@ -38,11 +38,11 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from consensus.bft import records
 from consensus.bft.certificates import CertificateError, CheckpointCertificate, decode_checkpoint
-from consensus.bft.checkpoints import read_header
 from consensus.bft.committee import Committee, CommitteeError
 from consensus.bft.roster import Roster, RosterKeyring, Verify
+from consensus.bft.storage import records
+from consensus.bft.storage.checkpoints import read_header
 from consensus.core import NodeId, Record
 
 

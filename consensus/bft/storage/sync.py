@@ -15,14 +15,15 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from consensus.bft import chain, records
+from consensus.bft import chain
 from consensus.bft.block import MAX_BATCHES, Block, decode_block
 from consensus.bft.certificates import CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.chain import Leader
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, BatchRequest, BlockRequest, Blocks, Certificates, ReadReply, ReadRequest, Rejected
-from consensus.bft.sources import Sources
-from consensus.bft.tree import TreeBlock
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.sources import Sources
+from consensus.bft.storage.tree import TreeBlock
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 

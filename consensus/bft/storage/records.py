@@ -17,7 +17,7 @@ from consensus.bft.certificates import QuorumCertificate, TimeoutCertificate, de
 from consensus.bft.committee import Committee
 from consensus.bft.messages import CheckpointVote, Timeout, Vote
 from consensus.bft.rules import Safety
-from consensus.bft.tree import Tree
+from consensus.bft.storage.tree import Tree
 from consensus.core import UNLIMITED_SPACE, NodeId, Out, Record
 from consensus.formats import NewerFormat, unknown_record
 from consensus.marks import sometimes
@@ -283,7 +283,7 @@ class JournalContents:
     batches: list[tuple[NodeId, int, bytes]] = field(default_factory=list)
     fetched: list[tuple[NodeId, int, bytes]] = field(default_factory=list)
     """Batches that must not be proposed. They are kept only for the blocks that contain them (see *fetched* in
-    `consensus.bft.payload`)."""
+    `consensus.bft.storage.payload`)."""
     last_signed: LastSigned | None = None
     committed: bytes = b""
     """Digest of the last block that was recorded as committed; empty if there is none."""

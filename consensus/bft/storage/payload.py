@@ -10,8 +10,8 @@ batches in its own queue.
 A *fetched* batch is in no queue. It was requested because a block contains its digest, and it is stored even if queues are full.
 Otherwise a Byzantine member could fill its queue at every node with different batches. A block could then contain batches of that
 member for which most nodes have no space, so it would not get enough votes. A fetched batch is never proposed, and is deleted
-when no block needs it any more. The core limits how many blocks may wait for their batches (see `consensus.bft.sync`), and how
-many bytes the batches of one block may have.
+when no block needs it any more. The core limits how many blocks may wait for their batches (see `consensus.bft.storage.sync`),
+and how many bytes the batches of one block may have.
 
 A batch may enter the log twice. Preventing that would take a table of all batches in the log, and sessions already make a
 repeated command harmless.

@@ -26,8 +26,8 @@ from typing import Final
 from consensus.bft.block import Block
 from consensus.bft.committee import Committee
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.pacing import Pacing
 from consensus.bft.timing import Timing
+from consensus.bft.tuning.pacing import Pacing
 from consensus.core import NEVER, NodeId
 
 FACTOR: Final = 4

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
-from consensus.bft import records, rules
+from consensus.bft import rules
 from consensus.bft.block import Block, genesis
 from consensus.bft.certificates import (
     CertificateError,
@@ -21,15 +21,15 @@ from consensus.bft.certificates import (
     decode_checkpoint,
     read_checkpoint,
 )
-from consensus.bft.checkpoints import StateTransfer, read_header
 from consensus.bft.committee import Committee
-from consensus.bft.lineage import Lineage
-from consensus.bft.payload import Payloads
-from consensus.bft.records import JournalContents, JournalWriter, PersistentState
+from consensus.bft.policy.waits import Waits
 from consensus.bft.signing import Keyring
+from consensus.bft.storage import records
+from consensus.bft.storage.checkpoints import StateTransfer, read_header
+from consensus.bft.storage.payload import Payloads
+from consensus.bft.storage.records import JournalContents, JournalWriter, PersistentState
+from consensus.bft.storage.tree import Tree, TreeBlock
 from consensus.bft.timing import SafetyViolation, Timing
-from consensus.bft.tree import Tree, TreeBlock
-from consensus.bft.waits import Waits
 from consensus.core import NodeId, Out, Record, SnapshotMeta, encode_entry
 from consensus.marks import sometimes
 
@@ -168,12 +168,10 @@ class Ledger:
             out.wait += [(peer, vote) for peer in self.peers]
         self.prune(now, out)
 
-    def fetch_first_state(self, lineage: Lineage, now: int, out: Out) -> None:
-        """Begin to fetch the state with which the epoch began."""
-        epoch = self.committee.epoch
-        handover = lineage.beginning(epoch)
-        assert handover is not None
-        meta = handover.checkpoint.meta(lineage.roster(epoch - 1).names)
+    def fetch_first_state(self, handover: CheckpointCertificate, old_members: tuple[NodeId, ...], now: int, out: Out) -> None:
+        """Begin to fetch the state with which the epoch began. `handover` has ended the previous epoch, whose committee consisted
+        of `old_members`."""
+        meta = handover.checkpoint.meta(old_members)
         self.transfer.add_first_target(meta, self.tree.root.block, [signer for signer, _ in handover.signatures])
         # Fetching begins when this record is durable, and with it the handover. Otherwise a power cut could leave a snapshot
         # that does not fit the journal.

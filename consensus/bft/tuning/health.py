@@ -21,10 +21,10 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import Final
 
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Probe, ProbeReply, Rejected
-from consensus.bft.trials import Trials
-from consensus.bft.waits import RESPONSES_A_ROUND
+from consensus.bft.policy.trials import Trials
+from consensus.bft.policy.waits import RESPONSES_A_ROUND
+from consensus.bft.storage.ledger import Ledger
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 

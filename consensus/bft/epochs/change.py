@@ -17,11 +17,11 @@ from collections import deque
 from typing import Any, Final
 
 from consensus.bft.block import Block, Ending, SignedConsent
-from consensus.bft.ledger import Ledger
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import ChangeConsent, Presence, Rejected, RollCall
 from consensus.bft.roster import Roster, RosterKeyring, Verify
 from consensus.bft.signing import Keyring, change_statement, presence_statement
+from consensus.bft.storage.ledger import Ledger
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 

@@ -18,8 +18,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import ReadRequest
+from consensus.bft.storage.ledger import Ledger
 from consensus.core import NEVER, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
 

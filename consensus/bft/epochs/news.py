@@ -11,9 +11,9 @@ All answers are certificates, so the node need not trust whoever sends them.
 
 from __future__ import annotations
 
-from consensus.bft.ledger import Ledger
-from consensus.bft.lineage import Lineage
+from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import Certificates, Handover, NewsRequest
+from consensus.bft.storage.ledger import Ledger
 from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 

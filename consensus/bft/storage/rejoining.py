@@ -32,10 +32,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from consensus.bft import records
 from consensus.bft.block import batch_digest
-from consensus.bft.ledger import Ledger
-from consensus.bft.mempool import Mempool
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.mempool import Mempool
 from consensus.bft.timing import SafetyViolation
 from consensus.core import Out
 from consensus.marks import sometimes

@@ -6,14 +6,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from consensus.bft import records
 from consensus.bft.block import batch_digest
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Batch, Rejected
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.payload import OVERHEAD_BYTES
-from consensus.bft.sync import Synchronizer
-from consensus.bft.trials import Trials
+from consensus.bft.policy.trials import Trials
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.payload import OVERHEAD_BYTES
+from consensus.bft.storage.sync import Synchronizer
 from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.hashing import has_commands
 from consensus.marks import sometimes

@@ -15,9 +15,9 @@ from collections import deque
 from typing import Final
 
 from consensus.bft.block import Block
-from consensus.bft.ledger import Ledger
 from consensus.bft.pacemaker import Pacemaker
-from consensus.bft.pauses import FULL_BYTES, Pauses
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.tuning.pauses import FULL_BYTES, Pauses
 from consensus.marks import sometimes
 
 PAUSE: Final = 4

@@ -13,9 +13,9 @@ from __future__ import annotations
 from typing import Final
 
 from consensus.bft.chain import Leader
-from consensus.bft.ledger import Ledger
 from consensus.bft.messages import Vote
-from consensus.bft.sync import Synchronizer
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.sync import Synchronizer
 from consensus.bft.votes import Votes
 from consensus.core import NEVER, NodeId
 from consensus.marks import sometimes
