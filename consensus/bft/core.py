@@ -7,30 +7,8 @@ in the next round. If the leader takes too long, the members give up the round b
 entry of kind CHECKPOINT, the members sign the hash of their common state. `rules` has the safety rules and their proof.
 
 `BftCore` runs the rounds: it verifies and counts what the members sign, acts on certificates, and proposes blocks. It leaves the
-rest to these parts:
-
-ledger     what this node stores. Commits blocks, hands out their entries, and recovers after a restart. It consists of `tree`
-           (verified blocks), `payload` (batches), `checkpoints` and `records` (the journal).
-voter      signs and sends this node's own proposals, votes and timeouts
-votes      collects those of all members, and makes certificates of them
-pacemaker  the current round and its timers
-waits      lets all time-outs follow a cluster that is slow as a whole
-trials     measures how long a long batch holds up a member's links
-pacing     lets a leader collect batches for a moment, while writes overlap
-mempool    accepts batches from clients and members
-sync       fetches what this node lacks, verifies blocks (`chain`), and answers the requests of other members.
-           `sources` decides whom it asks.
-reads      read barriers
-rejoining  lets a member sign again after it has lost its disk
-withheld   fetches a block that its leader has kept from this node
-attendance finds the members that take no part, for alarms
-health     compares the members' response times, so that a slow one can give up its turns
-slowness   finds the members whose turns cost much time, for alarms
-switch     brings the schedule of leaders that follows the power domains (`rotation`) into the chain
-change     gives and collects the consents to the next committee
-news       keeps followers up to date, and nodes that are in an earlier epoch
-
-All parts belong to one committee. When it hands over to the next one (`lineage`), the core makes them anew.
+rest to its parts, which the package's docstring lists. All parts belong to one committee. When it hands over to the next one
+(`epochs.transition`), the core makes them anew.
 
 No part calls the core. They only ask it who leads a round (`BftCore.leader`).
 """
@@ -39,44 +17,44 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from consensus.bft import chain, rules
+from consensus.bft import chain, rules, status
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, Ending, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
-from consensus.bft.epochs.change import Change
 from consensus.bft.epochs.lineage import Lineage
-from consensus.bft.epochs.news import News
+from consensus.bft.epochs.transition import (
+    FOR_FOLLOWERS,
+    FROM_ANY_NODE,
+    NAME_THEIR_EPOCH,
+    Readiness,
+    Transition,
+    settings_of_newest_epoch,
+)
 from consensus.bft.messages import (
     Batch,
     BatchRequest,
     BlockRequest,
     Blocks,
     Certificates,
-    ChangeConsent,
     CheckpointVote,
     Consent,
-    Handover,
-    NewsRequest,
-    Presence,
+    Handler,
     Probe,
     ProbeReply,
     Proposal,
     ReadReply,
     ReadRequest,
     Rejected,
-    RollCall,
     Timeout,
     Vote,
 )
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.policy.trials import Trials
-from consensus.bft.roster import Roster, RosterKeyring
+from consensus.bft.roster import Roster
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
-from consensus.bft.storage import records
 from consensus.bft.storage.ledger import Ledger
 from consensus.bft.storage.mempool import Check, Mempool, accept_all
 from consensus.bft.storage.reads import Reads
@@ -92,7 +70,7 @@ from consensus.bft.tuning.slowness import Slowness
 from consensus.bft.tuning.switch import Switch
 from consensus.bft.voter import Voter
 from consensus.bft.votes import WINDOW_ROUNDS, Evidence, Proposals, Timeouts, Votes
-from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, RefusalCode, SnapshotMeta, Token
+from consensus.core import NEVER, CoreView, NodeId, Out, Record, Refusal, SnapshotMeta, Token
 from consensus.marks import sometimes
 
 INVALID_EVERY_US: Final = 20_000
@@ -102,15 +80,6 @@ INVALID_AT_ONCE: Final = 16
 """Number of invalid messages that a member may send in quick succession before it is ignored."""
 _SIGNATURE: Final = 64
 _DIGEST: Final = 32
-_NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest))
-"""The messages by which a node notices that their sender is in another epoch."""
-_FROM_ANY_NODE: Final = frozenset((BatchRequest, BlockRequest, ReadRequest, NewsRequest, Presence, Handover))
-"""The messages that are accepted from nodes outside the committee."""
-_FOR_FOLLOWERS: Final = _FROM_ANY_NODE | {Batch, Blocks, Certificates, ReadReply, RollCall}
-"""The messages that a follower accepts. None of them makes it sign for the log."""
-
-Handler = Callable[[NodeId, Any, int, Out], None]
-"""Handles a message: sender, message, time, output."""
 
 
 class BftCore:
@@ -152,26 +121,12 @@ class BftCore:
         self._now = 0
         self._missing_records: list[Record] = []
         """Records that `recover` found to be missing in the journal."""
-        self._resigned = False
-        """While this is true, this node proposes nothing."""
+        self._readiness = Readiness()
         self._propose_at = NEVER
         """When to propose, if this node leads the round and waits."""
-        self._backlog = 0
-        """How many delivered entries are not applied yet."""
         self.evidence = Evidence()
         self._make_parts(committee, keyring, timing or Timing())
         self._make_parts_of_newest_epoch()
-
-    def _make_parts_of_newest_epoch(self) -> None:
-        lineage = self.lineage
-        if lineage is None or lineage.epoch == self.committee.epoch:
-            return
-        # The members' settings say how the first chain begins. All later ones begin as that of a new cluster does.
-        timing = replace(self.timing, switch_height=1, probation_from_start=1)
-        keyring = RosterKeyring(lineage.newest, lineage.verify, self._own_keyring)
-        self._make_parts(lineage.committee(lineage.epoch), keyring, timing)
-        # So their schedule never switches. A late consent to a switch names no epoch, and would look invalid.
-        del self._handlers[Consent]
 
     def _make_parts(self, committee: Committee, keyring: Keyring, timing: Timing) -> None:
         node, rng, check, nonces = self.node, self._rng, self._check, self._nonces
@@ -181,24 +136,29 @@ class BftCore:
         self.ledger = ledger = Ledger(node, committee, keys, timing)
         self.state = ledger.state
         self.tree = ledger.tree
+
         self._verifier = CertificateVerifier(committee, keys, ledger.tree.root.block.digest)
         self.pacemaker = Pacemaker(ledger.waits)
         self.proposals = Proposals(self.evidence)
         self.votes = Votes(committee, keys, self.evidence)
         self.timeouts = Timeouts(committee, self.evidence)
         self._voter = Voter(ledger, keys, self.pacemaker, self.leader)
+
         self.sync = Synchronizer(ledger, self._verifier, self.leader, self.rejected)
         self._responder = responder = Responder(ledger)
         trials = Trials(committee.quorum)
         self._mempool = Mempool(ledger, self.sync, self.pacemaker, trials, check)
-        self._pacing = Pacing(ledger, self.pacemaker)
         self._reads = Reads(ledger, rng.getrandbits(60))
         self._rejoining = Rejoining(ledger, self._mempool, nonces)
+        self._withheld = Withheld(ledger, self.sync, self.leader)
+
+        self._pacing = Pacing(ledger, self.pacemaker)
         self.attendance = Attendance(node, committee, keys, timing)
         self._slowness = Slowness(node, committee, timing, self.pacemaker, self._pacing)
         self._health = Health(ledger, trials)
-        self._withheld = Withheld(ledger, self.sync, self.leader)
         self._switch = Switch(node, committee, keys, timing)
+        self._transition = Transition(ledger, keys, self.lineage, self._readiness)
+
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
             Proposal: self._on_proposal,
@@ -215,14 +175,7 @@ class BftCore:
             Probe: self._health.on_probe,
             ProbeReply: self._health.on_reply,
         }
-        self._change = Change(ledger, keys, self.lineage)
-        self._news = News(ledger, self.lineage)
-        if self.lineage is not None:
-            self._handlers[RollCall] = self._on_roll_call
-            self._handlers[Presence] = self._change.on_presence
-            self._handlers[ChangeConsent] = self._change.on_consent
-            self._handlers[NewsRequest] = self._news.on_request
-            self._handlers[Handover] = self._on_handover
+        self._handlers.update(self._transition.handlers())
 
     @property
     def round(self) -> int:
@@ -264,31 +217,30 @@ class BftCore:
         if self._missing_records:
             self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
-        if self.lineage is not None and self.ledger.lacks_state:
-            handover = self.lineage.beginning(self.committee.epoch)
-            assert handover is not None
-            self.ledger.fetch_first_state(handover, self.lineage.roster(self.committee.epoch - 1).names, now, out)
+        self._transition.fetch_first_state(now, out)
         self.ledger.deliver(now, out)
+
         self._enter(self.state.certified_round + 1, now)
         self.sync.request_highest(now)
         self._voter.restart(self.tree.committed.block.round)
         self._voter.resend(out)
         self._count_own(now, out)
+
         self._mempool.set_deadline(now)
         if self.ledger.is_member:
             self._health.start(now)
-        self._news.ask(now, out)
+        self._transition.news.ask(now, out)
         self.ledger.transfer.update_deadline(now)
         self._after(now, out)
 
     def resign(self, now: int, out: Out) -> None:
-        if not self._resigned:
-            self._resigned = True
+        if not self._readiness.resigned:
+            self._readiness.resigned = True
             self.ledger.journal.record_commit(out, now)
         self._after(now, out)
 
     def rejoin(self, now: int, out: Out) -> None:
-        self._resigned = False
+        self._readiness.resigned = False
         self._after(now, out)
 
     # ----------------------------------------------------------------------------------------------- inputs
@@ -298,16 +250,18 @@ class BftCore:
         handler = self._handlers.get(kind)
         if handler is None:
             return
-        if self.lineage is not None and kind in _NAME_THEIR_EPOCH and message.epoch != self.committee.epoch:
-            self._news.on_other_epoch(sender, message.epoch, now, out)
+
+        if self.lineage is not None and kind in NAME_THEIR_EPOCH and message.epoch != self.committee.epoch:
+            self._transition.news.on_other_epoch(sender, message.epoch, now, out)
             return
-        if sender not in self.ledger.peers and (self.lineage is None or kind not in _FROM_ANY_NODE):
+        if sender not in self.ledger.peers and (self.lineage is None or kind not in FROM_ANY_NODE):
             return
-        if not self.ledger.is_member and kind not in _FOR_FOLLOWERS:
+        if not self.ledger.is_member and kind not in FOR_FOLLOWERS:
             return
         if self._ignored and now < self._ignored.get(sender, 0):
             self.rejected["the sender has sent too many invalid messages"] += 1
             return
+
         failures = self._keyring.failures
         try:
             handler(sender, message, now, out)
@@ -352,10 +306,10 @@ class BftCore:
             self.ledger.transfer.timeout(now, self.ledger.peers, out)
         if now >= self._health.deadline:
             self._probe(now, out)
-        if now >= self._news.deadline:
-            self._news.ask(now, out)
-        if now >= self._change.deadline:
-            self._change.call_roll(self._applied_if_working(), now, out)
+        if now >= self._transition.news.deadline:
+            self._transition.news.ask(now, out)
+        if now >= self._transition.change.deadline:
+            self._transition.call_roll(now, out)
         self._reads.timeout(now, out)
         self._after(now, out)
 
@@ -373,14 +327,13 @@ class BftCore:
             self.sync.shorten_waits(now)
             self._reads.shorten_waits(now)
             self._mempool.deadline = min(self._mempool.deadline, now + waits.resend)
-            self._change.deadline = min(self._change.deadline, now + waits.resend)
+            change = self._transition.change
+            change.deadline = min(change.deadline, now + waits.resend)
 
     def propose(self, payloads: Sequence[tuple[int, bytes]], now: int, out: Out) -> Refusal | None:
         self._now = now
-        if not self.ledger.is_member:
-            return Refusal(RefusalCode.NO_QUORUM, f"{self.node} is not in the committee of epoch {self.committee.epoch}")
-        if self.ledger.has_ended:
-            return Refusal(RefusalCode.BUSY, f"the committee of epoch {self.committee.epoch} is handing over to the next one")
+        if not self.ledger.is_member or self.ledger.has_ended:
+            return self._transition.refusal()
         self._pacing.saw_own_writes()
         refusal = self._mempool.propose(payloads, now, out)
         if refusal is None:
@@ -436,7 +389,7 @@ class BftCore:
         """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
         self._now = now
         if self.ledger.transfer.checkpoints.is_final and self.lineage is not None:
-            self._enter_next_epoch(self.lineage, now, out)
+            self._enter_next_epoch(now, out)
             return
         if self.state.forgot and self.ledger.is_member:
             self._try_to_rejoin(now, out)
@@ -446,8 +399,9 @@ class BftCore:
             reads.answer(now, out)
         if now >= sync.deadline:
             out.now += sync.requests(self.tree.committed.block.height, now)
-        due = pacemaker.deadline
+
         # The earliest deadline. `min` of all of them would take five times as long.
+        due = pacemaker.deadline
         other = pacemaker.resend_at
         if other < due:
             due = other
@@ -472,10 +426,10 @@ class BftCore:
         other = self._health.deadline
         if other < due:
             due = other
-        other = self._news.deadline
+        other = self._transition.news.deadline
         if other < due:
             due = other
-        other = self._change.deadline
+        other = self._transition.change.deadline
         if other < due:
             due = other
         other = reads.deadline
@@ -499,57 +453,42 @@ class BftCore:
     # ----------------------------------------------------------------------------- changes of the committee
 
     def change_committee(self, wanted: Roster | None, until: int, now: int, out: Out) -> None:
-        if self.lineage is None:
-            raise ValueError("this core was made without a lineage, so its committee cannot change")
-        if wanted is not None:
-            self.lineage.check_successor(wanted)
-            if not self.ledger.is_member:
-                raise ValueError(f"{self.node} is not in the committee of epoch {self.committee.epoch}, so it has no say")
-        self._change.want(wanted, until, now)
+        self._transition.request(wanted, until, now)
         self._after(now, out)
 
     @property
     def wanted_roster(self) -> Roster | None:
         """The next committee that this member's operator has asked for, or None."""
-        return self._change.wanted
+        return self._transition.change.wanted
 
     @property
     def final_index(self) -> int:
         return self.tree.committed.block.index if self.ledger.has_ended else 0
 
     def set_backlog(self, entries: int) -> None:
-        self._backlog = entries
+        self._readiness.backlog = entries
 
     def members_at(self, index: int) -> Sequence[str]:
-        return self.committee.members if self.lineage is None else self.lineage.roster_at(index).names
+        return self._transition.members_at(index)
 
-    def _applied_if_working(self) -> int | None:
-        """Return the last entry that this node has applied, or None if it could not work as a member now."""
-        ledger = self.ledger
-        if self.state.forgot or self._resigned or ledger.lacks_state or ledger.journal.full:
-            return None
-        return max(0, ledger.delivered_index - self._backlog)
-
-    def _on_roll_call(self, sender: NodeId, message: RollCall, now: int, out: Out) -> None:
-        self._change.answer(sender, message, self._applied_if_working(), out)
-
-    def _on_handover(self, sender: NodeId, message: Handover, now: int, out: Out) -> None:
-        if message.epoch == self.committee.epoch:
-            self.ledger.transfer.checkpoints.offer(message.certificate)
-
-    def _enter_next_epoch(self, lineage: Lineage, now: int, out: Out) -> None:
-        """Leave this epoch, whose handover is the newest checkpoint certificate (E4 in `lineage`)."""
-        sometimes("a node enters the next epoch")
+    def _enter_next_epoch(self, now: int, out: Out) -> None:
+        """Start again with the next committee, now that this node has the handover."""
         ended = self.ledger
-        handover = ended.transfer.checkpoints.encoded()
-        lineage.extend(handover)
+        handover = self._transition.leave()
         self._reads.refuse_all(out)
+
         self._make_parts_of_newest_epoch()
-        self.ledger.take_over(ended)
-        self._missing_records = [(records.HANDOVER, handover)]
-        out.certified = self.committee.start_index
-        self._news.announce(out)
+        self._missing_records = self._transition.take_over(ended, handover, out)
         self.start(now, out)
+
+    def _make_parts_of_newest_epoch(self) -> None:
+        lineage = self.lineage
+        if lineage is None or lineage.epoch == self.committee.epoch:
+            return
+        committee, keyring, timing = settings_of_newest_epoch(lineage, self._own_keyring, self.timing)
+        self._make_parts(committee, keyring, timing)
+        # Only the first epoch can switch its schedule of leaders. A late consent to that names no epoch, and would look invalid.
+        del self._handlers[Consent]
 
     # --------------------------------------------------------------------------------------------- messages
 
@@ -562,6 +501,7 @@ class BftCore:
             raise Rejected("a proposal whose sender is not the block's author")
         if block.epoch != self.committee.epoch:
             raise Rejected("a proposal of another epoch")
+
         vote = self.state.last_signed.vote
         if vote is not None and vote.block == block.digest:
             sometimes("a proposal comes again, and its sender gets the same vote again")
@@ -571,6 +511,7 @@ class BftCore:
             sometimes("a proposal comes for a round that is decided or long over")
             self._responder.help(sender, now, out)
             return
+
         justify, tc = self._verify_proposal(sender, message, block)
         self._use_qc(justify, block.justify, sender, now, out)
         if tc is not None:
@@ -578,6 +519,7 @@ class BftCore:
         # With these certificates, this node has entered the round of the block, unless it was already in a later one.
         if block.round < self.pacemaker.round:
             self._responder.help(sender, now, out)
+
         if not self.proposals.add(sender, block.round, block.digest, message.signature):
             raise Rejected("a second proposal in one round")
         placed = self.tree.get(block.digest)
@@ -833,10 +775,11 @@ class BftCore:
         # This method runs after every input. Usually this node has already voted in this round, so check that first.
         state, tree = self.state, self.tree
         round, safety = self.pacemaker.round, state.safety
-        if round <= safety.voted_round or self._resigned or not rules.may_propose(safety, round):
+        if round <= safety.voted_round or self._readiness.resigned or not rules.may_propose(safety, round):
             return
         if state.forgot:
             return
+
         high = state.high_qc
         parent = tree.get(high.block)
         if parent is None or self.leader(parent.block, round) != self.node:
@@ -851,9 +794,10 @@ class BftCore:
             tc = state.high_tc
             if tc is None or tc.round + 1 != round:
                 return
+
         # With a full disk, the block will be empty. Without a pause, empty blocks would soon use up the space reserved for votes.
         nothing_to_propose = self.ledger.journal.full or not self.ledger.payloads.waiting or parent.block.ending is not None
-        ending = self._change.ending(parent.block)
+        ending = self._transition.change.ending(parent.block)
         if ending is not None:
             due = now
         elif nothing_to_propose and parent.block.index <= tree.committed.block.index:
@@ -893,89 +837,28 @@ class BftCore:
     # ------------------------------------------------------------------------------------- state and status
 
     def state_records(self) -> list[Record]:
-        handovers = [] if self.lineage is None else self.lineage.handovers
-        return [(records.HANDOVER, handover) for handover in handovers] + self.ledger.all_records()
+        return self._transition.all_records() + self.ledger.all_records()
 
     @property
     def quorum_size(self) -> int:
         return self.committee.quorum
 
     def absent_members(self, now: int) -> list[NodeId] | None:
-        absent = self._absent(now)
-        if absent is None:
-            return None
-        if not absent and self.node in self._health.slow and self.attendance.absent(now):
-            return None  # a slow node blames nobody for late votes, but it must not vouch for those members either
-        slow = self._slow(now)
-        return [member for member in self.committee.members if member in absent or member in slow]
+        return status.absent_members(self.ledger, self.attendance, self._health, self._slowness, now)
 
     def slow_members(self, now: int) -> list[NodeId]:
-        slow = self._slow(now)
-        absent = self._absent(now) if slow else None
-        return [member for member in slow if absent is not None and member not in absent]
-
-    def _absent(self, now: int) -> list[NodeId] | None:
-        if not self.ledger.is_member:
-            return None  # a follower gets no votes
-        absent = self.attendance.absent(now)
-        if absent and self.node in self._health.slow:
-            return [member for member in absent if member == self.node]  # the others' votes may just be late here
-        return absent
-
-    def _slow(self, now: int) -> list[NodeId]:
-        """Return the members that respond slowly, and those that respond quickly but propose late."""
-        slow = self._health.slow
-        late = self._slowness.slow(now)
-        return [member for member in self.committee.members if member in slow or member in late]
+        return status.slow_members(self.ledger, self.attendance, self._health, self._slowness, now)
 
     def observe(self) -> CoreView:
-        tree, high, safety, full = self.tree, self.high_qc, self.state.safety, self.ledger.journal.full
-        committed, tip = tree.committed.block, tree.get(high.block)
-        checkpoint_index = max(self.ledger.transfer.checkpoints.index, self.committee.start_index)
-        return CoreView(
-            node=self.node,
-            role="replica",
-            term=self.round,
-            voted_for=None,
-            leader=self.node,
-            commit_index=committed.index,
-            durable_index=self.ledger.delivered_index,
-            first_index=tree.root.block.index + 1,
-            last_index=max(tree.last_index, self.ledger.delivered_index),
-            members=self.committee.members,
-            match_index={},
-            storage_stalled=self.ledger.journal.stalled(self._now, self.ledger.waits.stall),
-            lacks_space=full,
-            full=(self.node,) if full else (),
-            certified_snapshot=checkpoint_index,
-            round_trips=self._health.round_trips(),
-            stands_aside=self._health.stands_aside,
-            timeout=self.ledger.waits.round,
-            sync_time=self._health.sync_time,
-            epoch=self.committee.epoch,
-            members_settled=not (self.ledger.has_ended or self.ledger.lacks_state),
-            facts={
-                "epoch": self.committee.epoch,
-                "epoch_start_index": self.committee.start_index,
-                "change": self._change.progress(self._now),
-                "round": self.round,
-                "leader": self.leader(tip.block, self.round) if tip is not None else None,
-                "high_qc_round": high.round,
-                "committed_height": committed.height,
-                "committed_round": committed.round,
-                "voted_round": safety.voted_round,
-                "timeout_round": safety.timeout_round,
-                "proposed_round": safety.proposed_round,
-                "rejoining": self.rejoining,
-                "rejoined_round": self.state.rejoined_round,
-                "view_changes": self.pacemaker.view_changes,
-                "schedule": [self.committee.members[number] for number in committed.schedule],
-                "leaders": "names" if committed.rotation is None else "domains",
-                "consent_missing": self._switch.missing(committed),
-                "probation": committed.rotation is not None and committed.rotation.probation,
-                "stands_aside": self._health.stands_aside,
-                "checkpoint_index": checkpoint_index,
-                "evidence": self.evidence.show() + self.ledger.transfer.evidence(),
-                "rejected": dict(sorted(self.rejected.items())),
-            },
+        return status.view(
+            ledger=self.ledger,
+            pacemaker=self.pacemaker,
+            leader=self.leader,
+            health=self._health,
+            switch=self._switch,
+            change=self._transition.change,
+            evidence=self.evidence,
+            rejected=self.rejected,
+            rejoining=self.rejoining,
+            now=self._now,
         )

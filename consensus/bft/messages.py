@@ -20,9 +20,15 @@ A node verifies signatures in the same loop in which it votes. These limits keep
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
+from consensus.core import NodeId, Out
 from consensus.wire import register
+
+Handler = Callable[[NodeId, Any, int, Out], None]
+"""Handles a message: sender, message, time, output."""
 
 
 class Rejected(ValueError):

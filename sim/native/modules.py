@@ -20,8 +20,8 @@ USUAL_LEVEL: Final = "2"
 
 _PACKAGES: Final = {
     "consensus": "core hashing marks patience quorum wire",
-    "consensus.bft": "block certificates chain committee core messages pacemaker rules signing voter votes",
-    "consensus.bft.epochs": "change news",
+    "consensus.bft": "block certificates chain committee core messages pacemaker rules signing status voter votes",
+    "consensus.bft.epochs": "change news transition",
     "consensus.bft.policy": "rotation trials waits",
     "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining sources sync tree withheld",
     "consensus.bft.tuning": "attendance health pacing pauses slowness switch",

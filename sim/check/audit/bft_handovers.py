@@ -1,6 +1,7 @@
 """Reads the handovers in a BFT journal, for the audit. A handover is the certified checkpoint with which one committee ends its
-*epoch* and names the next committee (`consensus.bft.epochs.lineage`). Rounds and heights begin again after it, and log indexes go
-on. 
+*epoch* and names the next committee (`consensus.bft.epochs.lineage`). Rounds and heights begin again after it, and log indexes
+go on.
+
 To be independent of the code under test, this module decodes the records itself."""
 
 from __future__ import annotations

@@ -1,0 +1,172 @@
+"""Carries a node from one epoch to the next. This is the core's interface to `lineage`, `change` and `news`.
+
+A change of the committee takes these steps at a node:
+
+1. The operator asks for the next roster (`Transition.request`), and `change` collects the consents of a quorum.
+2. A leader puts them into a block, which ends the epoch. The certificate of that block's checkpoint is the *handover*.
+3. When the node has the handover, the core calls `Transition.leave`, makes all its parts anew with `settings_of_newest_epoch`,
+   and calls `Transition.take_over` on the new `Transition`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from consensus.bft.committee import Committee
+from consensus.bft.epochs.change import Change
+from consensus.bft.epochs.lineage import Lineage
+from consensus.bft.epochs.news import News
+from consensus.bft.messages import (
+    Batch,
+    BatchRequest,
+    BlockRequest,
+    Blocks,
+    Certificates,
+    ChangeConsent,
+    CheckpointVote,
+    Handler,
+    Handover,
+    NewsRequest,
+    Presence,
+    ReadReply,
+    ReadRequest,
+    RollCall,
+    Timeout,
+    Vote,
+)
+from consensus.bft.roster import Roster, RosterKeyring
+from consensus.bft.signing import Keyring
+from consensus.bft.storage import records
+from consensus.bft.storage.ledger import Ledger
+from consensus.bft.timing import Timing
+from consensus.core import NodeId, Out, Record, Refusal, RefusalCode
+from consensus.marks import sometimes
+
+NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest))
+"""The messages by which a node notices that their sender is in another epoch."""
+FROM_ANY_NODE: Final = frozenset((BatchRequest, BlockRequest, ReadRequest, NewsRequest, Presence, Handover))
+"""The messages that are accepted from nodes outside the committee."""
+FOR_FOLLOWERS: Final = FROM_ANY_NODE | {Batch, Blocks, Certificates, ReadReply, RollCall}
+"""The messages that a follower accepts. None of them makes it sign for the log."""
+
+
+@dataclass(slots=True)
+class Readiness:
+    """What the replica has told the core about this node's ability to work. It outlasts an epoch."""
+
+    resigned: bool = False
+    """While this is true, this node proposes nothing and answers no roll call."""
+    backlog: int = 0
+    """How many delivered entries are not applied yet."""
+
+
+def settings_of_newest_epoch(lineage: Lineage, own_keyring: Keyring, timing: Timing) -> tuple[Committee, Keyring, Timing]:
+    """Return what the core's parts are made from in the newest epoch, which must not be the first one."""
+    # The members' settings say only how the first chain begins. Every later chain begins like that of a new cluster.
+    timing = replace(timing, switch_height=1, probation_from_start=1)
+    keyring = RosterKeyring(lineage.newest, lineage.verify, own_keyring)
+    return lineage.committee(lineage.epoch), keyring, timing
+
+
+class Transition:
+    """Begins and ends the epoch of `ledger`. Without a `lineage`, that epoch is the only one. Times in microseconds."""
+
+    def __init__(self, ledger: Ledger, keyring: Keyring, lineage: Lineage | None, readiness: Readiness) -> None:
+        self._ledger = ledger
+        self._epoch = ledger.committee.epoch
+        self._lineage = lineage
+        self._readiness = readiness
+        self.change = Change(ledger, keyring, lineage)
+        self.news = News(ledger, lineage)
+
+    def handlers(self) -> dict[type, Handler]:
+        """Return the handlers of the messages that only a committee which can change needs."""
+        if self._lineage is None:
+            return {}
+        return {
+            RollCall: self._on_roll_call,
+            Presence: self.change.on_presence,
+            ChangeConsent: self.change.on_consent,
+            NewsRequest: self.news.on_request,
+            Handover: self._on_handover,
+        }
+
+    def members_at(self, index: int) -> Sequence[NodeId]:
+        """Return the members of the committee that orders log entry `index`."""
+        if self._lineage is None:
+            return self._ledger.committee.members
+        return self._lineage.roster_at(index).names
+
+    def all_records(self) -> list[Record]:
+        """Return the journal records of all handovers so far."""
+        if self._lineage is None:
+            return []
+        return [(records.HANDOVER, handover) for handover in self._lineage.handovers]
+
+    # ------------------------------------------------------------------------------------------ begin the epoch
+
+    def take_over(self, ended: Ledger, handover: bytes, out: Out) -> list[Record]:
+        """Go on from the ledger of the previous epoch, and tell both committees that `handover` has ended it. Return the records
+        that must be in the journal before this node signs anything in the new epoch (E4 in `lineage`)."""
+        self._ledger.take_over(ended)
+        out.certified = self._ledger.committee.start_index
+        self.news.announce(out)
+        return [(records.HANDOVER, handover)]
+
+    def fetch_first_state(self, now: int, out: Out) -> None:
+        """Begin to fetch the state with which the epoch began, if this node lacks it (E5)."""
+        lineage = self._lineage
+        if lineage is None or not self._ledger.lacks_state:
+            return
+        handover = lineage.beginning(self._epoch)
+        assert handover is not None
+        self._ledger.fetch_first_state(handover, lineage.roster(self._epoch - 1).names, now, out)
+
+    # ------------------------------------------------------------------------------ agree on the next committee
+
+    def request(self, wanted: Roster | None, until: int, now: int) -> None:
+        """Work towards the committee `wanted` until the time `until` (E1). None withdraws the request. Raises ValueError if this
+        node must not consent to that committee."""
+        if self._lineage is None:
+            raise ValueError("this core was made without a lineage, so its committee cannot change")
+        if wanted is not None:
+            self._lineage.check_successor(wanted)
+            if not self._ledger.is_member:
+                raise ValueError(f"{self._ledger.node} is not in the committee of epoch {self._epoch}, so it has no say")
+        self.change.want(wanted, until, now)
+
+    def call_roll(self, now: int, out: Out) -> None:
+        """Ask the members of the next committee whether they are ready. Call this at `change.deadline`."""
+        self.change.call_roll(self._applied_if_working(), now, out)
+
+    def _on_roll_call(self, sender: NodeId, message: RollCall, now: int, out: Out) -> None:
+        self.change.answer(sender, message, self._applied_if_working(), out)
+
+    def _applied_if_working(self) -> int | None:
+        """Return the last entry that this node has applied, or None if it could not work as a member now."""
+        ledger = self._ledger
+        if ledger.state.forgot or self._readiness.resigned or ledger.lacks_state or ledger.journal.full:
+            return None
+        return max(0, ledger.delivered_index - self._readiness.backlog)
+
+    # -------------------------------------------------------------------------------------------- end the epoch
+
+    def refusal(self) -> Refusal:
+        """Return the answer to a client's write, on a follower or after the end of the epoch."""
+        if not self._ledger.is_member:
+            return Refusal(RefusalCode.NO_QUORUM, f"{self._ledger.node} is not in the committee of epoch {self._epoch}")
+        return Refusal(RefusalCode.BUSY, f"the committee of epoch {self._epoch} is handing over to the next one")
+
+    def _on_handover(self, sender: NodeId, message: Handover, now: int, out: Out) -> None:
+        if message.epoch == self._epoch:
+            self._ledger.transfer.checkpoints.offer(message.certificate)
+
+    def leave(self) -> bytes:
+        """Add the next epoch to the lineage, and return the handover. It must be the ledger's newest checkpoint certificate."""
+        sometimes("a node enters the next epoch")
+        assert self._lineage is not None
+        handover = self._ledger.transfer.checkpoints.encoded()
+        self._lineage.extend(handover)
+        return handover
