@@ -26,9 +26,13 @@ _PACKAGES: Final = {
     "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining sources sync tree withheld",
     "consensus.bft.tuning": "attendance health pacing pauses slowness switch",
     "consensus.raft": (
-        "core election follower handover health leader lending log member_change membership messages persistent progress pulses "
-        "reach reads records rehearsal replacements rollback timeouts timing window"
+        "core election follower leader log member_change membership messages persistent progress reads records recovery timing"
     ),
+    "consensus.raft.extensions": (
+        "adaptive_timeouts commit_domains disk_rollback disk_space disk_speed eligibility flow_control leadership_transfer "
+        "log_lending probes signs_of_life step_down survey"
+    ),
+    "consensus.raft.extensions.slow_leader": "bandwidth_probe commit_times detector replacements",
     "node": "disk effects hash_tree limits machine protocol settings shares",
     "node.io.client": "bft_pacing bft_writes commands link raft_writes routes tunnel",
     "node.io.disk": "file_disk",

@@ -352,13 +352,34 @@ def mutate(mutants: Sequence[Mutant]) -> dict[str, str]:
                     raise MutantError(f"{mutant.name}: there is no file {edit.file}")
                 text = path.read_text(encoding="utf-8")
             count = text.count(edit.old)
-            if count != 1:
+            if count == 0:
+                raise MutantError(f"{mutant.name}: {_explain_missing_text(edit, text)}")
+            if count > 1:
                 raise MutantError(
-                    f"{mutant.name}: the text that it replaces occurs {count} times in {edit.file}, not once. If the safeguard "
-                    f"was rewritten, update sim/selfcheck/mutants/tables. It looks for:\n{edit.old}"
+                    f"{mutant.name}: the text that it replaces occurs {count} times in {edit.file}, not once. Add some of the "
+                    f"code around it to `old` and `new`. It looks for:\n{edit.old}"
                 )
             texts[edit.file] = text.replace(edit.old, edit.new)
     return texts
+
+
+def _explain_missing_text(edit: Edit, text: str) -> str:
+    """Returns an error message that says where the code may have gone. `text`: that of the edit's file."""
+    problem = f"the text that it replaces occurs 0 times in {edit.file}. It looks for:\n{edit.old}\n"
+
+    # A file that is split usually stays in its package, such as consensus/raft.
+    package = ROOT.joinpath(*Path(edit.file).parent.parts[:2])
+    sources = sorted(package.rglob("*.py")) if package != ROOT and package.resolve().is_relative_to(ROOT) else []
+    having = [path.relative_to(ROOT).as_posix() for path in sources if edit.old in path.read_text(encoding="utf-8")]
+    if having and edit.file not in having:
+        return f"{problem}This text is in {', '.join(having[:3])}. If that is the code that you mean, change `file`."
+
+    advice = "The code may have been rewritten. Change `old` and `new` of the mutant to fit it."
+    lines = [line.strip() for line in text.splitlines()]
+    gone = [line.strip() for line in edit.old.splitlines() if line.strip() not in lines]
+    if gone and (similar := difflib.get_close_matches(gone[0], lines, n=1)):
+        advice += f" The most similar line is line {lines.index(similar[0]) + 1}:\n{similar[0]}"
+    return problem + advice
 
 
 def show(mutant: Mutant) -> str:

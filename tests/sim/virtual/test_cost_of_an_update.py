@@ -9,10 +9,9 @@ from dataclasses import replace
 from typing import Any, ClassVar
 
 import pytest
+from built_in_messages import messages_of
 
 from consensus import wire
-from consensus.bft import messages as bft
-from consensus.raft import messages as raft
 from sim.explore.swarm import draw
 from sim.virtual.oracles.oracle import Oracle
 from sim.virtual.plan import Load, Plan
@@ -30,7 +29,7 @@ class Costs(Oracle):
     """Counts what the nodes do."""
 
     name = "costs"
-    listens: ClassVar = frozenset(kind for module in (raft, bft) for kind in vars(module).values() if isinstance(kind, type))
+    listens: ClassVar = frozenset(messages_of("consensus."))
     counts: ClassVar[Counter[str]] = Counter()
 
     def said(self, host: Any, dest: str, message: Any) -> None:
