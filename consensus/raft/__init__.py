@@ -8,7 +8,7 @@ State
     commitIndex, lastApplied       persistent.PersistentState: `commit_index`, `delivered_index`
     nextIndex, matchIndex          progress.Progress: `next_index`, `match_index`
 AppendEntries
-    step 1                         core.RaftCore._follow
+    step 1                         core.RaftCore._accept_leader
     steps 2 and 5                  follower.append_entries
     steps 3 and 4                  follower.store_entries
 RequestVote
@@ -22,12 +22,12 @@ Followers
 Candidates
     start an election              election.Election.become_candidate
     a majority makes a leader      core.RaftCore._count_votes
-    a leader makes a follower      core.RaftCore._follow
+    a leader makes a follower      core.RaftCore._accept_leader
     time out, and start again      core.RaftCore._on_election_timeout
 Leaders
     send heartbeats                leader.LeaderState: `begin` sends the first ones, `send_heartbeats` the others
     append a client's command      leader.LeaderState.append
-    send entries from nextIndex    leader.LeaderState._broadcast
+    send entries from nextIndex    leader.LeaderState: `_broadcast` to all followers, `send` to one
     if successful                  leader.LeaderState.on_reply
     if inconsistent                leader.LeaderState.on_rejection
     advance commitIndex            leader.LeaderState._advance_commit, which also has the rule of Figure 8

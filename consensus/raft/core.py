@@ -123,7 +123,7 @@ class RaftCore:
             Pong: self.transfer.on_pong,
             CanLead: self.transfer.on_can_lead,
             LentEntries: self.lending.on_lent_entries,
-            Confirmed: self._on_confirmed,
+            Confirmed: self._on_reminder,
             Pulse: self._on_probe,
             Echo: self.slowness.on_echo,
             Alive: self._on_alive,
@@ -230,9 +230,9 @@ class RaftCore:
                 self.election.let_others_first()
             self.leading = None
 
-    def _follow(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
-        """Follow `sender`, which leads `term`. Returns False if that term is over. Raises SafetyViolation if this server leads
-        `term`, too."""
+    def _accept_leader(self, sender: NodeId, term: int, now: int, out: Out) -> bool:
+        """Accept `sender` as the leader of `term`, or refuse it and return False if that term is over. Raises SafetyViolation if
+        this server leads `term`, too."""
         election = self.election
 
         # Figure 2, AppendEntries, step 1: reply false if the leader's term is an earlier one.
@@ -254,7 +254,7 @@ class RaftCore:
         return True
 
     def _on_append_entries(self, sender: NodeId, message: AppendEntries, now: int, out: Out) -> None:
-        if not self._follow(sender, message.term, now, out):
+        if not self._accept_leader(sender, message.term, now, out):
             return
         self.slowness.bandwidth.received_bytes += sum(map(len, message.entries), MESSAGE_BYTES)
 
@@ -492,7 +492,7 @@ class RaftCore:
 
     def _on_install_snapshot(self, sender: NodeId, message: InstallSnapshot, now: int, out: Out) -> None:
         self.snapshot_offered(message.index, message.index_term, now, out)
-        if self.state.conflict_index or not self._follow(sender, message.term, now, out):
+        if self.state.conflict_index or not self._accept_leader(sender, message.term, now, out):
             return
 
         reply = follower.install_snapshot(self.state, sender, message, out)
@@ -627,8 +627,9 @@ class RaftCore:
         if self.leading is not None:
             self.signs_of_life.on_alive(self.leading, sender, message, now, out)
 
-    def _on_confirmed(self, sender: NodeId, reminder: Confirmed, now: int, out: Out) -> None:
-        """A server that has forgotten an entry at the end of its log must not lead, so it steps down."""
+    def _on_reminder(self, sender: NodeId, reminder: Confirmed, now: int, out: Out) -> None:
+        """A peer reminds this server of an entry that it has acknowledged. If the entry is missing, this server runs on an older
+        copy of its disk. It must not lead until it has the entry again, so it steps down."""
         if not self.rollback.has_forgotten(reminder):
             return
         entry = (reminder.index_term, reminder.index)

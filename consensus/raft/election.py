@@ -112,7 +112,7 @@ class Election:
         # Increment the term, vote for oneself, and reset the timer. That vote counts once it is durable (`count_own_vote`).
         state.enter_term(state.term + 1, self._node, now, out)
         self._votes = {}
-        self.await_votes(now)
+        self.reset_for_election(now)
 
         # Request the votes of the others. The requests leave only when the new term and the vote are durable.
         message = RequestVote(state.term, state.log.last_index, state.log.last_term, planned)
@@ -132,6 +132,7 @@ class Election:
     # --------------------------------------------------------------------------------------- the election timer
 
     def heard_leader(self, now: int) -> None:
+        """Figure 2, followers: a message of the current leader restarts the timer."""
         self.heard_leader_at = now
         self.reset(now)
 
@@ -144,7 +145,7 @@ class Election:
         if self.goes_last:
             self.let_others_first()
 
-    def await_votes(self, now: int) -> None:
+    def reset_for_election(self, now: int) -> None:
         """Restart the timer, because an election is under way."""
         self.reset(now)
         self.allow_for_writes()
@@ -213,7 +214,7 @@ class Election:
         if self.role != CANDIDATE or self._node in self._votes or not self._state.vote_durable:
             return False
         self._votes[self._node] = True
-        self.await_votes(now)  # the vote requests leave only now
+        self.reset_for_election(now)  # the vote requests leave only now
         return True
 
     def count_vote(self, sender: NodeId, message: RequestVoteReply, now: int) -> bool:
@@ -279,7 +280,7 @@ class Election:
             state.vote(sender, now, out)
             self.role = FOLLOWER
             self._votes = {}
-            self.await_votes(now)
+            self.reset_for_election(now)  # Figure 2, followers: granting a vote restarts the timer
             out.changed = True
         out.wait.append((sender, RequestVoteReply(state.term, granted)))
 

@@ -117,7 +117,7 @@ class LeaderState:
         self._broadcast(now, out)
 
     def on_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
-        """Handle a follower's reply in this term. If it is a rejection, the caller then calls `on_rejection`. Raises
+        """Handle what every reply of this term says, and then a success. A rejection is left to `on_rejection`. Raises
         SafetyViolation if the follower acknowledges entries that this leader does not have."""
         progress = self.progress.get(sender)
         if progress is None:
@@ -141,7 +141,7 @@ class LeaderState:
                 f"{self._node}: {sender} acknowledges entry {message.index}, but the log ends at {log.last_index}"
             )
 
-        # Figure 2, leaders: if successful, update nextIndex and matchIndex for the follower.
+        # Figure 2, leaders: if successful, update nextIndex and matchIndex for the follower (`Progress.matched`).
         if progress.matched(message.index):
             progress.arrived(message.index, now)
             if message.index > self._state.commit_index:

@@ -154,8 +154,8 @@ class Progress:
         )
 
     def matched(self, index: int) -> bool:
-        """Handle an acknowledgement: the peer's log agrees up to `index` and is durable up to there. Returns whether
-        `match_index` has grown."""
+        """Update matchIndex and nextIndex, because the peer's log agrees up to `index` and is durable up to there. Returns
+        whether `match_index` has grown."""
         advanced = index > self.match_index
         if advanced:
             self.match_index = index
@@ -191,7 +191,7 @@ class Progress:
         self.window.lost()
 
     def mismatched(self, log: Log, index: int, hint_index: int, hint_term: int) -> bool:
-        """Handle a reply which says that the peer's log does not match at `index`. The peer's hint (`hint_index`, `hint_term`) is
+        """Decrement nextIndex, because the peer's log does not match at `index`. The peer's hint (`hint_index`, `hint_term`) is
         the last entry of its log up to which the logs may still agree. Returns False if the reply is outdated."""
         if self.mode is SNAPSHOT or index <= self.match_index:
             sometimes("an outdated mismatch is ignored: the peer has acknowledged that entry since")

@@ -106,7 +106,7 @@ class AdaptiveTimeouts:
 
         sometimes("a server leaves a slow election to a rival")
         self._yielded_term = message.term
-        election.await_votes(now)
+        election.reset_for_election(now)
 
     def on_pre_vote_refused(self, now: int) -> None:
         """This server may be the only one that can win. So if it waits for its silent leader only because it remembers an

@@ -34,7 +34,7 @@ DISTANCE_US: Final = 24 * 3600 * 1_000_000
 @dataclass(slots=True)
 class Pulse:
     """A probe. It asks another voter for an `Echo`, and tells it what the sender has measured and concluded. Times are in
-    microseconds."""
+    microseconds. Scripts and traces know the class by this name."""
 
     term: int
     sent_at: int

@@ -5,13 +5,14 @@ follower helps to elect another one, even if nothing is committed any more. So w
 
 These are all the ways in which a leadership ends. The methods are those of `consensus.raft.core.RaftCore`:
 
-1. It learns of a later term (Figure 2): `_on_later_term`, and `snapshot_installed` for the term of a snapshot. A leadership
-   transfer ends like this, too, when the successor requests votes.
+1. It learns of a later term (Figure 2): `_on_later_term`, and `snapshot_installed` for the term of a snapshot. A follower that
+   takes over, because the leader has asked it or is slow, also ends the leadership like this, with its request for votes.
 2. It finds one of the five reasons below: `_tick_as_leader`.
-3. It hears too few power domains, and makes way for a server that hears more, but is out of its reach: `_tick_as_leader`.
+3. It cannot commit, because it hears too few groups of servers (`commit_domains`). Another server could, but the leader has no
+   link to that one, and so cannot ask it to take over: `_tick_as_leader`.
 4. It is shut down, or its state is in quarantine: `resign`.
 5. It installs a snapshot that shows its log to be out of date: `snapshot_installed`.
-6. It finds that it runs on an older copy of its disk: `_on_confirmed`.
+6. It finds that it runs on an older copy of its disk: `_on_reminder`.
 7. It finds that another server has committed other entries than it has: `snapshot_offered`.
 """
 

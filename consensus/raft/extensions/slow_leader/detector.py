@@ -1,9 +1,9 @@
 """Finds slow voters, and offers to take over from a slow leader.
 
 There is one rule, whatever the cause. With each probe, a voter compares every other one with itself. The other is *late* if it
-would take twice as long to commit a write (`commit_times`), and at least `Timing.slow` longer. So if everybody is slow,
-nobody is late. To be fair, the voter imagines itself in the other's place: as far from a quorum, because distance is no fault,
-and with the other's work, because a leader is busier than its followers.
+would take twice as long to commit a write (`commit_times`), and at least `Timing.slow` longer. So if everybody is slow, nobody is
+late. To be fair, the voter imagines itself in the other's place: as far from a quorum, because distance is no fault, and with the
+other's work, because a leader is busier than its followers.
 
 A peer is judged by the time that it costs. It runs up a *debt* while it is late, and pays it off far more slowly while it is not.
 It is *slow* from when the debt reaches its limit until half of it is paid. So it makes no difference whether a node is late for
