@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from consensus.core import EntryKind, NodeId, Out, SnapshotMeta, entry_payload, entry_position
 from consensus.marks import sometimes
 from consensus.raft import membership
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from consensus.raft.persistent import PersistentState
+
+_MEMBERS: Final = EntryKind.MEMBERS  # looking it up for each entry would be slow
 
 SpaceLimit = Callable[[int, Sequence[bytes], Sequence[int], int], int]
 """(index before the entries, entries, their terms, time) -> the index of the last entry for which the disk has space."""
@@ -113,7 +116,7 @@ def entry_terms(message: AppendEntries) -> list[int] | None:
             position, entry_term, kind = entry_position(entry)
             if position != index or not term <= entry_term <= message.term:
                 return None
-            if kind == EntryKind.MEMBERS:
+            if kind == _MEMBERS:
                 membership.decode(entry_payload(entry))
             term = entry_term
             terms.append(term)
