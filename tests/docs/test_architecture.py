@@ -68,7 +68,7 @@ def test_the_tree_shows_every_package_in_the_order_of_the_import_contracts():
         shown.setdefault(".".join(above[:-1]), []).append(name)
     contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
     layers = {one["containers"][0]: " | ".join(one["layers"]).split(" | ") for one in contracts if "containers" in one}
-    assert set(layers) == {"sim", "sim.crash", "sim.virtual", "node", "node.io", "node.ranking"}
+    assert set(layers) == {"sim", "sim.crash", "sim.virtual", "node", "node.io", "node.ranking", "consensus.raft"}
     for package, names in layers.items():
         folder = root / package.replace(".", "/")
         packages = [name for name in names if not (folder / f"{name}.py").exists()]  # the tree shows no single modules

@@ -202,9 +202,10 @@ def by_unit_tests(finding: Finding, terms: Terms) -> None:
     """Run the unit tests. They set up rare cases, and check some rules that no simulated run checks, such as how many messages an
     update may cost."""
     mutant = finding.mutant
-    # All tests take longer than the usual budget, so those of the changed package come first.
-    nearest = Path("tests", mutant.files[0]).parent
-    if (ROOT / nearest).is_dir():
+    # All tests take longer than the usual budget, so those of the changed package come first. The tests of a
+    # subpackage may be in its parent's folder.
+    nearest = next(folder for folder in Path("tests", mutant.files[0]).parents if (ROOT / folder).is_dir())
+    if nearest != Path("tests"):
         finding.test = failing_test(mutant.name, terms.budget, [nearest.as_posix()]) or ""
     if not finding.test:
         test = failing_test(mutant.name, terms.budget)

@@ -137,7 +137,7 @@ def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> 
 @pytest.mark.slow
 def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
-    name = named("Election._has_quorum", enough, f"not ({enough})")
+    name = named("Election.has_majority", enough, f"not ({enough})")
     (mutant,) = pick([name])
     control = Control()
     for row in run_order(Order(protocol="raft", runs={"": range(4)}, budget=60, watched=[name])):
@@ -246,7 +246,7 @@ def test_every_scope_is_searched_even_if_the_seeds_have_used_up_their_time(monke
             yield {**row, "trace_hash": f"hash {seed}", "cpu_s": 1.0}
 
     enough = "quorum.is_quorum(self._state.log.membership.quorums, granted)"
-    (mutant,) = pick([named("Election._has_quorum", enough, f"not ({enough})")])
+    (mutant,) = pick([named("Election.has_majority", enough, f"not ({enough})")])
     monkeypatch.setattr(random_changes, "run_order", run)
     monkeypatch.setattr(random_changes, "random_change", lambda _name: CHANGE)
     monkeypatch.setattr(random_changes, "failing_test", lambda *_: "")

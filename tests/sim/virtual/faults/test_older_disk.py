@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from consensus.raft import core as raft_core
-from consensus.raft import records, rollback
-from consensus.raft.extensions.disk_rollback import Confirmed
+from consensus.raft import records
+from consensus.raft.extensions import disk_rollback
+from consensus.raft.extensions.disk_rollback import Confirmed, DiskRollback
 from consensus.raft.messages import PreVoteReply, RequestVote
 from sim.cli.partition.output import ending
 from sim.explore.replay import verdict_lines
@@ -127,7 +127,7 @@ def test_a_reminder_of_only_some_entries_leads_to_no_vote_that_the_fault_would_t
 
 
 def test_the_oracle_notices_a_node_that_raises_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(raft_core, "has_forgotten", lambda state, message: False)
+    monkeypatch.setattr(DiskRollback, "has_forgotten", lambda self, reminder: False)
     with pytest.raises(Violation, match="has raised no alarm"):
         Run(1_000).wait(1_500_000)
 
@@ -183,7 +183,7 @@ def test_a_pass_with_a_loss_says_why_that_is_outside_the_promise() -> None:
 
 
 def test_a_loss_is_not_excused_if_the_voters_had_been_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollback, "_lacks_committed", lambda end, announced: False)
+    monkeypatch.setattr(disk_rollback, "_lacks_committed", lambda end, announced: False)
     result = blackout(SEED, 0)
     assert (result.oracle, "too short" in result.text) == ("announced commits", True)
 
