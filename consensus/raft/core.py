@@ -280,7 +280,8 @@ class RaftCore:
             reply.lost = self.rollback.has_lost_entries()
 
         out.wait.append((leader, reply))
-        self.signs_of_life.excuse_slow_disk(leader, reply, now, out)
+        if self.state.unfinished_writes:
+            self.signs_of_life.excuse_slow_disk(leader, reply, now, out)
 
     # ------------------------------------------------------------------------------------------------ elections
 
