@@ -1,7 +1,7 @@
 """A Raft server, as a state machine without clock or I/O. `consensus.raft` maps the paper's Figure 2 to the code.
 
-`RaftCore` receives every input, applies the rules for all servers, and changes the role. It leaves the rest to `election`,
-`follower` and `leader`. It is also the only place where these meet our additions (`consensus.raft.extensions`).
+`RaftCore` receives every input, applies the rules for all servers, and begins and ends a leadership. It leaves the rest to
+`election`, `follower` and `leader`. It also creates our additions (`consensus.raft.extensions`), and passes inputs on to them.
 
 Messages in `Out.wait` leave when everything that was recorded before them is durable, and those in `Out.now` leave at once. The
 ordering rules in `consensus.core` say which messages must wait.
@@ -54,8 +54,8 @@ _ROLE_NAMES: Final = tuple(role.name.lower() for role in Role)
 _SHOW_THE_SENDERS_TERM: Final[frozenset[type]] = frozenset(
     (AppendEntries, AppendEntriesReply, InstallSnapshot, RequestVote, RequestVoteReply, PreVoteReply, LentEntries, Confirmed)
 )
-"""The messages to which the rule for later terms applies. A PreVote names a term that nobody has entered yet. The other messages
-change neither a log nor a vote, so a later term in them changes nothing either."""
+"""The messages to which the rule for later terms applies. A PreVote names a term that nobody has entered yet. Any other message
+of a later term changes neither a log nor a vote, so that term need not be entered."""
 
 Handler = Callable[[NodeId, Any, int, Out], None]
 """Takes the sender, the message, the time and the output."""

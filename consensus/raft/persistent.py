@@ -72,7 +72,8 @@ class PersistentState:
         self.log = Log(membership)
         self.snapshot: SnapshotMeta | None = None
 
-        # Figure 2, volatile state on all servers: commitIndex and lastApplied.
+        # Figure 2, volatile state on all servers: commitIndex and lastApplied. Unlike in the paper, the journal also has an
+        # earlier value of commitIndex, so that a server can apply entries after a restart, before it hears of a leader.
         self.commit_index = 0
         self.delivered_index = 0
         """The paper's lastApplied: the last entry that was handed out to the state machine."""

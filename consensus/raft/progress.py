@@ -69,7 +69,8 @@ class Progress:
     heard: int
     """When the last reply or sign of life of this term arrived. Before the first: when this object was created (microseconds)."""
     match_index: int = 0
-    """The paper's matchIndex: up to here, the peer's log is known to agree with the leader's, and to be durable."""
+    """The paper's matchIndex: up to here, the peer's log is known to agree with the leader's, and to be durable. It only grows,
+    unless the peer reports that its disk has lost entries."""
     mode: Mode = PROBE
     probing: bool = False
     """A probe has been sent and not been answered. The next one is sent with the next heartbeat."""

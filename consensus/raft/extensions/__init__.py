@@ -3,6 +3,10 @@
 An extension may use the modules of the paper, but none of these knows an extension. Only `core.py` joins the two. It passes
 events to the extensions, and asks them for reasons to refuse, to wait or to step down.
 
+Some extensions also change the paper's state themselves. `log_lending` stores entries that do not come from a leader.
+`disk_rollback` resets the matchIndex of a peer that has lost entries, and uses up a vote that this server may have forgotten.
+`signs_of_life`, `slow_leader` and `adaptive_timeouts` move the election timer, and the last also lets a precandidate give up.
+
 Who leads
     eligibility           a server that is shutting down, or is a witness or on battery, leaves the leadership to others
     leadership_transfer   a leader asks a better server to take over (thesis 3.10), after a `survey` of who could
