@@ -1,16 +1,20 @@
 """The time-outs of a link, which keeps a connection open to one node: for opening it, and for silence on it. Clients and nodes
-use the same rules. The limit for silence follows the measured round trips (`consensus.patience`). Connecting needs no such
-memory, because attempts with short and with long limits run side by side.
+use the same rules. The limit for silence follows the measured round trips. Connecting needs no such memory, because attempts
+with short and with long limits run side by side.
+
+Unlike the time-outs of the protocols (`consensus.patience`), that limit does not shrink step by step. Giving up a dead connection
+late delays no election, but replacing one that is only slow again costs several slow round trips.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 import trio
 
-from consensus.patience import LONGEST_US, Patience
+from consensus.patience import LONGEST_US, MEMORY_US
 from node.io.net.frames import Frames, HandshakeError
 from node.io.security.tls import HANDSHAKE_TIMEOUT_S
 
@@ -28,17 +32,27 @@ class LinkTimeouts:
     """See the module docstring. Times are in seconds, by trio's clock."""
 
     def __init__(self, *, silence_s: float, dial_s: float) -> None:
-        self._silence = Patience(round(silence_s * 1e6), LONGEST_US)
-        self._dial_s = dial_s
-
-    @property
-    def silence_s(self) -> float:
+        self.silence_s = self._configured_s = silence_s
         """A connection on which nothing arrives for this long is given up."""
-        return self._silence.timeout / 1e6
+        self._dial_s = dial_s
+        self._needs: deque[tuple[float, float]] = deque()
+        """(when, limit) of the longer limits that were lately needed, unless a still longer one has followed."""
 
     def note_round_trip(self, seconds: float, now: float) -> None:
         """Note how long the answer to a ping has taken. A lost packet stops a connection for more than one round trip."""
-        self._silence.needed(int(2 * seconds * 1e6), int(now * 1e6))
+        # One answer at most doubles the limit, because it may be this process that was paused.
+        needed_s = min(2 * seconds, 2 * self.silence_s, LONGEST_US / 1e6)
+        if needed_s > self._configured_s:
+            while self._needs and self._needs[-1][1] <= needed_s:
+                self._needs.pop()
+            self._needs.append((now, needed_s))
+        self._update_silence(now)
+
+    def _update_silence(self, now: float) -> None:
+        needs = self._needs
+        while needs and now - needs[0][0] >= MEMORY_US / 1e6:
+            needs.popleft()
+        self.silence_s = needs[0][1] if needs else self._configured_s
 
     async def connect(self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float]) -> tuple[F, float]:
         """Call `dial` until it returns a connection. Returns that, and how long its attempt took. `failed` returns the pause
@@ -77,7 +91,7 @@ class LinkTimeouts:
                     error = errors[-1] if errors else TimeoutError(f"no connection within {self._dial_s * 1000:.0f} ms")
                     errors.clear()
                     await trio.sleep(failed(error))
-            self._silence.relax(int(trio.current_time() * 1e6))
+            self._update_silence(trio.current_time())
             return opened.pop(0)
         finally:
             for frames, _ in opened:  # two attempts have succeeded at once, or the caller is cancelled

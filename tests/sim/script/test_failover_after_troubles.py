@@ -7,7 +7,7 @@ from statistics import median
 import pytest
 from troubled_failover import SHAPES, outage_s, write_for
 
-from ridethrough import VirtualCluster
+from ridethrough import VirtualCluster, kv
 
 RUNS = int(os.environ.get("RUNS", "20"))
 
@@ -49,6 +49,24 @@ def test_links_that_lose_packets_cause_few_elections(share):
 
     print(f"\n{share:.0%} loss: {elections / RUNS:.1f} elections a minute")
     assert elections / RUNS <= 100 * share + 1
+
+
+@pytest.mark.medium
+@pytest.mark.simulation
+def test_a_client_keeps_its_connections_when_its_links_are_slow_again():
+    with VirtualCluster(nodes=3, machine="kv", seed=1, record=False) as cluster, cluster.client() as client:
+        took_s = []
+        for _ in range(2):
+            delay = cluster.delay("clients", list(cluster.nodes), delay_ms=700)
+            began = cluster.now()
+            client.submit(kv.put(b"key", b"value"))
+            took_s.append(cluster.now() - began)
+            cluster.heal(delay)
+            write_for(cluster, client, 4)
+
+    # The first delay is a surprise, and costs new connections. The second costs only its round trip of 1.4 s.
+    assert took_s[0] > 3
+    assert took_s[1] < 1.5
 
 
 def elections_in_a_minute(seed, share):

@@ -84,3 +84,23 @@ def test_the_limit_for_silence_covers_a_lost_packet_at_round_trips_of_seconds() 
         timeouts.note_round_trip(6.0, now=ping / 10)
 
     assert timeouts.silence_s > 6.0
+
+
+def test_one_late_answer_only_doubles_the_limit_for_silence() -> None:
+    timeouts = LinkTimeouts(silence_s=0.4, dial_s=1.0)
+
+    timeouts.note_round_trip(6.0, now=0.0)
+
+    assert timeouts.silence_s == 0.8
+
+
+@pytest.mark.parametrize(("quick_s", "limit_s"), [(4, 2.8), (6, 2.6), (8, 0.4)])
+def test_the_limit_for_silence_covers_the_round_trips_of_the_last_seven_seconds(quick_s: int, limit_s: float) -> None:
+    timeouts = LinkTimeouts(silence_s=0.4, dial_s=1.0)
+    # The longest round trips come first, so that they are forgotten before the others.
+    round_trips_s = [1.4] * 10 + [1.3] * 20 + [0.001] * (10 * quick_s)
+
+    for ping, seconds in enumerate(round_trips_s):
+        timeouts.note_round_trip(seconds, now=ping / 10)
+
+    assert timeouts.silence_s == limit_s
