@@ -11,6 +11,7 @@ from consensus.core import NEVER, Refusal, RefusalCode
 from node.protocol import Code
 from node.requests.pinned_queries import HOLD_US
 from node.requests.queries import (
+    BARRIER_STEPS,
     MAX_ASKED,
     MAX_QUERY_BYTES,
     MAX_RETURNED,
@@ -21,6 +22,7 @@ from node.requests.queries import (
     PendingQuery,
     PinnedQueries,
     QueryScheduler,
+    barrier_delay_us,
     no_barrier,
 )
 
@@ -562,3 +564,12 @@ def test_the_time_limit_of_a_query_whose_barrier_is_ahead_of_the_state_is_a_dead
     one.add("a", query(1, LINEARIZABLE, timeout_us=100), 0)
     one.passed(ask(one, 0), 5)
     assert one.deadline() == 100
+
+
+@pytest.mark.parametrize(
+    ("status", "step_us"),
+    [({"round_trip_us": 300, "sync_us": 20}, 320), ({"round_trip_us": 300, "sync_us": None}, 300), ({}, 0)],
+    ids=["both", "no recent write", "an older release"],
+)
+def test_barriers_are_delayed_by_the_links_and_disks_that_a_status_shows(status: dict[str, int | None], step_us: int) -> None:
+    assert barrier_delay_us(status) == BARRIER_STEPS * step_us

@@ -251,7 +251,7 @@ BUGS = {
     "joint-quorum-without-the-old": ("removal-and-election", "without entry 4, which was committed by term 2"),
     "joint-quorum-without-the-new": ("removal-and-election", "without entry 5, which was committed by term 2"),
     "previous-term-ignored": ("snapshot-and-conflict", "applies another entry at index 4"),
-    "old-leader-followed": ("snapshot-and-conflict", "an alarm: its disk has forgotten entry 5"),
+    "old-leader-followed": ("snapshot-and-conflict", "an alarm: its disk has forgotten entry 4"),
     "repaired-by-the-first-entry": ("partial-repair", "without entry 3, which was committed by term 2"),
     "read-without-round": ("reads", "entry 3 was applied before it began"),
     "read-before-first-commit": ("reads", "entry 2 was applied before it began"),
