@@ -18,7 +18,7 @@ HALF_LIFE_US: Final = 1_000_000
 """A time-out halves whenever it has not been needed for this long."""
 MEMORY_US: Final = 7_000_000
 """It stays at twice its configured value until this long after the need. That adds little to a failover, and rides out the next
-retransmission on a link that loses packets now and then."""
+retransmission on a link that loses packets now and then. A connection remembers its round trips for as long."""
 
 
 class Patience:

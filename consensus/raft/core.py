@@ -280,7 +280,7 @@ class RaftCore:
             reply.lost = self.rollback.has_lost_entries()
 
         out.wait.append((leader, reply))
-        if self.state.unfinished_writes:
+        if self.state.unfinished_writes:  # otherwise the reply leaves at once
             self.signs_of_life.excuse_slow_disk(leader, reply, now, out)
 
     # ------------------------------------------------------------------------------------------------ elections

@@ -117,7 +117,7 @@ class Log:
         decrease along the log."""
         index = min(index, self.last_index)
         place = bisect_right(self._terms, term, 0, max(index - self.base_index, 0) + 1) - 1
-        return self.base_index + max(place, 0)
+        return self.base_index + max(place, 0)  # `place` is -1 if even `base_term` is later
 
     def compact(self, index: int) -> None:
         """Drop the entries up to `index`, which becomes `base_index`. Does nothing if they have been dropped already."""

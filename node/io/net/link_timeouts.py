@@ -2,8 +2,8 @@
 use the same rules. The limit for silence follows the measured round trips. Connecting needs no such memory, because attempts
 with short and with long limits run side by side.
 
-Unlike the time-outs of the protocols (`consensus.patience`), that limit does not shrink step by step. Giving up a dead connection
-late delays no election, but replacing one that is only slow again costs several slow round trips.
+Unlike the time-outs of the protocols (`consensus.patience`), that limit does not shrink step by step. The protocols notice a dead
+node by themselves, and replacing a connection that is only slow again costs several slow round trips.
 """
 
 from __future__ import annotations
