@@ -405,6 +405,14 @@ class ChangesCommittee(Protocol):
         """The checkpoint that ends the epoch, once it is committed; else 0. The cluster waits until a quorum has signed it. So a
         replica never skips this snapshot, and if it starts from it, it calls `Core.applied` and `Core.snapshot_taken` again."""
 
+    @property
+    def dry_run_index(self) -> int:
+        """The entry after which the replica is to hash a snapshot without storing it (`consensus.bft.epochs.dry_run`). NEVER if
+        the core wants no such result, or no longer."""
+
+    def dry_run_done(self, index: int, hashes: tuple[bytes, bytes] | None, now: int, /) -> None:
+        """Called with the result, a `consensus.bft.disagreement.Hashes`. None: the replica has missed that entry."""
+
     def change_committee(self, wanted: Any, until: int, now: int, out: Out, /) -> None:
         """Consent to `wanted`, a `consensus.bft.roster.Roster`, as soon as its members are ready, but not after the time `until`.
         None withdraws the request. Raises ValueError if this roster cannot be the next one."""

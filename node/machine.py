@@ -37,7 +37,8 @@ class Machine(Protocol):
         (`node.hash_tree`)."""
 
     def snapshot(self) -> list[bytes]:
-        """Return the current state as chunks of at most 1 MiB. Later commands do not change them."""
+        """Return the current state as chunks of at most 1 MiB. Later commands do not change them. On the BFT log, equal states
+        must give the same chunks, in every process and also after `restore`, because a quorum has to sign their hash."""
 
     def restore(self, chunks: Sequence[bytes]) -> None:
         """Replace the state by a snapshot. Raises ValueError if the snapshot is malformed; the old state then stays."""

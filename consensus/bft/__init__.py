@@ -23,8 +23,8 @@ votes         collects those of all members, and makes certificates of them
 pacemaker     the current round and its timers
 chain         builds and checks blocks, and says who leads a round
 
-Its data is in `block`, `certificates`, `messages`, `signing`, `committee`, `roster` and `timing`, and `status` reports on a
-member. What we have added to the paper is in the subpackages:
+Its data is in `block`, `certificates`, `messages`, `signing`, `committee`, `roster` and `timing`, while `status` and
+`disagreement` report on a member. What we have added to the paper is in the subpackages:
 
 storage       what a member stores, and how it catches up
 policy        who leads a round, and how long it may take

@@ -24,6 +24,7 @@ from consensus.bft import chain, rules, status
 from consensus.bft.block import MAX_BATCHES, Block, BlockError, Ending, decode_block
 from consensus.bft.certificates import CertificateError, CertificateVerifier, QuorumCertificate, TimeoutCertificate
 from consensus.bft.committee import Committee
+from consensus.bft.disagreement import Hashes
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.epochs.transition import (
     FOR_FOLLOWERS,
@@ -42,6 +43,7 @@ from consensus.bft.messages import (
     CheckpointVote,
     Consent,
     Handler,
+    Handover,
     Probe,
     ProbeReply,
     Proposal,
@@ -157,7 +159,7 @@ class BftCore:
         self._slowness = Slowness(node, committee, timing, self.pacemaker, self._pacing)
         self._health = Health(ledger, trials)
         self._switch = Switch(node, committee, keys, timing)
-        self._transition = Transition(ledger, keys, self.lineage, self._readiness)
+        self._transition = Transition(ledger, keys, self.lineage, self._readiness, responder)
 
         self._handlers: dict[type, Handler] = {
             Vote: self._on_vote,
@@ -171,6 +173,7 @@ class BftCore:
             ReadRequest: responder.on_read_request,
             ReadReply: self._on_read_reply,
             CheckpointVote: self._on_checkpoint_vote,
+            Handover: self._on_handover,
             Consent: self._switch.on_consent,
             Probe: self._health.on_probe,
             ProbeReply: self._health.on_reply,
@@ -218,6 +221,7 @@ class BftCore:
             self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
         self._transition.fetch_first_state(now, out)
+        self._transition.committed(now, out)
         self.ledger.deliver(now, out)
 
         self._enter(self.state.certified_round + 1, now)
@@ -368,7 +372,7 @@ class BftCore:
             self.ledger.delivered_index = self.ledger.transfer.snapshot_index = meta.index
             return
         block = self.ledger.install(meta, now, out)
-        self._committed(now)
+        self._committed(now, out)
         for digest in self.sync.children(block):
             self._place(digest, now, out)
         self.ledger.prune(now, out)
@@ -388,6 +392,9 @@ class BftCore:
     def _after(self, now: int, out: Out) -> None:
         """Run the steps that may follow from any input: propose, answer reads, send requests, update `deadline`."""
         self._now = now
+        last_blocks = self._transition.last_blocks
+        if last_blocks.deadline != NEVER:
+            last_blocks.finish(now)
         if self.ledger.transfer.checkpoints.is_final and self.lineage is not None:
             self._enter_next_epoch(now, out)
             return
@@ -432,6 +439,9 @@ class BftCore:
         other = self._transition.change.deadline
         if other < due:
             due = other
+        other = last_blocks.deadline
+        if other < due:
+            due = other
         other = reads.deadline
         self.deadline = other if other < due else due
 
@@ -465,6 +475,13 @@ class BftCore:
     def final_index(self) -> int:
         return self.tree.committed.block.index if self.ledger.has_ended else 0
 
+    @property
+    def dry_run_index(self) -> int:
+        return self._transition.change.dry_runs.index
+
+    def dry_run_done(self, index: int, hashes: Hashes | None, now: int) -> None:
+        self._transition.change.dry_runs.finished(index, hashes, now)
+
     def set_backlog(self, entries: int) -> None:
         self._readiness.backlog = entries
 
@@ -478,7 +495,7 @@ class BftCore:
         self._reads.refuse_all(out)
 
         self._make_parts_of_newest_epoch()
-        self._missing_records = self._transition.take_over(ended, handover, out)
+        self._missing_records = self._transition.take_over(ended, handover, now, out)
         self.start(now, out)
 
     def _make_parts_of_newest_epoch(self) -> None:
@@ -637,6 +654,11 @@ class BftCore:
         elif self.ledger.transfer.certified(message):
             self._responder.show_checkpoint(sender, now, out)
 
+    def _on_handover(self, sender: NodeId, message: Handover, now: int, out: Out) -> None:
+        """Use the handover that ends this epoch. First fetch the epoch's last blocks, if the sender has them."""
+        if message.epoch == self.committee.epoch and self._transition.last_blocks.on_handover(message, now):
+            self._use_qc(self._verifier.qc(message.high_qc), message.high_qc, sender, now, out)
+
     # ----------------------------------------------------------------------------- count votes and timeouts
 
     def _count_own(self, now: int, out: Out) -> None:
@@ -758,14 +780,15 @@ class BftCore:
         before = self.tree.committed
         self.ledger.certify(placed, now, out)
         if self.tree.committed is not before:
-            self._committed(now)
+            self._committed(now, out)
             self._switch.remind(self.tree.committed.block, now, out)
 
-    def _committed(self, now: int) -> None:
+    def _committed(self, now: int, out: Out) -> None:
         """Delete what is not needed after a commit, and reset the count of rounds given up."""
         self.sync.clean_up(now)
         self.pacemaker.committed()
         self._pacing.committed(self.tree.committed.block.round, now)
+        self._transition.committed(now, out)
         self._keep_votes()
 
     def _lead(self, now: int, out: Out) -> None:
@@ -856,7 +879,7 @@ class BftCore:
             leader=self.leader,
             health=self._health,
             switch=self._switch,
-            change=self._transition.change,
+            transition=self._transition,
             evidence=self.evidence,
             rejected=self.rejected,
             rejoining=self.rejoining,

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from consensus.bft.disagreement import DryRunResult
 from consensus.core import NodeId, Out
 from consensus.wire import register
 
@@ -185,23 +186,29 @@ class ProbeReply:
 # ------------------------------------------------------------------------------------- changes of the committee
 
 
-@register(31, since=9)
+@register(31, since=9, added={"dry_run_height": 10, "dry_run_since": 10})
 @dataclass(slots=True)
 class RollCall:
-    """Asks a member of the next committee for its `Presence` (`change`). `roster`: the digest of that committee's roster."""
+    """Asks a member of this committee or the next for its `Presence` (`change`). `roster`: the digest of the next committee's
+    roster. Unless `dry_run_height` is 0, a member of this committee is to have a `dry_run` at about that height, if it has had
+    none at the height `dry_run_since` or later."""
 
     epoch: int
     roster: bytes
+    dry_run_height: int = 0
+    dry_run_since: int = 0
 
 
-@register(32, since=9)
+@register(32, since=9, added={"dry_runs": 10})
 @dataclass(slots=True)
 class Presence:
-    """The sender could work as a member, and has applied the log up to index `applied`. The signature proves its key."""
+    """The sender could work as a member, and has applied the log up to index `applied`. The signature proves its key.
+    `dry_runs`: its latest results, or None if it runs release 0.7.0."""
 
     roster: bytes
     applied: int
     signature: bytes
+    dry_runs: list[DryRunResult] | None = None
 
 
 @register(33, since=9)
@@ -227,10 +234,12 @@ class NewsRequest:
     committed_index: int
 
 
-@register(38, since=9)
+@register(38, since=9, added={"high_qc": 10})
 @dataclass(slots=True)
 class Handover:
-    """The encoded checkpoint certificate that ends `epoch`, and names the next committee (`lineage`)."""
+    """The encoded checkpoint certificate that ends `epoch`, and names the next committee (`lineage`). `high_qc`: the
+    highest quorum certificate of that epoch, if the sender still has its blocks (`last_blocks`)."""
 
     epoch: int
     certificate: bytes
+    high_qc: bytes = b""

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import Any
 
 from consensus.bft.chain import Leader
-from consensus.bft.epochs.change import Change
+from consensus.bft.epochs.transition import Transition
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.storage.ledger import Ledger
 from consensus.bft.tuning.attendance import Attendance
@@ -53,8 +53,8 @@ def _slow(ledger: Ledger, health: Health, slowness: Slowness, now: int) -> list[
 
 
 def view(
-    *, ledger: Ledger, pacemaker: Pacemaker, leader: Leader, health: Health, switch: Switch, change: Change, evidence: Evidence,
-    rejected: Counter[str], rejoining: bool, now: int,
+    *, ledger: Ledger, pacemaker: Pacemaker, leader: Leader, health: Health, switch: Switch, transition: Transition,
+    evidence: Evidence, rejected: Counter[str], rejoining: bool, now: int,
 ) -> CoreView:  # fmt: skip
     """Return the result of `Core.observe`."""
     committee, tree, state = ledger.committee, ledger.tree, ledger.state
@@ -64,7 +64,9 @@ def view(
     facts: dict[str, Any] = {
         "epoch": committee.epoch,
         "epoch_start_index": committee.start_index,
-        "change": change.progress(now),
+        "change": transition.change.progress(now),
+        "handover_hangs": transition.why_handover_hangs(now) or None,
+        "snapshots_differ": ledger.transfer.checkpoints.why_snapshots_differ() or transition.change.unequal_snapshots() or None,
         "round": pacemaker.round,
         "leader": leader(tip.block, pacemaker.round) if tip is not None else None,
         "high_qc_round": state.high_qc.round,

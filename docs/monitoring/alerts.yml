@@ -147,6 +147,24 @@ groups:
         annotations:
           summary: "A node's state differs from the majority's. It serves no requests until it has fetched a correct state."
           description: "Look for faulty memory or a faulty disk. Keep a copy of the node's data folder."
+      - alert: SnapshotsDiffer
+        expr: "ridethrough_server_snapshots_differ > 0"
+        for: 5000ms
+        keep_firing_for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The snapshots of BFT members differ. Until a quorum signs the same one, the journals grow, and the committee cannot change."
+          description: "`ridethrough cluster status` says whether a member's state is wrong, or the machine's `snapshot` gives other bytes in each process."
+      - alert: HandoverHangs
+        expr: "ridethrough_server_handover_hangs > 0"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "A BFT committee has ended, but no quorum has signed its last snapshot for ten seconds. Nothing can be written."
+          description: "`ridethrough cluster status` says which members are missing, or why their snapshots differ."
       - alert: DiskRolledBack
         expr: "ridethrough_server_rolled_back_from_index > 0"
         for: 0ms

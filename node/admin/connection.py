@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Final
 
+from consensus.bft.roster import Roster
 from node.admin.access import Access
 from node.admin.errors import FAILED, NOT_RUNNING, USAGE, ClusterError
 from node.admin.folder import DEFAULT_CLIENT
@@ -65,12 +66,13 @@ async def _await_any_node(client: Client, where: Access) -> None:
 
 
 @contextlib.asynccontextmanager
-async def connected_to(where: ClusterAddress, *, follow: bool = True) -> AsyncIterator[Client]:
-    """Like `connected`, but does not check that the cluster runs."""
+async def connected_to(where: ClusterAddress, *, follow: bool = True, roster: Roster | None = None) -> AsyncIterator[Client]:
+    """Like `connected`, but does not check that the cluster runs. A client that does not `follow` keeps to the members of
+    `roster`, if one is given."""
     await host_names.wait_for_any([member.address.host for member in where.members], LOOKUP_SECONDS)
     signing = where.signing
     if signing is not None and not follow:
-        signing = replace(signing, committees=None, verify=None)
+        signing = replace(signing, committees=None, verify=None, roster=roster)
     try:
         async with open_client(where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=signing) as client:
             yield client

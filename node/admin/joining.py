@@ -53,9 +53,15 @@ def load(folder: Path) -> list[Joining]:
 
 
 def repeated(folder: Path, request: Joining) -> Joining | None:
-    """Return the unfinished node that `request` asks for again, or None. Raises ClusterError if the same member is being replaced
-    by a node in another place."""
-    for begun in load(folder):
+    """Return the first unfinished node that `request` asks for again, or None. Raises ClusterError as `matching` does."""
+    return next(iter(matching(load(folder), request)), None)
+
+
+def matching(unfinished: Sequence[Joining], request: Joining) -> list[Joining]:
+    """Return the nodes that `request` asks for again. Raises ClusterError if the same member is being replaced by a node in
+    another place."""
+    found = []
+    for begun in unfinished:
         if begun.replaces != request.replaces:
             continue
         same_place = begun.address == request.address and request.domain in ("", begun.domain)
@@ -67,8 +73,8 @@ def repeated(folder: Path, request: Joining) -> Joining | None:
             )
         same_role = (begun.learner, begun.witness, begun.votes) == (request.learner, request.witness, request.votes)
         if same_place and (request.replaces or same_role):  # a replacement has the role of the old node
-            return begun
-    return None
+            found.append(begun)
+    return found
 
 
 def begin(folder: Path, new: Joining) -> None:

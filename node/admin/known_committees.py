@@ -12,7 +12,7 @@ from consensus.bft.roster import Roster, RosterMember
 from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder, node_names
 from node.io.config import committees
-from node.io.config.config import ConfigError
+from node.io.config.config import EPOCH, ConfigError
 from node.io.security import keys
 
 
@@ -22,8 +22,11 @@ def known_lineage(cluster: ClusterFolder | None, committee: Committee, public_ke
     ClusterError, or CommitteeError if the keys are invalid."""
     members = tuple(RosterMember(name, public_keys[name]) for name in committee.members)
     listed = Roster(committee.epoch, members, committee.stop, committee.lie)
+    required = committee.epoch if committee.epoch > EPOCH else 0
+    found = None
     try:
-        found = None if cluster is None else committees.load_lineage(cluster.folder / committees.FOLDER, cluster.cluster, listed)
+        if cluster is not None:
+            found = committees.load_lineage(cluster.folder / committees.FOLDER, cluster.cluster, listed, required=required)
     except ConfigError as error:
         raise ClusterError(str(error)) from None
     return found or Lineage(committee.cluster, listed, keys.verify)

@@ -18,6 +18,7 @@ backlog                        committed entries that are not applied yet
 backups                        snapshots for the operator
 clients                        requests and replies
 committees                     requests about the committee of a BFT cluster
+dry_runs                       hashes of snapshots before that committee changes
 tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
@@ -64,6 +65,7 @@ from node.replica.clients import Clients
 from node.replica.committees import NOT_THE_OPERATOR, CommitteeDesk
 from node.replica.digests import PORTION_PAUSE, ByzantineDigestWatch, DigestSchedule, DigestWatch
 from node.replica.distance import DistanceWatch
+from node.replica.dry_runs import DryRunner
 from node.replica.lag import LagWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
@@ -210,6 +212,9 @@ class Replica:
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
         self._committees = CommitteeDesk(abilities.committee_changes, settings.operator)
+        self._dry_runs: DryRunner | None = None
+        if abilities.committee_changes is not None:
+            self._dry_runs = DryRunner(abilities.committee_changes, identity, state, compaction)
         self.forwarder = Forwarder(first)
         self.tunnel_ends = TunnelEnds(clients)
         self._digest_schedule = DigestSchedule(settings.digest)
@@ -406,6 +411,8 @@ class Replica:
     def job_done(self, lane: int, number: int, now: int) -> None:
         """Handle the end of disk job `number`. All earlier jobs of the same lane (queue) must also be done."""
         if lane == SNAPSHOT:
+            if self._dry_runs is not None:
+                self._dry_runs.job_done(number, now, self._effects)
             if self._compaction.reserved(number):
                 self._update_space(now)
             else:
@@ -468,6 +475,8 @@ class Replica:
             self._handle(self.state.continue_digest(), now)
         if self._to_apply and not self._repair.halted and not queries.blocking:
             self._apply(now)
+        if self._dry_runs is not None:
+            self._dry_runs.advance(bool(self._repair.reason), now, self._effects)
         if queries.returned:
             queries.caught_up(self.state.applied_index, now)
         if queries.early_index <= self.state.applied_index:
@@ -809,6 +818,8 @@ class Replica:
             return
         # If a query must be answered from the state after one particular entry, apply no later entry before that is done.
         last = self.queries.pinned.entry
+        if self._dry_runs is not None:
+            last = min(last, self._dry_runs.last_entry)
         budget = self._apply_bytes
         # Applying a digest entry may reveal that this state has diverged. `halted` is then set, and nothing more is applied.
         while queue and budget > 0 and state.applied_index < last and not self._repair.halted:

@@ -77,12 +77,15 @@ def of_committee(
     absent = [member for member in absent if member not in slow]
     peers = [member for member in view.members if member != view.node]
     critical, newly_critical = _critical_domains(domains, absent, lambda running: len(running) >= quorum_size)
+    spare = len(view.members) - len(absent) - quorum_size
+    if view.facts.get("handover_hangs"):
+        spare = min(spare, -1)  # the members still vote, but writes have stopped
     return Tolerance(
         heard=[peer for peer in peers if peer not in absent],
         silent=[peer for peer in peers if peer in absent],
         slow=slow,
         failed=absent,
-        spare=len(view.members) - len(absent) - quorum_size,
+        spare=spare,
         critical_domains=critical,
         newly_critical_domains=newly_critical,
     )

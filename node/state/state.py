@@ -414,13 +414,22 @@ class ReplicatedState:
 
 
 class WatchedState(ReplicatedState):
-    """A replicated state that calls `hooks` with each encoded log entry before applying it."""
+    """A replicated state that calls `hooks` with each encoded log entry before applying it. A simulation uses it."""
 
     def __init__(self, machine: Machine, limits: Limits, hooks: Sequence[Callable[[bytes], None]], witness: bool = False) -> None:
         super().__init__(machine, limits, witness)
         self._hooks = hooks
+        self.rewrite: Callable[[int, bytes], bytes] | None = None
+        """If set: (index, first chunk of a snapshot) -> what takes the place of that chunk."""
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
         for hook in self._hooks:
             hook(entry)
         return super().apply(entry, compare)
+
+    def freeze(self) -> Callable[[], Sequence[bytes]]:
+        if self.rewrite is None:
+            return super().freeze()
+        chunks = list(super().freeze()())
+        chunks[0] = self.rewrite(self.applied_index, chunks[0])
+        return chunks.copy

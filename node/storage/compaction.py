@@ -412,6 +412,10 @@ class Compaction:
         if ops:
             self._job(ops, effects)
 
+    def compute(self, work: Callable[[], Sequence[Op]], effects: Effects) -> int:
+        """Let the thread of snapshots call `work`, after the jobs in progress. Returns the number of this job."""
+        return self._job(work, effects)
+
     def settle(
         self, meta: SnapshotMeta, certified: int, fetched: Collection[int], effects: Effects, *, distrusted: bool = False
     ) -> None:

@@ -36,6 +36,11 @@ HASH_SEEDS: Final = (1, 2, 3, 4, 5, 6)
 HISTORIES: Final = ((2, 40), (3, 100), (5, 150), (8, 300))
 """(clients, commands) of the histories that are taken from a workload."""
 
+NOT_FOR_BFT: Final = (
+    "this machine cannot run on the BFT log, because equal states give snapshots with different bytes in another process or after"
+    " `restore`. The members could sign no checkpoint. Let `snapshot` sort its sets. With Raft, the machine works as it is"
+)
+
 _PATIENT: Final = settings(deadline=None, suppress_health_check=list(HealthCheck), phases=(Phase.generate, Phase.shrink))
 """A slow machine or workload breaks no contract. The phase `explain` would repeat a failed test hundreds of times."""
 
@@ -396,7 +401,7 @@ def _compare(history: History, steps: list[Step], other_steps: list[Step], where
     """Fail at the first difference between two replays of a history. `where` describes the second one."""
     for number, ((command, query), step, other) in enumerate(zip(history, steps, other_steps, strict=True), 1):
         for field, mine, theirs in zip(Step._fields, step, other, strict=True):
-            if mine == theirs:
+            if mine == theirs or field == "snapshot":
                 continue
             if field == "attributes":
                 difference = f"the value of {', '.join(differing(step.attributes, other.attributes))} is another one"
@@ -405,6 +410,10 @@ def _compare(history: History, steps: list[Step], other_steps: list[Step], where
                 both = [value.hex()[:16] if field == "digest" else _shown(value) for value in cast(Any, (mine, theirs))]
                 difference = f"the {what} is {both[0]} here, but {both[1]}"
             _fail(f"replicas diverge at command {number}, {_shown(command)}: {difference} {where}.\n{advice}.")
+
+    if any(step.snapshot != other.snapshot for step, other in zip(steps, other_steps, strict=True)):
+        # Python shows a warning once for each text, so this one does not say where they differ.
+        warnings.warn(NOT_FOR_BFT, stacklevel=1)
 
 
 def _shown(data: object) -> str:

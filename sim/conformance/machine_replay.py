@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
+from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
@@ -32,6 +33,8 @@ class Step(NamedTuple):
     digest: bytes
     answer: bytes | None
     """None if the query was refused."""
+    snapshot: bytes
+    """A hash of the snapshot's chunks. Only the BFT log needs it to be the same on all replicas."""
 
 
 History = Sequence[tuple[bytes, bytes]]
@@ -48,7 +51,8 @@ def replay(machine: Machine, history: History) -> Iterator[Step]:
             answer = machine.query(query)
         except QueryError:
             answer = None
-        yield Step(problem, result, attribute_digests(bare), machine.digest(), answer)
+        snapshot = sha256(msgpack.packb(machine.snapshot())).digest()
+        yield Step(problem, result, attribute_digests(bare), machine.digest(), answer, snapshot)
 
 
 def replay_elsewhere(spec: str, histories: Sequence[History], hash_seed: int) -> list[list[Step]]:

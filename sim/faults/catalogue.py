@@ -57,7 +57,9 @@ ROTTING: Final = (
 """The parts of `sim.virtual.hosts.disk.rot.PARTS` that a starting node reads."""
 REACHES: Final = ("both", "requests", "replies")
 COMMITTEE: Final = "committee"
-MISHAPS: Final = ("none", "minority", "discord", "withdrawal", "wrong key", "unready", "stragglers", "power cut")
+MISHAPS: Final = (
+    "none", "minority", "discord", "withdrawal", "wrong key", "unready", "stragglers", "power cut", "unequal snapshots",
+)  # fmt: skip
 """What may happen to a change of a BFT committee."""
 LIMPS: Final = ("sends late", "hears late")
 STORMS: Final = ("burst", "retry", "hang-up", "huge", "empty", "queries", "nonsense")

@@ -1,5 +1,5 @@
 """Adds, removes and replaces the nodes of a running local cluster. Functions that also take the folder of a deployed cluster pass
-it on to `node.admin.members.deployed`. The steps for Raft are here, and those for BFT in `sim.local.committee`."""
+it on to `node.admin.members.deployed`. The steps for Raft are here, and those for BFT in `committee`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def add(
         if _load(folder).has_committee:
             if learner or witness or votes != 1:
                 raise ClusterError(f"{folder}: {_EQUAL_MEMBERS}; leave out --learner, --witness and --votes")
-            return committee.add(folder, domain, count, wait, progress)
+            return committee.admit(folder, Joining(domain=domain or ""), count, wait, progress)
         request = Joining(domain=domain or "", learner=learner, witness=witness, votes=votes)
         for _ in range(count):
             result = _join(folder, _unfinished(folder, request) or request, wait, progress)
@@ -73,7 +73,7 @@ def replace(
                 )
             return rejoining.rejoin(folder, name, wait, progress)
         if _load(folder).has_committee:
-            return committee.replace(folder, name, domain, wait, progress)
+            return committee.admit(folder, Joining(domain=domain or "", replaces=name), 1, wait, progress) | {"removed": name}
         request = _unfinished(folder, Joining(domain=domain or "", replaces=name))
         if request is None:
             place = _load(folder).node(name)
@@ -218,8 +218,8 @@ def _add_to_folder(cluster: LocalClusterFolder, request: Joining) -> tuple[Local
     """Write the files of a new node. Returns the changed cluster, and the request with the node's name and domain."""
     domain = request.domain
     if not domain:
-        states = Control(cluster.folder).ask(Supervisor.status).domains
-        usable = [one for one in cluster.domains if one in states and states[one].power == "lit" and not states[one].silenced]
+        is_usable = Control(cluster.folder).ask(Supervisor.status).usable_domains()
+        usable = [one for one in cluster.domains if is_usable.get(one)]
         domain = min(usable or cluster.domains, key=lambda one: len(cluster.of_domain(one)))
     request = dataclasses.replace(request, node=cluster.unused_name(place.id for place in cluster.nodes), domain=domain)
     joining.begin(cluster.folder, request)

@@ -410,6 +410,10 @@ class ClusterStatus(JsonResult):
     model: ModelUsage | None = None
     """None with another machine than the ranking model, or if only nodes of earlier releases answer."""
 
+    def usable_domains(self) -> dict[str, bool]:
+        """Return domain -> whether it has power and network."""
+        return {name: domain.power == "lit" and not domain.silenced for name, domain in self.domains.items()}
+
     def as_json(self) -> dict[str, Any]:
         return {key: value for key, value in super().as_json().items() if key != "links" or value is not None}
 

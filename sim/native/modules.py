@@ -21,7 +21,7 @@ USUAL_LEVEL: Final = "2"
 _PACKAGES: Final = {
     "consensus": "core hashing marks patience quorum wire",
     "consensus.bft": "block certificates chain committee core messages pacemaker rules signing status voter votes",
-    "consensus.bft.epochs": "change news transition",
+    "consensus.bft.epochs": "change dry_run last_blocks news transition",
     "consensus.bft.policy": "rotation trials waits",
     "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining sources sync tree withheld",
     "consensus.bft.tuning": "attendance health pacing pauses slowness switch",
@@ -40,7 +40,7 @@ _PACKAGES: Final = {
     "node.io.security": "direct",
     "node.io.server": "lanes peers server",
     "node.kv": "machine",
-    "node.replica": "backlog clients digests repair replica snapshots tunnels",
+    "node.replica": "backlog clients digests dry_runs repair replica snapshots tunnels",
     "node.requests": "block_limit formats pinned_queries queries replies signed writes",
     "node.state": "blocks sessions signed_requests state",
     "node.storage": "compaction durability_gate journal segment snapshot space",

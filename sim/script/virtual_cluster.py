@@ -592,7 +592,7 @@ class VirtualCluster(ScriptedCluster):
         self, domain: str | None = None, *, learner: bool = False, witness: bool = False, votes: int = 1, count: int = 1,
         wait: float = CHANGE_SECONDS, progress: Progress = quiet,
     ) -> results.MemberAdded:  # fmt: skip
-        """Add a node, by default to the domain with the fewest. BFT adds `count` nodes in one change."""
+        """Add a node, in the domain that a `LocalCluster` would choose. BFT adds `count` nodes in one change."""
         change, votes, count = self._change(wait, progress), require_votes(votes), plain(count)
         if type(count) is not int or count < 1:
             raise ClusterError(f"count={count!r}: give an integer, at least 1")
@@ -602,7 +602,8 @@ class VirtualCluster(ScriptedCluster):
     def remove(self, node: str, *more: str, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.MemberRemoved:
         """Remove nodes, which may have failed already. BFT removes them in one change."""
         change = self._change(wait, progress)
-        return results.MemberRemoved(**self._act(lambda _: change.remove(self._known(node), [self._known(one) for one in more])))
+        first, *others = [self._known_or_former(one) for one in (node, *more)]
+        return results.MemberRemoved(**self._act(lambda _: change.remove(first, others)))
 
     def replace(
         self, node: str, domain: str | None = None, *, new_key: bool = False, wait: float = CHANGE_SECONDS,
@@ -610,7 +611,8 @@ class VirtualCluster(ScriptedCluster):
     ) -> results.MemberReplaced:  # fmt: skip
         """Replace a node by a new one. Without `new_key`, a BFT member sets its files aside and rejoins instead."""
         change = self._change(wait, progress)
-        return results.MemberReplaced(**self._act(lambda _: change.replace(self._known(node), domain, new_key)))
+        node = self._known_or_former(node) if new_key else self._known(node)
+        return results.MemberReplaced(**self._act(lambda _: change.replace(node, domain, new_key)))
 
     def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
         """Make a node the leader of a Raft cluster."""
@@ -620,6 +622,12 @@ class VirtualCluster(ScriptedCluster):
     def promote(self, node: str, *, wait: float = CHANGE_SECONDS, progress: Progress = quiet) -> results.Members:
         """Let a learner vote."""
         return results.Members(**self._act(lambda _: self._change(wait, progress).promote(self._known(node))))
+
+    def _known_or_former(self, node: str) -> str:
+        """Like `_known`, but also accept a member that has left a BFT committee, so that a command can be repeated."""
+        lineage = self._world.simulation.lineage
+        has_been_member = lineage is not None and any(node in roster.names for roster in lineage.rosters)
+        return node if has_been_member else self._known(node)
 
     def _change(self, wait: float, progress: Progress) -> MemberChange:
         return MemberChange(self._world, require_seconds("wait", wait), progress)

@@ -1,4 +1,4 @@
-"""Changes the members of a `VirtualCluster`, with the steps that real clusters use (`node.admin.members.member_changes`).
+"""Changes the members of a `VirtualCluster`, with the steps that real clusters use (`node.admin.members`).
 The functions return the fields of `sim.local.results.Members` and its subclasses, and raise ClusterError."""
 
 from __future__ import annotations
@@ -8,10 +8,9 @@ from typing import Any
 
 import trio
 
-from consensus.bft.epochs.lineage import Lineage
-from consensus.bft.roster import RosterMember
 from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.joining import Joining
 from node.admin.members import committee_change, member_changes, rejoining
 from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io.client.types import NodeUnavailable
@@ -20,8 +19,7 @@ from node.io.config.abilities import abilities_of
 from node.io.config.addresses import contact
 from node.io.config.plugins import is_plugin
 from node.replica.status import is_rejoining
-from sim.faults.byzantine.committee import CLUSTER, notary
-from sim.scenario.scenario import ScenarioError, read_as
+from sim.script.virtual_committee import VirtualSite
 from sim.script.virtual_world import VirtualScriptWorld
 from sim.virtual.clients.dialling import ADDRESS
 
@@ -51,7 +49,7 @@ class MemberChange:
         if world.simulation.lineage is not None:
             if learner or witness or votes != 1:
                 raise ClusterError("a BFT cluster has no learners and no witnesses, and each member has one vote")
-            return await self._change_committee([domain] * count, [])
+            return await self._admit(Joining(domain=domain or ""), count)
         self._require_raft()
         if count != 1:
             raise ClusterError("a Raft cluster adds one node at a time; leave out count")
@@ -69,7 +67,9 @@ class MemberChange:
 
     async def remove(self, node: str, more: Sequence[str]) -> dict[str, Any]:
         if self._world.simulation.lineage is not None:
-            return await self._change_committee([], [node, *more])
+            names = list(dict.fromkeys([node, *more]))
+            await committee_change.remove(VirtualSite(self._world), names, self._wait, self._progress)
+            return await show(self._world) | {"removed": names[-1]}
         self._require_raft()
         if more:
             raise ClusterError("a Raft cluster removes one node at a time")
@@ -86,7 +86,7 @@ class MemberChange:
     async def replace(self, node: str, domain: str | None, new_key: bool) -> dict[str, Any]:
         world = self._world
         if new_key and world.simulation.lineage is not None:
-            return await self._change_committee([domain or world.state().nodes[node].domain], [node])
+            return await self._admit(Joining(domain=domain or "", replaces=node), 1) | {"removed": node}
         if abilities_of(world.shape.protocol).rejoins:
             if domain is not None:
                 raise ClusterError("a BFT member rejoins in its own domain; leave out the domain, or add new_key=True")
@@ -105,42 +105,9 @@ class MemberChange:
         await world.drop_node(node)
         return result | {"node": name, "removed": node}
 
-    async def _change_committee(self, domains: Sequence[str | None], leaving: Sequence[str]) -> dict[str, Any]:
-        """Add a BFT member in each of these domains, and remove the `leaving` ones, all in one change."""
-        world, simulation = self._world, self._world.simulation
-        assert simulation.lineage is not None
-        keys = notary(tuple(simulation.names), simulation.plan.clients)
-        lineage = Lineage(CLUSTER, simulation.lineage.rosters[0], keys.verify_key)
-        for handover in simulation.lineage.handovers:
-            lineage.extend(handover)
-        present, added = lineage.newest, list[str]()
-        staying = [name for name in present.names if name not in leaving]
-        async with world.open_operator() as client:
-            try:
-                for wanted in domains:
-                    domain = self._domain_for_new_node(wanted)
-                    added.append(world.add_node(domain, witness=False))
-                    self._progress(f"{added[-1]} starts in domain {domain}")
-                domain_of = {node.id: node.domain for node in world.nodes}
-                members = [
-                    RosterMember(name, keys.signer(name).public, domain_of[name], str(ADDRESS)) for name in staying + added
-                ]
-                roster = committee_change.next_roster(present, members)
-                await committee_change.check(client, lineage, staying, len(added), roster.quorum)
-                await committee_change.change(client, lineage, roster, self._wait, self._progress)
-            except ChangeRefused:
-                for name in added:
-                    await world.drop_node(name)
-                raise
-            await committee_change.settle(client, lineage, self._wait, self._progress)
-        for name in dict.fromkeys(leaving):
-            await world.drop_node(name)
-        result = await show(world)
-        if added:
-            result["node"] = added[-1]
-        if leaving:
-            result["removed"] = leaving[-1]
-        return result
+    async def _admit(self, request: Joining, count: int) -> dict[str, Any]:
+        new = await committee_change.admit(VirtualSite(self._world), request, count, self._wait, self._progress)
+        return await show(self._world) | {"node": new[-1].node}
 
     async def _rejoin(self, node: str) -> dict[str, Any]:
         world, quorum = self._world, self._world.simulation.quorum
@@ -170,15 +137,10 @@ class MemberChange:
 
     def _domain_for_new_node(self, domain: str | None) -> str:
         """Return the domain for a new node: the given one, or else one with the fewest nodes."""
-        states = self._world.state().domains
-        usable = [name for name, state in states.items() if state.power == "lit" and not state.silenced]
-        domain = domain or min(usable or states, key=lambda name: len(states[name].nodes))
-        if domain in states and domain not in usable:
+        states, is_usable = self._world.state().domains, self._world.state().usable_domains()
+        domain = domain or min([name for name in states if is_usable[name]] or states, key=lambda name: len(states[name].nodes))
+        if not is_usable.get(domain, True):
             raise ClusterError(f"domain {domain} has no power or no network; bring it back first, or give another domain")
-        try:  # a new domain must have a name that a real node's configuration would accept
-            read_as(config.Member, {"id": "new", "domain": domain}, "the new node", address=ADDRESS)
-        except ScenarioError as error:
-            raise ClusterError(str(error)) from None
         return domain
 
     async def _change(self, wanted: Wanted) -> dict[str, Any]:

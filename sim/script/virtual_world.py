@@ -15,6 +15,7 @@ from typing import Any, Final
 from consensus.core import CoreView, Record
 from node.admin.errors import ClusterError
 from node.admin.folder import with_hash, with_model
+from node.admin.joining import Joining
 from node.io.client.client import Client
 from node.io.client.types import Settings
 from node.io.config import config
@@ -35,7 +36,7 @@ from sim.scenario.scenario import read_as
 from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scenario, ScenarioError, Workload, WriteLoad
 from sim.script.message_faults import MessageFaults
 from sim.script.options import ClusterOptions
-from sim.virtual.clients.dialling import Dialler
+from sim.virtual.clients.dialling import ADDRESS, Dialler
 from sim.virtual.context import ActiveFault
 from sim.virtual.drills.drill_world import VirtualDrillWorld, VirtualNode, silence_label
 from sim.virtual.drills.scenario_plan import NodeTables, plan_with
@@ -132,9 +133,12 @@ class VirtualScriptWorld(VirtualDrillWorld):
         world.on_crash = "stop"  # the script then gets the exception, instead of a time-out
         world.power.paths = {node: f"site/{domain}/{node}" for node, domain in self._domains.items()}
         world.witnesses = self.shape.node_names[self.shape.nodes - self.shape.witnesses :]
-        self._unused = world.names[self.shape.nodes :]
+        self.unused = world.names[self.shape.nodes :]
+        """The names that new nodes get, in this order."""
+        self.unfinished: Sequence[Joining] = ()
+        """The nodes that commands have begun to add to a BFT committee."""
         self._dropped: list[VirtualNode] = []
-        if world.lineage is None and self._unused and (planned := world.protocol.planned) is not None:
+        if world.lineage is None and self.unused and (planned := world.protocol.planned) is not None:
             # A core knows only the founders' domains. It learns those of later members from the log, as on a real node.
             founders = replace(world.plan, nodes=self.shape.nodes)
             world.protocol = replace(world.protocol, planned=lambda node, members, rng, _: planned(node, members, rng, founders))
@@ -142,7 +146,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
             world.machine = replace(world.machine, first_command=blueprint.first_command)
             world.settings = replace(world.settings, first_command=blueprint.first_command)
         for name, host in world.hosts.items():
-            host.lost = _NOT_ADDED if name in self._unused else ""  # a host that is lost does not boot
+            host.lost = _NOT_ADDED if name in self.unused else ""  # a host that is lost does not boot
             host.settings = replace(world.settings, witness=name in world.witnesses)
 
         self.message_faults = MessageFaults(world, self.fault_log)
@@ -206,11 +210,19 @@ class VirtualScriptWorld(VirtualDrillWorld):
 
     # Nodes that come and go
 
+    def require_room(self, further: int) -> None:
+        """Raises ClusterError unless so many nodes can be added."""
+        if further > len(self.unused):
+            raise ClusterError(f"a VirtualCluster can have {MAX_NODES} nodes, including those that were removed")
+
     def add_node(self, domain: str, witness: bool) -> str:
         """Start a new node, which is not a member yet, and return its name. Raises ClusterError."""
-        if not self._unused:
-            raise ClusterError(f"a VirtualCluster can have {MAX_NODES} nodes, including those that were removed")
-        world, name = self.simulation, self._unused.pop(0)
+        self.require_room(1)
+        try:  # a new domain must have a name that a real node's configuration would accept
+            read_as(config.Member, {"id": "new", "domain": domain}, "the new node", address=ADDRESS)
+        except ScenarioError as error:
+            raise ClusterError(str(error)) from None
+        world, name = self.simulation, self.unused.pop(0)
         power_paths = world.plan.power_paths | {name: f"{domain}/{name}"}
         world.plan = replace(world.plan, domains=tuple(power_paths.values()))
         world.power.paths[name] = f"site/{domain}/{name}"

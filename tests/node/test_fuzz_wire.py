@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from random import Random
 from typing import Any, get_args, get_origin, get_type_hints
@@ -37,6 +38,8 @@ def example(hint: Any) -> Any:
         return [example(get_args(hint)[0])] * 2
     if get_origin(hint) is dict:
         return {"a": 1}
+    if dataclasses.is_dataclass(hint):
+        return hint(*map(example, get_type_hints(hint).values()))
     return example(get_args(hint)[0]) if get_args(hint) else {bytes: b"ab", str: "n1", bool: True}.get(hint, 1)
 
 

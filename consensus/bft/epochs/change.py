@@ -2,11 +2,15 @@
 
 The member's operator gives it the roster. The member then calls the roll of that roster again and again, and consents only while
 
-- every new member answers with a signature of its key, and has caught up with the log (`news`), and
-- those who answer in this way are a quorum of the next committee.
+- every new member answers with a signature of its key, and has caught up with the log (`news`),
+- those who answer in this way are a quorum of the next committee, and
+- a quorum of the present committee answers too, and has had the same snapshot in a `dry_run`.
 
 A member that is silent, has forgotten what it signed, or runs a release that knows no roll call, does not count. So the epoch
-ends only if the next committee could go on at once.
+ends only if this committee could hand over, and the next one could go on at once.
+
+A consent expires after a few blocks, and the member renews it as long as all this holds. So there is one way to give a change
+up: the operator withdraws the request, and waits for these blocks.
 
 Nothing here is stored. After a restart, the operator must ask again.
 """
@@ -17,6 +21,7 @@ from collections import deque
 from typing import Any, Final
 
 from consensus.bft.block import Block, Ending, SignedConsent
+from consensus.bft.epochs.dry_run import LEAD_BLOCKS, DryRuns, Proof
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import ChangeConsent, Presence, Rejected, RollCall
 from consensus.bft.roster import Roster, RosterKeyring, Verify
@@ -26,8 +31,13 @@ from consensus.core import NEVER, NodeId, Out
 from consensus.marks import sometimes
 
 CONSENT_ENTRIES: Final = 1 << 14
-CONSENT_BLOCKS: Final = 256
+CONSENT_BLOCKS: Final = 16
 """A consent expires after so many log entries, or so many blocks. An idle log gets hardly any entries, but it gets blocks."""
+RENEWAL_BLOCKS: Final = 4
+"""A member renews its consent after so many blocks. Under load, the consent would expire between two roll calls."""
+PROOF_OUTLASTS_US: Final = 10_000_000
+"""If the next committee is not ready for this long, it takes a new dry run. A shorter wait needs none, because the dry run
+itself may have made a node fall behind."""
 MAX_LAG_US: Final = 1_000_000
 """A node has caught up if it has applied what was committed this long ago. The time grows while the whole cluster is slow."""
 _DIGEST_BYTES: Final = 32
@@ -46,15 +56,21 @@ class _Request:
         self.digest = roster.digest()
         self.until = until
         self.keyring = RosterKeyring(roster, verify)
-        self.calls: deque[tuple[int, int]] = deque()
-        """(time, committed index) of the recent roll calls, oldest first."""
+        self.calls: deque[tuple[int, Block]] = deque()
+        """(time, committed block) of the recent roll calls, oldest first."""
         self.awaited: set[NodeId] = set()
         """Who has yet to answer the latest call. Further answers are ignored, because each costs a verification."""
         self.answers: dict[NodeId, tuple[int, int]] = {}
         """Member -> (time of its latest answer, the index that it had applied)."""
         self.wrong_keys: set[NodeId] = set()
+        self.proof: Proof | None = None
+        """None until the next committee is ready."""
+        self.ready_at = 0
+        """The time of the latest roll call at which the next committee was ready."""
         self.consents: dict[NodeId, SignedConsent] = {}
         """The latest verified consent of each member of the present committee."""
+        self.renew_height = NEVER
+        """The committed height at which this member renews its consent; NEVER while it does not consent."""
 
 
 class Change:
@@ -67,6 +83,11 @@ class Change:
         self._keyring = keyring
         self._lineage = lineage
         self._request: _Request | None = None
+        self.dry_runs = DryRuns(ledger)
+        self._called_at: dict[NodeId, int] = {}
+        """Member -> when it has last called the roll."""
+        self._unequal_snapshots = (-1, "")
+        """The entry at which a dry run has last found equal states with different snapshots, and the explanation."""
         self.deadline = NEVER
         """When to call `call_roll`."""
 
@@ -76,7 +97,7 @@ class Change:
         return None if self._request is None else self._request.roster
 
     def want(self, roster: Roster | None, until: int, now: int) -> None:
-        """Work towards this roster until the time `until`. None withdraws the request, but not the consents that were sent."""
+        """Work towards this roster until the time `until`. None withdraws the request, so that its consent expires."""
         if roster is None:
             self._request, self.deadline = None, NEVER
         elif self._request is not None and self._request.roster == roster:
@@ -95,36 +116,73 @@ class Change:
             return
         self.deadline = now + self._ledger.waits.resend
         committed = self._ledger.tree.committed.block
-        request.calls.append((now, committed.index))
+        request.calls.append((now, committed))
         while request.calls[0][0] < now - self._max_lag():
             request.calls.popleft()
         if applied is not None:
             request.answers[self._node] = (now, applied)
-        others = [name for name in request.roster.names if name != self._node]
-        request.awaited = set(others)
+
         call = RollCall(self._committee.epoch, request.digest)
+        if not self._obstacles(request, now):
+            self._seek_proof(request, call, now)
+        others = [name for name in dict.fromkeys((*request.roster.names, *self._committee.members)) if name != self._node]
+        request.awaited = set(others)
         out.now += [(name, call) for name in others]
-        if not self._ledger.state.forgot and not self._obstacles(request, now):
+
+        request.renew_height = NEVER
+        if self._may_consent(request, now):
             self._consent(request, committed, out)
 
-    def answer(self, sender: NodeId, call: RollCall, applied: int | None, out: Out) -> None:
+    def _seek_proof(self, request: _Request, call: RollCall, now: int) -> None:
+        """Judge the dry runs so far, now that the next committee is ready. Let `call` ask for one if they prove nothing."""
+        height = self._ledger.tree.committed.block.height
+        if request.proof is None or now - request.ready_at > self._ledger.waits.stretched(PROOF_OUTLASTS_US):
+            request.proof = Proof(self._committee.quorum, since=request.calls[0][1].height)
+        request.ready_at = now
+
+        proof = request.proof
+        proof.note(self._node, list(self.dry_runs.results))
+        heard = [name for name, (answered_at, _) in request.answers.items() if answered_at >= now - self._max_lag()]
+        proof.judge([name for name in self._committee.members if name in heard], height, now)
+        if proof.holds or proof.disagreement:
+            self._unequal_snapshots = (proof.unequal_snapshots_at, proof.disagreement)
+
+        if not proof.holds:
+            call.dry_run_height = height + LEAD_BLOCKS
+            call.dry_run_since = proof.asks_since
+            self.dry_runs.ask(call.dry_run_since, call.dry_run_height, now)
+
+    def answer(self, sender: NodeId, call: RollCall, applied: int | None, now: int, out: Out) -> None:
         """Answer a member's roll call. `applied`: the last entry that this node has applied, or None if it could not work as a
         member now."""
-        if applied is not None and len(call.roster) == _DIGEST_BYTES:
-            signature = self._keyring.sign(presence_statement(self._committee, call.roster))
-            out.now.append((sender, Presence(call.roster, applied, signature)))
+        if applied is None or len(call.roster) != _DIGEST_BYTES:
+            return
+        self._called_at[sender] = now
+        if call.dry_run_height and self._ledger.is_member and self._is_change_requested(now):
+            self.dry_runs.ask(call.dry_run_since, call.dry_run_height, now)
+        signature = self._keyring.sign(presence_statement(self._committee, call.roster))
+        out.now.append((sender, Presence(call.roster, applied, signature, list(self.dry_runs.results))))
+
+    def _is_change_requested(self, now: int) -> bool:
+        """Whether an honest operator wants a change. Byzantine members alone must not make this one hash its state."""
+        callers = [name for name, called_at in self._called_at.items() if called_at >= now - self._max_lag()]
+        return self._request is not None or len(callers) >= self._committee.honest
 
     def on_presence(self, sender: NodeId, message: Presence, now: int, out: Out) -> None:
-        """Note the answer of a member of the next committee."""
+        """Note the answer of a member of this committee or the next."""
         request = self._request
         if request is None or message.roster != request.digest or sender not in request.awaited:
             return
         request.awaited.discard(sender)
-        if request.keyring.verify(sender, presence_statement(self._committee, request.digest), message.signature):
-            request.wrong_keys.discard(sender)
-            request.answers[sender] = (now, message.applied)
-        else:
+
+        keyring = self._keyring if sender in self._committee.members else request.keyring
+        if not keyring.verify(sender, presence_statement(self._committee, request.digest), message.signature):
             request.wrong_keys.add(sender)
+            return
+        request.wrong_keys.discard(sender)
+        request.answers[sender] = (now, message.applied)
+        if request.proof is not None:
+            request.proof.note(sender, message.dry_runs)
 
     def _max_lag(self) -> int:
         waits = self._ledger.waits
@@ -132,7 +190,7 @@ class Change:
 
     def _unready(self, request: _Request, now: int) -> dict[NodeId, str]:
         """Return the members of the next committee that do not count, each with the reason."""
-        due_index = request.calls[0][1] if request.calls else 0
+        due_index = request.calls[0][1].index if request.calls else 0
         reasons = {}
         for name in request.roster.names:
             answered_at, applied = request.answers.get(name, (-NEVER, 0))
@@ -153,8 +211,23 @@ class Change:
 
     # ------------------------------------------------------------------------------------------------- consents
 
+    def committed(self, now: int, out: Out) -> None:
+        """Do what is due at the block that has just been committed."""
+        self.dry_runs.committed(now)
+        request, committed = self._request, self._ledger.tree.committed.block
+        if request is None or committed.height < request.renew_height:
+            return
+        if now < request.until and self._may_consent(request, now):
+            self._consent(request, committed, out)
+
+    def _may_consent(self, request: _Request, now: int) -> bool:
+        if self._ledger.state.forgot or self._obstacles(request, now):
+            return False
+        return request.proof is not None and request.proof.holds
+
     def _consent(self, request: _Request, committed: Block, out: Out) -> None:
         sometimes("a member consents to the next committee")
+        request.renew_height = committed.height + RENEWAL_BLOCKS
         last_index, last_height = committed.index + CONSENT_ENTRIES, committed.height + CONSENT_BLOCKS
         signature = self._keyring.sign(change_statement(self._committee, request.digest, last_index, last_height))
         request.consents[self._node] = SignedConsent(self._node, last_index, last_height, signature)
@@ -183,6 +256,13 @@ class Change:
         given = [request.consents[name] for name in self._committee.members if name in request.consents]
         return [consent for consent in given if consent.covers(parent.index + 1, parent.height + 1)]
 
+    # --------------------------------------------------------------------------------------------------- status
+
+    def unequal_snapshots(self) -> str:
+        """Return what a dry run has found, if it showed a fault of the machine that no later checkpoint has disproved."""
+        index, explanation = self._unequal_snapshots
+        return explanation if index > self._ledger.transfer.checkpoints.index else ""
+
     def progress(self, now: int) -> dict[str, Any] | None:
         """Return how far the requested change is, for the node's status. None if there is no request."""
         request = self._request
@@ -194,5 +274,7 @@ class Change:
             "members": list(request.roster.names),
             "unready": self._unready(request, now),
             "waits_for": self._obstacles(request, now),
+            "proven": request.proof is not None and request.proof.holds,
+            "disagreement": None if request.proof is None else request.proof.disagreement or None,
             "consents": [consent.member for consent in consents],
         }

@@ -28,7 +28,8 @@ reader then has to commit the end first, and by E6 does not answer.
 
 Who can change the committee: A quorum has more than r members, so Byzantine members and clients alone cannot cause a change, nor
 alter a roster. The honest members are a quorum, so the others cannot block one. If a block that ends the epoch is abandoned, the
-next leader proposes another. Once one is committed, every honest member signs its checkpoint, if need be after a restart.
+next leader proposes another. Once one is committed, every honest member signs its checkpoint, if need be after a restart. They
+must sign the same one, which a `dry_run` has tested before they consented.
 
 What is trusted: Members that have left may all turn Byzantine, and can then sign any handover of their epoch. A node or client
 that has entered a later epoch never looks at such a signature again. One that knows only their epoch can be misled by them.

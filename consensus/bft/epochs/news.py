@@ -11,6 +11,7 @@ All answers are certificates, so the node need not trust whoever sends them.
 
 from __future__ import annotations
 
+from consensus.bft.epochs.last_blocks import LastBlocks
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import Certificates, Handover, NewsRequest
 from consensus.bft.storage.ledger import Ledger
@@ -21,8 +22,9 @@ from consensus.marks import sometimes
 class News:
     """See the module docstring. Without a `lineage`, there are no followers and no other epochs. Times in microseconds."""
 
-    def __init__(self, ledger: Ledger, lineage: Lineage | None) -> None:
+    def __init__(self, ledger: Ledger, lineage: Lineage | None, last_blocks: LastBlocks) -> None:
         self._ledger = ledger
+        self._last_blocks = last_blocks
         self._lineage = lineage
         self._epoch = ledger.committee.epoch
         self._interval = ledger.timing.resend // 2
@@ -45,7 +47,7 @@ class News:
         """Send the handover with which this epoch has begun to the members of both committees."""
         assert self._lineage is not None
         ended, begun = self._lineage.rosters[-2:]
-        handover = Handover(ended.epoch, self._lineage.handovers[-1])
+        handover = Handover(ended.epoch, self._lineage.handovers[-1], self._last_blocks.high_qc(ended.epoch))
         out.now += [(name, handover) for name in dict.fromkeys((*begun.names, *ended.names)) if name != self._ledger.node]
 
     def on_request(self, sender: NodeId, message: NewsRequest, now: int, out: Out) -> None:
@@ -67,7 +69,7 @@ class News:
         assert self._lineage is not None
         for handover in self._lineage.handovers_from(epoch)[:1]:
             sometimes("a node in an earlier epoch is sent the handover that ends it")
-            out.now.append((sender, Handover(epoch, handover)))
+            out.now.append((sender, Handover(epoch, handover, self._last_blocks.high_qc(epoch))))
 
     def _request(self) -> NewsRequest:
         return NewsRequest(self._epoch, self._ledger.tree.committed.block.index)

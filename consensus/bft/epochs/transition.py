@@ -1,4 +1,4 @@
-"""Carries a node from one epoch to the next. This is the core's interface to `lineage`, `change` and `news`.
+"""Carries a node from one epoch to the next. This is the core's interface to the other modules of this package.
 
 A change of the committee takes these steps at a node:
 
@@ -14,8 +14,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from consensus.bft import disagreement
 from consensus.bft.committee import Committee
 from consensus.bft.epochs.change import Change
+from consensus.bft.epochs.last_blocks import LastBlocks
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.epochs.news import News
 from consensus.bft.messages import (
@@ -40,8 +42,9 @@ from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import Keyring
 from consensus.bft.storage import records
 from consensus.bft.storage.ledger import Ledger
+from consensus.bft.storage.sync import Responder
 from consensus.bft.timing import Timing
-from consensus.core import NodeId, Out, Record, Refusal, RefusalCode
+from consensus.core import NEVER, NodeId, Out, Record, Refusal, RefusalCode
 from consensus.marks import sometimes
 
 NAME_THEIR_EPOCH: Final = frozenset((Vote, Timeout, Certificates, CheckpointVote, RollCall, NewsRequest))
@@ -50,6 +53,8 @@ FROM_ANY_NODE: Final = frozenset((BatchRequest, BlockRequest, ReadRequest, NewsR
 """The messages that are accepted from nodes outside the committee."""
 FOR_FOLLOWERS: Final = FROM_ANY_NODE | {Batch, Blocks, Certificates, ReadReply, RollCall}
 """The messages that a follower accepts. None of them makes it sign for the log."""
+HANGS_AFTER_US: Final = 10_000_000
+"""A handover that takes longer than this is reported. With a state of 100 MB, it takes 2 to 4 s."""
 
 
 @dataclass(slots=True)
@@ -73,13 +78,18 @@ def settings_of_newest_epoch(lineage: Lineage, own_keyring: Keyring, timing: Tim
 class Transition:
     """Begins and ends the epoch of `ledger`. Without a `lineage`, that epoch is the only one. Times in microseconds."""
 
-    def __init__(self, ledger: Ledger, keyring: Keyring, lineage: Lineage | None, readiness: Readiness) -> None:
+    def __init__(
+        self, ledger: Ledger, keyring: Keyring, lineage: Lineage | None, readiness: Readiness, responder: Responder
+    ) -> None:
         self._ledger = ledger
         self._epoch = ledger.committee.epoch
         self._lineage = lineage
         self._readiness = readiness
         self.change = Change(ledger, keyring, lineage)
-        self.news = News(ledger, lineage)
+        self.last_blocks = LastBlocks(ledger, responder)
+        self.news = News(ledger, lineage, self.last_blocks)
+        self._ended_at = NEVER
+        """Since when this process knows that the end of the epoch is committed."""
 
     def handlers(self) -> dict[type, Handler]:
         """Return the handlers of the messages that only a committee which can change needs."""
@@ -90,8 +100,16 @@ class Transition:
             Presence: self.change.on_presence,
             ChangeConsent: self.change.on_consent,
             NewsRequest: self.news.on_request,
-            Handover: self._on_handover,
+            BlockRequest: self.last_blocks.on_block_request,
+            BatchRequest: self.last_blocks.on_batch_request,
         }
+
+    def committed(self, now: int, out: Out) -> None:
+        """Do what is due after a commit, or at the start."""
+        self.change.committed(now, out)
+        self.last_blocks.expire(now)
+        if self._ledger.has_ended:
+            self._ended_at = min(self._ended_at, now)
 
     def members_at(self, index: int) -> Sequence[NodeId]:
         """Return the members of the committee that orders log entry `index`."""
@@ -107,10 +125,11 @@ class Transition:
 
     # ------------------------------------------------------------------------------------------ begin the epoch
 
-    def take_over(self, ended: Ledger, handover: bytes, out: Out) -> list[Record]:
+    def take_over(self, ended: Ledger, handover: bytes, now: int, out: Out) -> list[Record]:
         """Go on from the ledger of the previous epoch, and tell both committees that `handover` has ended it. Return the records
         that must be in the journal before this node signs anything in the new epoch (E4 in `lineage`)."""
         self._ledger.take_over(ended)
+        self.last_blocks.keep(ended, now)
         out.certified = self._ledger.committee.start_index
         self.news.announce(out)
         return [(records.HANDOVER, handover)]
@@ -138,11 +157,11 @@ class Transition:
         self.change.want(wanted, until, now)
 
     def call_roll(self, now: int, out: Out) -> None:
-        """Ask the members of the next committee whether they are ready. Call this at `change.deadline`."""
+        """Ask the members of both committees whether they are ready. Call this at `change.deadline`."""
         self.change.call_roll(self._applied_if_working(), now, out)
 
     def _on_roll_call(self, sender: NodeId, message: RollCall, now: int, out: Out) -> None:
-        self.change.answer(sender, message, self._applied_if_working(), out)
+        self.change.answer(sender, message, self._applied_if_working(), now, out)
 
     def _applied_if_working(self) -> int | None:
         """Return the last entry that this node has applied, or None if it could not work as a member now."""
@@ -159,9 +178,23 @@ class Transition:
             return Refusal(RefusalCode.NO_QUORUM, f"{self._ledger.node} is not in the committee of epoch {self._epoch}")
         return Refusal(RefusalCode.BUSY, f"the committee of epoch {self._epoch} is handing over to the next one")
 
-    def _on_handover(self, sender: NodeId, message: Handover, now: int, out: Out) -> None:
-        if message.epoch == self._epoch:
-            self._ledger.transfer.checkpoints.offer(message.certificate)
+    def why_handover_hangs(self, now: int) -> str:
+        """Return a sentence for the operator if the epoch has ended, and the next one has not begun in time."""
+        ledger = self._ledger
+        if now - self._ended_at < ledger.waits.stretched(HANGS_AFTER_US):
+            return ""
+        index, quorum = ledger.tree.committed.block.index, ledger.committee.quorum
+        signed = ledger.transfer.checkpoints.hashes_at(index)
+        missing = [member for member in ledger.committee.members if member not in signed]
+
+        lines = [f"writes have stopped, because epoch {self._epoch} has ended, and no quorum has signed its last snapshot"]
+        if len(signed) >= quorum:
+            lines.append(f"The reason is that {disagreement.explain(index, signed, quorum)}")
+        if len(disagreement.largest_group(signed)) + len(missing) >= quorum:
+            lines.append(f"It waits for {', '.join(missing)}. Check that they run, and that their disks have space")
+        else:
+            lines.append("The members cannot sign again, so the cluster needs `recover`")
+        return ". ".join(lines)
 
     def leave(self) -> bytes:
         """Add the next epoch to the lineage, and return the handover. It must be the ledger's newest checkpoint certificate."""

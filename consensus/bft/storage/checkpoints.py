@@ -24,6 +24,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from consensus.bft import disagreement
 from consensus.bft.block import Block, BlockError, decode_block
 from consensus.bft.certificates import CertificateError, Checkpoint, CheckpointCertificate, decode_checkpoint, read_checkpoint
 from consensus.bft.committee import Committee
@@ -86,8 +87,8 @@ class Checkpoints:
         self.conflicts: list[CheckpointConflict] = []
         """Proofs that a member has signed two states for one index: the first such pair of each member, with both signatures
         verified."""
-        self.differs: tuple[Checkpoint, Checkpoint] | None = None
-        """(own, certified) checkpoint at the first index where this node is found to have signed another state than a quorum."""
+        self._own_snapshot: SnapshotMeta | None = None
+        """The newest snapshot that this process has written."""
 
     @property
     def index(self) -> int:
@@ -124,6 +125,7 @@ class Checkpoints:
         """Called when this node's snapshot at `meta.index` is durable. Sign the checkpoint there, count the vote and return it.
         It is in `own_votes` until this checkpoint or a later one is certified. Sign nothing and return None if that has happened
         already, if this node has applied no checkpoint at that index, or if it has signed it before."""
+        self._own_snapshot = meta
         found = self._applied.get(meta.index)
         if found is None or meta.index in self._votes[self._node]:
             return None
@@ -204,6 +206,25 @@ class Checkpoints:
         """Neither count nor resend the votes that this node has signed so far."""
         self._votes[self._node].clear()
 
+    def hashes_at(self, index: int) -> dict[NodeId, disagreement.Hashes]:
+        """Return what each member has voted for at a checkpoint that is not certified."""
+        voted = {member: read_checkpoint(votes[index].body) for member, votes in self._votes.items() if index in votes}
+        return {member: (checkpoint.digest, checkpoint.root) for member, checkpoint in voted.items()}
+
+    def why_snapshots_differ(self) -> str:
+        """Return a sentence for the operator if a quorum has voted for a recent checkpoint without agreeing, or if this node's
+        snapshot is not the certified one."""
+        quorum = self._committee.quorum
+        for index in sorted(self._votes[self._node], reverse=True)[:MAX_EARLY]:
+            hashes = self.hashes_at(index)
+            if len(disagreement.largest_group(hashes)) < quorum <= len(hashes):
+                return disagreement.explain(index, hashes, quorum)
+
+        own, newest = self._own_snapshot, self._newest
+        if own is not None and newest is not None and own.index == self.index and own.root != newest.checkpoint.root:
+            return f"the snapshot of entry {own.index} on {self._node} is not the one that a quorum has signed"
+        return ""
+
     def _keep(self, member: NodeId, index: int, vote: _Vote) -> None:
         votes = self._votes[member]
         votes[index] = vote
@@ -245,10 +266,6 @@ class Checkpoints:
     def _adopt(self, certificate: CheckpointCertificate) -> None:
         """Make this the newest certificate, and delete the votes for its checkpoint and earlier ones."""
         checkpoint = certificate.checkpoint
-        own = self._votes[self._node].get(checkpoint.index)
-        if own is not None and own.body != checkpoint.body() and self.differs is None:
-            sometimes("a quorum has another state than this node")
-            self.differs = (read_checkpoint(own.body), checkpoint)
         self._newest = certificate
         self._newest_encoded = certificate.encode()
         self.is_final = read_header(certificate).successor is not None

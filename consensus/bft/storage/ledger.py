@@ -76,6 +76,7 @@ class Ledger:
         self.state.forgot = earlier.state.forgot
         self.delivered_index = earlier.delivered_index
         self.transfer.snapshot_index = earlier.transfer.snapshot_index
+        self._move_anchor(self.tree.root)  # so that the epoch's first checkpoint does not delete all blocks before it
 
     # --------------------------------------------------------------------------------- add, commit, deliver
 

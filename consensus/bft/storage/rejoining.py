@@ -77,6 +77,9 @@ class Rejoining:
         # The block of an installed state is committed, although this node may not have seen its certificate.
         if state.high_qc.round < self._fresh_round:
             return False
+        # A new epoch commits blocks without its first state. The operator must not give up the next disk before this one has it.
+        if ledger.lacks_state:
+            return False
         sometimes("a member that has forgotten what it signed rejoins")
         state.forgot = False
         state.rejoined_round = self._fresh_round

@@ -5,7 +5,8 @@ The folder has these parts:
 - `ca/`: the certificate authority. It stays with the operator.
 - `nodes/n1/` and so on: all that belongs to one node. `config.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`, and `data/`
   with an empty journal; with BFT also `signing.pem`
-- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`
+- `clients/default/`: all that a client needs. `client.toml`, `ca.pem`, `revoked.txt`, `cert.pem`, `key.pem`; with BFT also
+  `committees/`
 - `clients/operator/`: the same, for the only client that may change the members. It stays with the operator.
 - `committees/`: with BFT, once the members have changed: all committees so far (`node.io.config.committees`). The folders of
   nodes and clients have copies. The newest one decides who the members are, because a node's `config.toml` is never rewritten.
@@ -232,6 +233,10 @@ def write_folder(
                 for name in dict.fromkeys((AUTHORITY, made.trusted)):
                     shutil.copy(made.authority / name, made.client_folder(client))
             _describe(made, platform)
+            if made.protocol == BFT:
+                own_config, _ = config_file.load(made.node_folder(made.own_members[0].id) / CONFIG, check_files=False)
+                for client in _CLIENTS:
+                    committees.save_lineage(made.client_folder(client) / committees.FOLDER, committees.lineage_of(own_config))
     except CertificateError as error:
         raise ClusterError(str(error), FAILED) from None
     return dataclasses.replace(made, folder=plan.folder), warnings

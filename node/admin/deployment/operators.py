@@ -484,8 +484,7 @@ def deploy(
             if add_state is not None:
                 add_state(made)
             if lineage is not None:
-                for home in (made.folder, *(made.folder / "clients").iterdir()):
-                    committees.save_lineage(home / committees.FOLDER, lineage)
+                committees.save_lineage(made.folder / committees.FOLDER, lineage)
             # Before the folder gets its name: no node may exist that the record lacks.
             replace(record, f"{before.rstrip()}\n{committee.cluster}\n".lstrip().encode())
 

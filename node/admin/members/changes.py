@@ -16,7 +16,7 @@ from consensus.raft.membership import LEAVING, OLD, VOTER, Member, read_texts
 from node.admin import blocking, connection, joining
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
-from node.admin.members import committee_change, member_changes
+from node.admin.members import committee_statuses, member_changes
 from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
 from node.io import fork
 from node.io.client.file import CLIENT_FILE
@@ -56,7 +56,7 @@ def show(where: Access) -> dict[str, Any]:
 
 async def _show_committee(where: Access) -> dict[str, Any]:
     async with connection.connected(where) as client:
-        return await committee_change.show(client, where.address.lie or 0)
+        return await committee_statuses.show(client, where.address.lie or 0)
 
 
 def change(

@@ -1,46 +1,204 @@
-"""The steps of a change of a BFT committee that need only a client. They are the same for local, deployed and virtual clusters.
+"""The procedure with which an operator changes the committee of a BFT cluster. It is the same for local, deployed and virtual
+clusters, which differ only in their `Site`:
 
-The members decide by themselves when the next committee is ready (`consensus.bft.epochs.change`). These functions only pass on
-the operator's request, wait, and explain a refusal.
+1. Learn the newest committee (`learn`).
+2. Plan the next one. Refuse it if it cannot succeed, and only then start its new nodes (`_plan`). With several operators, a file
+   takes the place of this step (`node.admin.members.consenting`).
+3. Ask the members, and wait for the handover (`pursue`). They decide by themselves when to consent
+   (`consensus.bft.epochs.change`). There is one way back, `give_up`.
+4. Adopt the new committee, wait until it has the state (`settle`), and stop those who have left.
+
+Each step does only what is not done yet, so a command that was interrupted can be run again. All functions raise ClusterError.
 """
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
+import string
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from hashlib import sha256
+from typing import Final, Protocol
 
 import trio
 
 from consensus.bft.committee import Committee, CommitteeError
-from consensus.bft.epochs.change import BEHIND, SILENT, WRONG_KEY
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterMember
-from node.admin.errors import FAILED, ClusterError
+from node.admin import joining
+from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
+from node.admin.joining import Joining
+from node.admin.members import committee_statuses as statuses
+from node.admin.members.committee_statuses import ANSWER_SECONDS, Standing, sentences
 from node.admin.members.member_changes import ChangeRefused, Progress
-from node.admin.members.rejoining import count_signing
-from node.admin.statuses import ask_statuses, leader_among
 from node.io.client.client import Client
 from node.io.client.types import BadCommand, ClientError, NodeUnavailable
-from node.io.config.config import BFT, EPOCH
-from node.replica.status import StatusFields
 
 REQUEST_SECONDS: Final = 5
-"""`change` repeats its request, and each one holds for this long. So the request ends soon after a command that was killed."""
-CHECK_SECONDS: Final = 3.0
-"""How long `check` waits for members that do not answer, or are not in the newest epoch."""
-_BLOCKS_UNDER_WAY: Final = 4
-"""More than the blocks that are proposed and not yet committed while rounds succeed."""
-_GOES_ON_SECONDS: Final = 10.0
-"""Enough time to commit these blocks, even if some of their leaders have failed."""
-_STATUS_SECONDS: Final = 1.0
+"""A command that waits repeats its request, and each one holds for this long. So the request ends soon after a killed command."""
+LASTING_REQUEST_SECONDS: Final = 86_400
+"""For how long the members wait for a node that is installed later, or for the consents of other operators."""
+_ROLL_CALL_SECONDS: Final = 1.0
+"""A member that has just got the request needs about this long to find out who is ready."""
+_STANDSTILL_SECONDS: Final = 10.0
+"""Enough time to commit another block, even if some leaders have failed."""
 _POLL_SECONDS: Final = 0.2
-_UNREADY: Final = {
-    SILENT: "does not answer the members",
-    BEHIND: "has not caught up",
-    WRONG_KEY: "does not have the key that the new committee names",
-}
+
+
+class Site(Protocol):
+    """How the nodes of one kind of cluster are started and reached."""
+
+    lineage: Lineage
+    """The committees so far. The procedure extends it."""
+    own: str
+    """With several operators: the only member that this one may ask. Otherwise empty."""
+    liars: Collection[str]
+    """The nodes that an experiment has made Byzantine."""
+    unfinished: Callable[[], list[Joining]]
+    """Returns the nodes that commands have begun to add."""
+    remember: Callable[[Sequence[Joining]], None]
+    """Replaces that list, so that it outlasts this command."""
+
+    def connect(self, roster: Roster | None) -> AbstractAsyncContextManager[Client]:
+        """Open the operator's client. `roster`: the nodes to reach, if they may be others than the site knows."""
+
+    def nodes(self) -> Mapping[str, RosterMember]:
+        """Return the nodes that exist, whether they are members or not."""
+
+    def domains(self) -> Mapping[str, bool]:
+        """Return power domain -> whether it has power and network, as far as that is known."""
+
+    def require_room(self, further: int, resumed: Collection[str]) -> None:
+        """Refuse a change that finishes adding the nodes `resumed`, and makes `further` ones, if the site cannot have it."""
+
+    def unused_name(self, used: Collection[str]) -> str:
+        """Return the name of the next new node."""
+
+    def prepare(self, new: Sequence[Joining], upgraded: Collection[str]) -> None:
+        """Make the new nodes that do not exist yet, and let all run. `upgraded`: the members that run 0.7.0 or later."""
+
+    def adopt(self) -> None:
+        """Make the site's files describe the newest committee of `lineage`."""
+
+    async def stop(self, name: str, *, discard: bool) -> None:
+        """End a node for good that is not a member. `discard`: it has never been one, and its files are not needed."""
+
+
+async def admit(
+    site: Site, request: Joining, count: int, wait: float, progress: Progress, *, lasting: bool = False
+) -> list[Joining]:
+    """Add `count` members, or one in the place of `request.replaces`, and return them. For `lasting`, see `pursue`. The caller
+    must then end their records in `Site.unfinished`."""
+    await learn(site)
+    present, nodes = site.lineage.newest, site.nodes()
+    resumed = joining.matching([one for one in site.unfinished() if one.node in nodes], request)[:count]
+    leaving = [request.replaces] if request.replaces else []
+    if resumed:
+        progress(f"finishing the command that was adding {', '.join(one.node for one in resumed)}")
+    elif leaving:
+        _require_known(site, leaving)
+        if request.replaces not in present.names:
+            raise ClusterError(f"{request.replaces} is not a member; `remove {request.replaces}` also revokes its certificate")
+        request = dataclasses.replace(request, domain=request.domain or nodes[request.replaces].domain)
+
+    entering = [one for one in resumed if one.node not in present.names]
+    fresh: list[Joining] = []
+    if entering or len(resumed) < count:
+        site.require_room(count - len(resumed), [one.node for one in entering])
+        fresh = await _change(site, entering, [request] * (count - len(resumed)), leaving, wait, progress, lasting)
+    if not lasting:
+        await _finish(site, [one.node for one in (*resumed, *fresh)], leaving, wait, progress)
+    return [*resumed, *fresh]
+
+
+async def remove(site: Site, names: Sequence[str], wait: float, progress: Progress) -> None:
+    """Remove members in one change, and give up nodes that were about to join."""
+    await learn(site)
+    _require_known(site, names)
+    if not _ever_members(site.lineage).issuperset(names):
+        await give_up(site, progress)  # if that comes too late, the node is a member, and is removed like any other
+    if set(names).intersection(site.lineage.newest.names):
+        site.require_room(0, names)
+        await _change(site, [], [], names, wait, progress, lasting=False)
+    await _finish(site, [], names, wait, progress)
+
+
+async def _change(
+    site: Site, resumed: Sequence[Joining], wanted: Sequence[Joining], leaving: Sequence[str], wait: float, progress: Progress,
+    lasting: bool,
+) -> list[Joining]:  # fmt: skip
+    """Take steps 2 and 3. Returns the `wanted` nodes with their names and domains."""
+    present = site.lineage.newest
+    staying = [name for name in present.names if name not in leaving]
+    fresh, upgraded = await _plan(site, staying, resumed, wanted)
+    names = [one.node for one in (*resumed, *fresh)]
+    site.remember([*(one for one in site.unfinished() if one.node in site.nodes()), *fresh])
+    try:
+        try:
+            site.prepare([*resumed, *fresh], upgraded)
+        except ClusterError as error:
+            raise ChangeRefused(f"the members are unchanged: {error}", error.code) from None
+        for one in () if lasting else fresh:
+            progress(f"{one.node} starts in domain {one.domain}")
+        roster = next_roster(present, [site.nodes()[name] for name in (*staying, *names)])
+        await pursue(site, roster, wait, progress, lasting=lasting)
+    except ChangeRefused:
+        if resumed:
+            progress(f"To finish, repeat this command. To give it up: `remove {' '.join(names)}`")
+        else:
+            await _stop(site, names, discard=True)
+        raise
+    return fresh
+
+
+async def _finish(site: Site, joined: Collection[str], leaving: Collection[str], wait: float, progress: Progress) -> None:
+    await settle(site, wait, progress)
+    gone = _ever_members(site.lineage).difference(site.lineage.newest.names).union(leaving)
+    await _stop(site, gone, discard=False)
+    site.remember([one for one in site.unfinished() if one.node not in joined])
+
+
+async def _stop(site: Site, names: Collection[str], *, discard: bool) -> None:
+    for name in sorted(set(names).intersection(site.nodes())):
+        await site.stop(name, discard=discard)
+    site.remember([one for one in site.unfinished() if one.node not in names])
+
+
+def _require_known(site: Site, names: Sequence[str]) -> None:
+    if unknown := [name for name in names if name not in site.nodes() and name not in _ever_members(site.lineage)]:
+        raise ClusterError(f"there is no node {unknown[0]!r}; there are: {', '.join(site.nodes())}")
+
+
+def _ever_members(lineage: Lineage) -> set[str]:
+    return {name for roster in lineage.rosters for name in roster.names}
+
+
+# ------------------------------------------------------------------------------------------------------------- learn
+
+
+@contextlib.asynccontextmanager
+async def _connected(site: Site, roster: Roster | None = None) -> AsyncIterator[Client]:
+    """Give the members time to connect. The first one may be behind, but a quorum knows of every change that has ended."""
+    async with site.connect(roster) as client:
+        with contextlib.suppress(NodeUnavailable):  # later steps name the members that are missing
+            await client.wait_connected((roster or site.lineage.newest).quorum, timeout_s=ANSWER_SECONDS)
+        yield client
+
+
+async def learn(site: Site, roster: Roster | None = None) -> None:
+    """Ask the nodes for later committees, and adopt these. `roster`: the nodes to ask first, instead of the known members."""
+    known = 0
+    while site.lineage.epoch > known:  # the new members may know more
+        known = site.lineage.epoch
+        async with _connected(site, roster) as client:
+            await client.lineage(site.lineage, timeout_s=ANSWER_SECONDS)
+        site.adopt()  # also without news, because an earlier command may have been interrupted
+        roster = None
+
+
+# -------------------------------------------------------------------------------------------------------------- plan
 
 
 def next_roster(present: Roster, members: Sequence[RosterMember]) -> Roster:
@@ -54,242 +212,218 @@ def next_roster(present: Roster, members: Sequence[RosterMember]) -> Roster:
     try:
         return Roster(present.epoch + 1, ordered, stop, lie)
     except CommitteeError as error:
-        raise ChangeRefused(
-            f"the members are unchanged: {error}. First `add` a node, or use `replace --new-key`", FAILED
-        ) from None
+        raise _refusal(f"{error}. First `add` a node, or use `replace --new-key`") from None
 
 
-async def show(client: Client, lie: int) -> dict[str, Any]:
-    """Return `leader`, `members` and `spare`, as `node.admin.members.changes.show` describes them. The members are those that the
-    client has verified. `lie`: that of its configuration, which counts while it has no roster. Raises NodeUnavailable."""
-    await client.wait_connected(1, timeout_s=CHECK_SECONDS)
-    # A node tells of later committees before it answers, so the client knows them when all have answered.
-    answers = await ask_statuses(client, lambda: client.members, _STATUS_SECONDS)
-    roster, names = client.roster, sorted(client.members)
-    epoch = EPOCH if roster is None else roster.epoch
-    quorum = (len(names) + lie) // 2 + 1 if roster is None else roster.quorum
-    answered = {name: status for name in names if isinstance(status := answers.get(name), dict)}
-    present = {name: status for name, status in answered.items() if _facts(status).get("epoch", EPOCH) == epoch}
-    leader = leader_among(present, BFT, in_turn=True, needed=quorum)
-    return {"leader": leader, "members": names, "spare": count_signing(present) - quorum}
+def outline(present: Roster, names: Sequence[str]) -> Roster:
+    """Like `next_roster`, for nodes whose keys may not exist yet. The result is good for its tolerance and its quorum."""
+    return next_roster(present, [RosterMember(name, sha256(name.encode()).digest()) for name in names])
 
 
-async def check(client: Client, lineage: Lineage, staying: Collection[str], added: int, quorum: int) -> None:
-    """Refuse a change that cannot succeed, before any node is made for it. The next committee has the `staying` members and
-    `added` new ones, and needs `quorum` of them. Brings `lineage` up to date. Raises ChangeRefused."""
-    until = trio.current_time() + CHECK_SECONDS
-    while True:
-        present = (await client.lineage(lineage)).newest
-        failed = _failed(present, await _statuses(client, present.names))
-        working = len(present.members) - len(failed)
-        will_work = added + sum(name not in failed for name in staying)
-        if working >= present.quorum and will_work >= quorum:
-            return
-        if trio.current_time() >= until:
-            break
-        await trio.sleep(_POLL_SECONDS)
+async def _plan(
+    site: Site, staying: Sequence[str], resumed: Sequence[Joining], wanted: Sequence[Joining]
+) -> tuple[list[Joining], list[str]]:
+    """Return the `wanted` nodes with names and domains, and the members that are known to run 0.7.0 or later. Writes nothing."""
+    names = [*staying, *(one.node for one in resumed)]
+    named = []
+    for one in wanted:
+        names.append(site.unused_name({*names, *_ever_members(site.lineage)}))
+        named.append(dataclasses.replace(one, node=names[-1]))
+    planned = outline(site.lineage.newest, names)
+    if len(liars := [name for name in names if name in site.liars]) > planned.lie:
+        raise _refusal(f"{', '.join(liars)} are set to be Byzantine, and the new committee would tolerate {planned.lie}")
+
+    found = await _require_quorums(site, planned)
+    return _with_domains(site, named, planned), [name for name, status in found.items() if statuses.has_epochs(status)]
+
+
+async def _require_quorums(site: Site, planned: Roster) -> statuses.Statuses:
+    """Raises ChangeRefused unless a quorum of the present committee works, and one of the `planned` committee would."""
+    present, until = site.lineage.newest, trio.current_time() + ANSWER_SECONDS
+    async with _connected(site) as client:
+        while True:
+            found = await statuses.ask(client, present.names)
+            failed = statuses.failed(present, found)
+            working = len(present.members) - len(failed)
+            will_work = sum(name not in failed for name in planned.names)
+            if (working >= present.quorum and will_work >= planned.quorum) or trio.current_time() >= until:
+                break
+            await trio.sleep(_POLL_SECONDS)
+    if not found:
+        raise ChangeRefused("the members are unchanged: no node answers", NOT_RUNNING)
     if working < present.quorum:
         problem = f"a change needs {present.quorum} of the {len(present.members)} members, and {working} can take part"
-    else:
-        problem = f"only {will_work} members of the new committee would work, and a write needs {quorum}"
-    raise ChangeRefused(f"the members are unchanged: {problem}. {_sentences(failed)}", FAILED)
+        raise _refusal(f"{problem}. {sentences(failed)}")
+    if will_work < planned.quorum:
+        problem = f"only {will_work} members of the new committee would work, and a write needs {planned.quorum}"
+        raise _refusal(f"{problem}. {sentences(failed)}")
+    return found
 
 
-async def upgraded(client: Client) -> list[str]:
-    """Return the connected members that answer, and run a release with epochs."""
-    return [name for name, status in (await _statuses(client, client.members)).items() if "epoch" in _facts(status)]
+def _with_domains(site: Site, new: Sequence[Joining], planned: Roster) -> list[Joining]:
+    """Give each new node without a power domain the one with the fewest members, among those with power and network. If the
+    `planned` committee would not survive the loss of that domain, the node gets a new one."""
+    is_usable = site.domains()
+    if dark := [one.domain for one in new if not is_usable.get(one.domain, True)]:
+        raise _refusal(f"domain {dark[0]} has no power or no network; bring it back first, or give another domain")
+    usable = [name for name in is_usable if is_usable[name]]
+    unused = [letter for letter in string.ascii_uppercase if letter not in is_usable]
+    sizes = Counter(node.domain for name, node in site.nodes().items() if name in planned.names)
+    sizes.update(one.domain for one in new)
+    largest_size = len(planned.members) - planned.quorum
+
+    placed = []
+    for one in new:
+        domain = one.domain
+        if not domain:
+            if unused and all(sizes[name] >= largest_size for name in usable):
+                usable.append(unused.pop(0))
+            domain = min(usable or is_usable, key=lambda name: sizes[name])
+            sizes[domain] += 1
+        placed.append(dataclasses.replace(one, domain=domain))
+    return placed
 
 
-async def request(client: Client, roster: Roster | None, members: Sequence[str], seconds: int) -> list[str]:
-    """Ask these members to consent to `roster` as soon as it is ready, within `seconds`. None withdraws an earlier request.
-    Returns the members that have accepted. Raises ChangeRefused if all that answer refuse."""
-    accepted: list[str] = []
-    refusals: dict[str, str] = {}
+def _refusal(reason: str) -> ChangeRefused:
+    return ChangeRefused(f"the members are unchanged: {reason}", FAILED)
+
+
+# ------------------------------------------------------------------------------------------------------ ask and wait
+
+
+async def pursue(site: Site, roster: Roster, wait: float, progress: Progress, *, lasting: bool = False) -> Standing:
+    """Ask for the committee `roster`, and adopt it when it has begun. If that takes more than `wait` seconds, or the members find
+    that they could not hand over, give it up and raise ChangeRefused.
+
+    A `lasting` request is not given up, but holds for a day. The call then returns as soon as the change waits for a node or for
+    another operator, and says how far it is."""
+    lineage, began = site.lineage, trio.current_time()
+    present, reported = lineage.newest, ""
+    async with _connected(site) as client:
+        await _ask(site, client, roster, LASTING_REQUEST_SECONDS if lasting else REQUEST_SECONDS, insist=lasting)
+        if warning := _warning_of_0_7_0(present, await statuses.ask(client, present.names)):
+            progress(warning)
+        while True:
+            await trio.sleep(_POLL_SECONDS)
+            standing = Standing(present, roster, await statuses.ask(client, present.names))
+            waited = trio.current_time() - began
+            if (await client.lineage(lineage)).newest is not present or standing.disagreement or waited >= wait:
+                break
+            if lasting and waited >= _ROLL_CALL_SECONDS and not standing.goes_on_by_itself:
+                break
+            if not lasting:
+                await _ask(site, client, roster, REQUEST_SECONDS, insist=False)  # a member forgets it when it restarts
+                if standing.describe() not in ("", reported):
+                    reported = standing.describe()
+                    progress(reported)
+
+    if lineage.newest is present and lasting:
+        if standing.disagreement:
+            raise ClusterError(f"the members refuse the change while {standing.disagreement}. The request still holds", FAILED)
+        return standing
+    if lineage.newest is present:
+        await give_up(site, progress)
+    if lineage.newest is present:
+        raise _refusal(standing.disagreement or f"the new committee was not ready in time. {standing.why_not()}")
+    site.adopt()
+    if lineage.roster(roster.epoch) != roster:
+        raise ChangeRefused(f"another change came first: the members are {', '.join(lineage.newest.names)}", FAILED)
+    progress(f"members: {', '.join(roster.names)}")
+    return standing
+
+
+async def standing_of(site: Site, roster: Roster) -> Standing:
+    """Return how far the change to `roster` is, without asking for it."""
+    present = site.lineage.newest
+    async with _connected(site) as client:
+        return Standing(present, roster, await statuses.ask(client, present.names))
+
+
+def _warning_of_0_7_0(present: Roster, found: statuses.Statuses) -> str:
+    working = [name for name in present.names if name not in statuses.failed(present, found)]
+    outdated = [name for name in working if not statuses.has_dry_runs(found[name])]
+    if not outdated or len(working) - len(outdated) >= present.quorum:
+        return ""
+    return (
+        f"warning: the quorum needs a member that runs 0.7.0 ({', '.join(outdated)}), so the members cannot prove beforehand"
+        " that they can finish the change. If their snapshots differ, writes stop for good"
+    )
+
+
+async def _ask(site: Site, client: Client, roster: Roster | None, seconds: int, *, insist: bool) -> list[str]:
+    """Send the request to the members that this operator may ask. None withdraws it. Returns those that have accepted. With
+    `insist`, it is an error if these are too few to decide."""
+    present = site.lineage.newest
+    members = [name for name in present.names if site.own in ("", name)]
+    problems = {}
 
     async def ask(name: str) -> None:
         try:
-            await client.change_committee(name, roster, seconds)
+            if insist or name in client.connected:
+                await client.change_committee(name, roster, seconds)
         except BadCommand as error:
-            refusals[name] = f"refuses: {error}"
+            problems[name] = f"refuses: {error}"
         except ClientError:
-            return
-        else:
-            accepted.append(name)
+            problems[name] = "does not answer, or runs a release before 0.7.0"
 
     async with trio.open_nursery() as nursery:
         for name in members:
             nursery.start_soon(ask, name)
-    if refusals and not accepted:
-        raise ChangeRefused(f"the members are unchanged: {_sentences(refusals)}", FAILED)
-    return sorted(accepted)
+    accepted = [name for name in members if name not in problems]
+    # Members that have just entered the next epoch refuse.
+    if insist and len(accepted) < min(present.quorum, len(members)) and (await client.lineage(site.lineage)).newest is present:
+        what = "request" if roster is not None else "withdrawal, so the change may still happen"
+        raise ClusterError(f"too few members have got the {what}. {sentences(problems)} Repeat the command", FAILED)
+    return accepted
 
 
-async def change(client: Client, lineage: Lineage, roster: Roster, wait: float, progress: Progress) -> None:
-    """Make `roster` the committee, as the operator of all members. Returns when `lineage` has it, which may be at once. The
-    members that have left must keep running until `settle` has returned.
-
-    Raises ChangeRefused if the committee is unchanged after `wait` seconds, and another ClusterError if that is not certain."""
-    present = lineage.roster(roster.epoch - 1)
-    statuses: dict[str, StatusFields] = {}
-    reported = ""
-    until = trio.current_time() + wait
-    while (await client.lineage(lineage)).epoch < roster.epoch:
-        if trio.current_time() >= until:
-            await _give_up(client, lineage, roster, statuses)
-            break
-        # Members that have just entered the next epoch refuse. A refusal that lasts is explained by `_give_up`.
-        with contextlib.suppress(ChangeRefused):
-            await request(client, roster, [name for name in present.names if name in client.connected], REQUEST_SECONDS)
-        await trio.sleep(_POLL_SECONDS)
-        statuses = await _statuses(client, present.names)
-        if (step := describe(present, roster, statuses)) and step != reported:
-            reported = step
-            progress(step)
-    if lineage.roster(roster.epoch) != roster:
-        raise ChangeRefused(f"another change came first: the members are {', '.join(lineage.newest.names)}", FAILED)
-    progress(f"members: {', '.join(roster.names)}")
-
-
-async def _give_up(client: Client, lineage: Lineage, roster: Roster, statuses: Mapping[str, StatusFields]) -> None:
-    """Withdraw the request, and raise the reason why it has failed. Returns only if the change has happened after all."""
-    present = lineage.roster(roster.epoch - 1)
-    reasons = _sentences(_obstacles(present, roster, statuses) | _failed(present, statuses))
-    try:
-        await request(client, roster, present.names, 0)
-    except ChangeRefused:
-        if (await client.lineage(lineage)).epoch < roster.epoch:
-            raise
-    # A consent that was sent holds for a while. Without a quorum of answers, some may have been sent unseen.
-    changes = [change_in(status, roster) for status in statuses.values()]
-    had_no_consents = sum(found is not None and not found["consents"] for found in changes) >= present.quorum
-    is_unchanged = had_no_consents and await _goes_on(client, present)
-    if (await client.lineage(lineage)).epoch >= roster.epoch:
-        return
-    if is_unchanged:
-        raise ChangeRefused(f"the members are unchanged: the new committee was not ready in time. {reasons}", FAILED)
-    raise ClusterError(f"the change may have begun, but is not finished. {reasons} Run the command again to finish it", FAILED)
-
-
-async def _goes_on(client: Client, present: Roster) -> bool:
-    """Return whether a quorum commits further blocks of this epoch. The members may have consented between their last status and
-    the withdrawal, and a block that ends the epoch would then be among the next ones."""
+async def give_up(site: Site, progress: Progress) -> None:
+    """Withdraw this operator's request, and wait until the consents that it has caused have expired. If that comes too late,
+    adopt the committee that has begun."""
+    lineage = site.lineage
+    present = lineage.newest
     first_heights: dict[str, int] = {}
-    advanced: set[str] = set()
-    with trio.move_on_after(_GOES_ON_SECONDS):
-        while len(advanced) < present.quorum:
-            for name, status in (await _statuses(client, present.names)).items():
-                height = _facts(status).get("committed_height")
-                if type(height) is not int or _facts(status).get("epoch") != present.epoch or not status.get("members_settled"):
+    blocks: dict[str, int] = {}
+    expired: set[str] = set()
+    async with _connected(site) as client:
+        withdrawn = await _ask(site, client, None, 0, insist=True)
+        progress("waiting until the consents have expired")
+        # The other members and the Byzantine ones among a quorum are too few to end the epoch.
+        needed, advanced_at = min(present.quorum, len(withdrawn)), trio.current_time()
+        while len(expired) < needed and (await client.lineage(lineage)).newest is present:
+            found = await statuses.ask(client, withdrawn)
+            for name in found.keys() - expired:
+                if (height := statuses.committed_height(found[name], present.epoch)) is None:
                     continue
-                if height >= first_heights.setdefault(name, height) + _BLOCKS_UNDER_WAY:
-                    advanced.add(name)
+                if height - first_heights.setdefault(name, height) > blocks.get(name, 0):
+                    blocks[name], advanced_at = height - first_heights[name], trio.current_time()
+                if blocks.get(name, 0) >= statuses.consent_blocks(found[name]):
+                    expired.add(name)
+            if trio.current_time() - advanced_at > _STANDSTILL_SECONDS:
+                reason = statuses.hanging_handover(found, min(present.lie, needed - 1)) or "its log stands still"
+                raise ClusterError(f"the change cannot be given up, and may still happen: {reason}. Repeat the command", FAILED)
             await trio.sleep(_POLL_SECONDS)
-    return len(advanced) >= present.quorum
+    site.adopt()
 
 
-async def settle(client: Client, lineage: Lineage, wait: float, progress: Progress) -> None:
-    """Wait until a quorum of the newest committee has the state on disk. Then the members that have left may be stopped. Raises
-    ClusterError after `wait` seconds."""
-    roster, start_index = lineage.newest, lineage.committee(lineage.epoch).start_index
+async def settle(site: Site, wait: float, progress: Progress) -> None:
+    """Wait until a quorum of the newest committee has the state on disk. Then the members that have left may be stopped."""
+    roster, start_index = site.lineage.newest, site.lineage.committee(site.lineage.epoch).start_index
     until, reported = trio.current_time() + wait, False
-    while True:
-        statuses = await _statuses(client, roster.names)
-        holders = [name for name, status in statuses.items() if _has_state(status, roster.epoch, start_index)]
-        if len(holders) >= roster.quorum:
-            return
-        lacking = ", ".join(name for name in roster.names if name not in holders)
-        if trio.current_time() >= until:
-            raise ClusterError(
-                f"the members have changed, but {lacking} do not have the state after {wait:g} s. Keep the old members running,"
-                " and run the command again",
-                FAILED,
-            )
-        await trio.sleep(_POLL_SECONDS)
-        if not reported:
-            reported = True
-            progress("waiting until the new committee has the state on disk")
-
-
-def describe(present: Roster, roster: Roster, statuses: Mapping[str, StatusFields]) -> str:
-    """Return a line that says what the change to `roster` is waiting for, according to these members. Empty if none knows."""
-    if any(status.get("members_settled") is False and change_in(status, roster) for status in statuses.values()):
-        return "the old committee has ended, and signs its last state"
-    if obstacles := _obstacles(present, roster, statuses):
-        return f"waiting: {_sentences(obstacles)}"
-    changes = [found for status in statuses.values() if (found := change_in(status, roster)) is not None]
-    if not changes:
-        return ""
-    consents = {name for found in changes for name in _names_in(found.get("consents")) if name in present.names}
-    return f"{len(consents)} members have consented, and {present.quorum} are needed"
-
-
-async def _statuses(client: Client, names: Sequence[str]) -> dict[str, StatusFields]:
-    """Return the status of each of these nodes that is connected and answers."""
-    found: dict[str, StatusFields] = {}
-
-    async def ask(name: str) -> None:
-        with contextlib.suppress(NodeUnavailable):
-            found[name] = await client.status(name)
-
-    async with trio.open_nursery() as nursery:
-        for name in names:
-            if name in client.connected:
-                nursery.start_soon(ask, name)
-    return found
-
-
-# A status may come from a Byzantine member, so the following functions rely on none of its keys or types.
-
-
-def _facts(status: StatusFields) -> dict[str, Any]:
-    facts = status.get("facts")
-    return facts if isinstance(facts, dict) else {}
-
-
-def _names_in(value: object) -> list[str]:
-    return [name for name in value if isinstance(name, str)] if isinstance(value, list) else []
-
-
-def change_in(status: StatusFields, roster: Roster) -> dict[str, Any] | None:
-    """Return how far a member is with the change to `roster`, or None if it has no such request."""
-    found = _facts(status).get("change")
-    return {"consents": [], **found} if isinstance(found, dict) and found.get("roster") == roster.digest().hex() else None
-
-
-def _has_state(status: StatusFields, epoch: int, start_index: int) -> bool:
-    index = status.get("snapshot_index")
-    return _facts(status).get("epoch") == epoch and type(index) is int and index >= start_index
-
-
-def _failed(roster: Roster, statuses: Mapping[str, StatusFields]) -> dict[str, str]:
-    """Return the members that cannot take part in a change, each with the reason."""
-    reasons = {}
-    for name in roster.names:
-        status = statuses.get(name)
-        if status is None:
-            reasons[name] = "does not answer (start it)"
-        elif "epoch" not in _facts(status):
-            reasons[name] = "runs a release before 0.7.0 (upgrade it)"
-        elif _facts(status).get("rejoining"):
-            reasons[name] = "has lost its disk, and has not rejoined yet"
-        elif _facts(status)["epoch"] != roster.epoch:
-            reasons[name] = "has not learned of the last change yet"
-    return reasons
-
-
-def _obstacles(present: Roster, roster: Roster, statuses: Mapping[str, StatusFields]) -> dict[str, str]:
-    """Return the nodes for which the members wait, each with the reason. A reason counts if an honest member must be among those
-    that give it, or if all that were asked give it."""
-    changes = [found for status in statuses.values() if (found := change_in(status, roster)) is not None]
-    given: Counter[tuple[str, str]] = Counter()
-    for found in changes:
-        unready = found.get("unready")
-        for name in set(_names_in(found.get("waits_for"))).intersection(roster.names):
-            if isinstance(unready, dict) and unready.get(name) in tuple(_UNREADY):
-                given[name, unready[name]] += 1
-    enough = min(present.lie + 1, len(changes))
-    return {name: _UNREADY[reason] for (name, reason), count in sorted(given.items()) if count >= enough}
-
-
-def _sentences(reasons: Mapping[str, str]) -> str:
-    return " ".join(f"{name} {reason}." for name, reason in sorted(reasons.items()))
+    async with _connected(site) as client:
+        while True:
+            found = await statuses.ask(client, roster.names)
+            holders = [name for name, status in found.items() if statuses.has_state(status, roster.epoch, start_index)]
+            if len(holders) >= roster.quorum:
+                return
+            if trio.current_time() >= until:
+                lacking = ", ".join(name for name in roster.names if name not in holders)
+                raise ClusterError(
+                    f"the members have changed, but {lacking} do not have the state after {wait:g} s. Keep the old members"
+                    " running, and run the command again",
+                    FAILED,
+                )
+            await trio.sleep(_POLL_SECONDS)
+            if not reported:
+                reported = True
+                progress("waiting until the new committee has the state on disk")

@@ -5,24 +5,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, TypedDict
+from typing import TypedDict
 
-import trio
-
-from consensus.bft.roster import Roster
+from node.admin import blocking
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes, operators
 from node.admin.deployment.files import COMMITTEE_FILE, Deployment
 from node.admin.deployment.operators import CommitteeFile, PublicMember
 from node.admin.errors import FAILED, ClusterError
 from node.admin.members import changes, committee_change
-from node.admin.members.deployed_committee import ANSWER_SECONDS, REQUEST_SECONDS, catch_up, lineage_of, with_client
+from node.admin.members.deployed_committee import DeployedSite, catch_up
 from node.admin.members.member_changes import ChangeRefused, Progress
-from node.admin.statuses import ask_statuses
-from node.io.client.client import Client
-
-ROLL_CALL_SECONDS: Final = 1.0
-"""A node that has just got the request needs about this long to find out who is ready."""
 
 
 class Outcome(TypedDict):
@@ -38,7 +31,7 @@ def propose(folder: Path, members: Sequence[PublicMember], tolerance: tuple[int,
     """Return the committee with these members that is to follow the present one. `tolerance`: `stop` and `lie`, if the operator
     has chosen them."""
     with changes.alone(folder):
-        lineage = lineage_of(catch_up(_load(folder)))
+        lineage = catch_up(_load(folder)).lineage
         earlier = operators.read_committee(folder / COMMITTEE_FILE)
     if tolerance is None:
         try:
@@ -65,27 +58,65 @@ def consent(folder: Path, later: CommitteeFile, progress: Progress, *, withdraw:
     """Ask the operator's own node to consent to `later`, or to withdraw its consent, and report how far the change is. If the
     change has happened, only update the folder."""
     check(folder, later)
-    roster = later.roster
-    consenting: list[str] = []
     with changes.alone(folder):
-        deployed = catch_up(_load(folder))
-        _check_history(deployed, later)
-        lineage = lineage_of(deployed)
-        if lineage.epoch < roster.epoch:
-            consenting, step = with_client(deployed, lambda client: _ask(client, deployed, roster, withdraw))
-            deployed = catch_up(deployed)
-            _check_history(deployed, later)
-        if lineage.epoch < roster.epoch:
-            needed = lineage.newest.quorum
-            progress(f"Operators who have consented: {', '.join(consenting) or 'none'}. The change needs {needed}.")
-            if step:
-                progress(step)
-            progress("Run this command again to see how far the change is, and to update your folder after it.")
-            return {"changed": False, "consenting": consenting}
+        return blocking.run(_consent, DeployedSite(_load(folder)), later, progress, withdraw)
+
+
+async def _consent(site: DeployedSite, later: CommitteeFile, progress: Progress, withdraw: bool) -> Outcome:
+    lineage, roster, own = site.lineage, later.roster, site.own
+    await _learn(site, later, progress)
+    if lineage.epoch < roster.epoch:
         if withdraw:
-            raise ClusterError(f"it is too late to withdraw: the members are {', '.join(lineage.newest.names)}", FAILED)
-        _finish(deployed, progress)
+            if own not in lineage.newest.names:
+                raise ClusterError(f"{own} is no member yet, so it has no consent to withdraw; stop its node to keep it out")
+            await committee_change.give_up(site, progress)
+            standing = await committee_change.standing_of(site, roster)
+        else:
+            standing = await committee_change.pursue(site, roster, changes.WAIT_SECONDS, progress, lasting=True)
+    if lineage.epoch < roster.epoch:
+        consenting = ", ".join(standing.asked) or "none"
+        progress(f"Operators who have consented: {consenting}. The change needs {lineage.newest.quorum}.")
+        if step := standing.describe():
+            progress(step)
+        progress("Run this command again to see how far the change is, and to update your folder after it.")
+        return {"changed": False, "consenting": standing.asked}
+
+    members = ", ".join(lineage.newest.names)
+    if withdraw:
+        raise ClusterError(f"it is too late to withdraw: the members are {members}", FAILED)
+    if lineage.roster(roster.epoch) != roster:
+        advice = "Make a new file with `committee --follows`"
+        raise ClusterError(f"another change came first: the members are {members}. {advice}", FAILED)
+    progress(f"The members are {members}, and {site.deployed.folder} is up to date.")
+    if own in lineage.newest.names:
+        await committee_change.settle(site, changes.WAIT_SECONDS, progress)
+        progress("The new committee has the state, so the nodes that have left may be stopped.")
+        progress(f"{changes.advice_to_copy(['clients/default'])}.")
+    else:
+        # The members refuse this operator, who therefore cannot see whether they have the state.
+        progress(f"{own} has left. Stop its node when `consent` has told a member that the old nodes may be stopped.")
     return {"changed": True, "consenting": []}
+
+
+async def _learn(site: DeployedSite, later: CommitteeFile, progress: Progress) -> None:
+    """Learn the newest committee. If all the nodes that the folder knows have left, the file shows the way to it."""
+    lineage, claimed = site.lineage, later.lineage()
+    await committee_change.learn(site)
+    known = lineage.epoch
+
+    # Former members can sign another past, and a newcomer would trust it. The origin of a committee covers the handover that
+    # began it, and so all earlier ones.
+    common = min(known, claimed.epoch)
+    if claimed.committee(common) != lineage.committee(common):
+        raise ClusterError("the history in this file is forged: your cluster has had other committees. Warn the other operators")
+    for handover in claimed.handovers_from(known):
+        lineage.extend(handover)
+    if lineage.epoch < later.roster.epoch:
+        await committee_change.learn(site, later.roster)
+
+    if lineage.epoch > known:
+        home = site.deployed.node_folder(site.own)
+        progress(f"If your node has missed these changes, install it again from {home}. It then knows the present members.")
 
 
 def _load(folder: Path) -> Deployment:
@@ -98,55 +129,3 @@ def _load(folder: Path) -> Deployment:
     if (folder / kubernetes.SECRETS).exists():
         raise ClusterError(f"{folder}: a member in Kubernetes cannot take part in a change of the members yet")
     return deployed
-
-
-def _check_history(deployed: Deployment, later: CommitteeFile) -> None:
-    """Refuse a file whose past is not the one that this operator knows. Former members can sign another past, and a newcomer
-    would trust it."""
-    known, claimed, roster = lineage_of(deployed), later.lineage(), later.roster
-    if claimed.epoch > known.epoch:
-        raise ClusterError(
-            f"this file follows committee {claimed.epoch}, but the nodes that answer know only committee {known.epoch}; check"
-            " with `status` that they run",
-            FAILED,
-        )
-    # The origin of a committee covers the handover that began it, and so all earlier ones.
-    if claimed.committee(claimed.epoch) != known.committee(claimed.epoch):
-        raise ClusterError("the history in this file is forged: your cluster has had other committees. Warn the other operators")
-    if known.epoch >= roster.epoch and known.roster(roster.epoch) != roster:
-        raise ClusterError(
-            f"another change came first: the members are {', '.join(known.newest.names)}. Make a new file with `committee"
-            " --follows`",
-            FAILED,
-        )
-
-
-async def _ask(client: Client, deployed: Deployment, roster: Roster, withdraw: bool) -> tuple[list[str], str]:
-    """Send the request, unless this operator is a newcomer. Returns who has consented, and what the members wait for."""
-    present, own = lineage_of(deployed).newest, deployed.own
-    if own in present.names:
-        if not await committee_change.request(client, None if withdraw else roster, [own], REQUEST_SECONDS):
-            raise ClusterError(
-                f"your node {own} does not answer, or runs a release before 0.7.0. Start or upgrade it, and repeat the command",
-                FAILED,
-            )
-        await trio.sleep(ROLL_CALL_SECONDS)
-    elif withdraw:
-        raise ClusterError(f"{own} is no member yet, so it has no consent to withdraw; stop its node to keep it from joining")
-    answers = await ask_statuses(client, lambda: client.connected, ANSWER_SECONDS)
-    statuses = {name: status for name, status in answers.items() if name in present.names and not isinstance(status, str)}
-    asked = [name for name, status in statuses.items() if committee_change.change_in(status, roster) is not None]
-    return sorted(asked), committee_change.describe(present, roster, statuses)
-
-
-def _finish(deployed: Deployment, progress: Progress) -> None:
-    """Say what remains to be done after a change."""
-    lineage = lineage_of(deployed)
-    progress(f"The members are {', '.join(lineage.newest.names)}, and {deployed.folder} is up to date.")
-    if deployed.own not in lineage.newest.names:
-        # The members refuse this operator, who therefore cannot see whether they have the state.
-        progress(f"{deployed.own} has left. Stop its node when `consent` has told a member that the old nodes may be stopped.")
-        return
-    with_client(deployed, lambda client: committee_change.settle(client, lineage, changes.WAIT_SECONDS, progress))
-    progress("The new committee has the state, so the nodes that have left may be stopped.")
-    progress(f"{changes.advice_to_copy(['clients/default'])}.")

@@ -1,10 +1,11 @@
 """Adds, replaces and removes the nodes of a running cluster on several machines (`node.admin.deployment.files`). The steps for
-Raft are here, and those for BFT in `node.admin.members.deployed_committee`."""
+Raft are here, and those for BFT in `node.admin.members.committee_change`."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypedDict
 
@@ -18,7 +19,8 @@ from node.admin.deployment import kubernetes, systemd
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
 from node.admin.joining import Joining
-from node.admin.members import changes, deployed_committee, member_changes
+from node.admin.members import changes, committee_change, deployed_committee, member_changes
+from node.admin.members.deployed_committee import DeployedSite
 from node.admin.members.member_changes import ChangeRefused, Connection, Progress
 from node.io.config import voters
 from node.io.config.addresses import contact
@@ -45,7 +47,7 @@ class Invitation(TypedDict):
 
 def invite(
     folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1,
-    announce: Callable[[Invitation], None] = lambda _: None,
+    announce: Callable[[Invitation], None] = lambda _: None, progress: Progress = lambda _: None,
 ) -> Invitation:  # fmt: skip
     """Prepare a new node that will run on another machine: write its files here, and begin to add it to the members. The change
     goes on by itself once the node runs. `host`: ADDRESS=DOMAIN. `replaced`: the member whose place and votes the node takes.
@@ -60,7 +62,7 @@ def invite(
         if deployed.has_committee:
             if learner or votes != 1:
                 raise ClusterError("each member of a BFT cluster has one vote; leave out --learner and --votes")
-            return _invite_to_committee(deployed, host, replaced, announce)
+            return _invite_to_committee(deployed, host, replaced, announce, progress)
         [place] = deployment.read_hosts([host], deployed.members[0].address.port)
         request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "", learner=learner, votes=votes)
         joining.save(folder, [one for one in joining.load(folder) if deployed.node_folder(one.node).exists()])
@@ -91,12 +93,16 @@ def remove(folder: Path, name: str, wait: float, progress: Progress) -> dict[str
     with changes.alone(folder):
         deployed = _load_changeable(folder, name)
         if deployed.has_committee:
-            result = deployed_committee.remove(deployed, name, wait, progress)
+            site = DeployedSite(deployed)
+            blocking.run(committee_change.remove, site, [name], wait, progress)
+            renewing.revoke(renewing.Certified.of_deployed(site.deployed), f"node/{name}")
+            progress(f"the members no longer need {name}, so you may stop it: `systemctl disable --now ridethrough` on its host")
+            result = changes.show(of_deployed(folder))
         else:
             result = changes.take_out(of_deployed(folder), name, wait, progress)
             renewing.revoke(renewing.Certified.of_deployed(deployed), f"node/{name}")
             deployment.drop_node(deployed, name, systemd.Systemd(), read_texts(result["members"]).names)
-            changes.end_changes_of(folder, name)
+        changes.end_changes_of(folder, name)
     progress(f"{name} is removed, and its certificate is revoked. Install the other nodes again, so that they refuse it")
     progress(hand_out_again(deployed))
     return result | {"removed": name}
@@ -115,14 +121,14 @@ def refreshed(deployed: deployment.Deployment) -> deployment.Deployment:
     if (deployed.folder / kubernetes.SECRETS).exists():
         return deployed
     with changes.alone(deployed.folder):
-        return deployed_committee.catch_up(deployed)
+        return deployed_committee.catch_up(deployed).deployed
 
 
 def warnings(deployed: deployment.Deployment, members: Sequence[str]) -> list[str]:
     """Return the warnings about the cluster with these members, for example about a domain that has a majority of the votes.
     `members`: as in the result of a change."""
     if deployed.has_committee:
-        return deployed_committee.warnings(deployed, [member for member in deployed.members if member.id in members])
+        return deployed_committee.warnings(deployed, {one.id: one.domain for one in deployed.members if one.id in members})
     domains = {member.id: member.domain for member in deployed.members}
     commit_domains = deployed.settings.get("storage", {}).get("commit_domains", 1)
     return voters.raft_warnings(read_texts(members).members, domains, commit_domains)
@@ -135,16 +141,22 @@ def hand_out_again(deployed: deployment.Deployment) -> str:
 
 
 def _invite_to_committee(
-    deployed: deployment.Deployment, host: str, replaced: str | None, announce: Callable[[Invitation], None]
+    deployed: deployment.Deployment, host: str, replaced: str | None, announce: Callable[[Invitation], None], progress: Progress
 ) -> Invitation:
-    node, members, joined = deployed_committee.invite(deployed, host, replaced)
+    site = DeployedSite(deployed)
+    [place] = deployment.read_hosts([host], deployed.members[0].address.port)
+    request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "")
+    [new] = blocking.run(partial(committee_change.admit, lasting=True), site, request, 1, changes.WAIT_SECONDS, progress)
+
+    node, joined = dataclasses.replace(place, id=new.node), new.node in site.lineage.newest.names
+    members = {name: one.domain for name, one in site.nodes().items() if name != replaced}
     result: Invitation = {
         "node": node.id,
         "folder": str(deployed.node_folder(node.id)),
         "copy": systemd.copy_command(node),
         "replaces_witness": False,
         "joined": joined,
-        "warnings": deployed_committee.warnings(deployment.load(deployed.folder) or deployed, members),
+        "warnings": deployed_committee.warnings(site.deployed, members),
     }
     announce(result)
     if joined:

@@ -60,7 +60,7 @@ from node.io.client.types import (
     Signing,
 )
 from node.io.config import committees
-from node.io.config.config import Member, TlsFiles
+from node.io.config.config import EPOCH, Member, TlsFiles
 from node.io.net.frames import FrameStream, connect
 from node.io.net.reactor import run_timer
 from node.io.security.credentials import Credentials
@@ -219,7 +219,8 @@ class Client:
         self._informants = Links(informant, [] if known is None else [one for one in members if one.id not in known.names])
         """Links to the configured nodes that are not in the known roster. The configuration may be newer than that roster, so
         they are asked for handovers until the members confirm it. Nothing else that they send counts."""
-        if known is not None:
+        # A client of an unchanged cluster keeps the members and the tolerance of its configuration.
+        if known is not None and (known.epoch > EPOCH or self._informants.all):
             self._adopt(known)
 
     # ------------------------------------------------------------------------------------------------ commands

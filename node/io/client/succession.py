@@ -4,7 +4,7 @@ The client trusts one roster, and replaces it only by a handover that a quorum o
 from any node, and never goes back to an earlier committee.
 
 A client that starts without a roster has only the names in its configuration. It gets its first roster as it gets any answer:
-from more of these nodes than may lie.
+from more of these nodes than may lie. It keeps each roster that it adopts, so after a restart, one honest node is enough.
 """
 
 from __future__ import annotations
@@ -98,6 +98,7 @@ class Succession:
             self.roster = decode_roster(encoded)
         except CommitteeError as error:
             raise ProtocolViolation(f"a roster that cannot be read: {error}") from None
+        self._keep(self.roster, b"")
 
     def _follow(self, epoch: int, handover: bytes) -> None:
         """Use the handover that ends `epoch`, if that is the epoch of the known roster."""

@@ -4,7 +4,8 @@ or a client that has restarted, does not trust members again that have left.
 
 The folder has one file for each epoch, with its roster and the handover that began it. A file is never changed, so processes that
 share a folder cannot set each other back. A node has all the files, because others may ask it for any handover. A client needs
-only the newest.
+only the newest, and no handover. The tools put the first one beside each `client.toml`, because clients of earlier releases would
+refuse a `client.toml` that has the members' keys.
 """
 
 from __future__ import annotations
@@ -74,25 +75,25 @@ def lineage_of(config: NodeConfig) -> Lineage:
     """Return the committees that a node knows before it has read its journal. Raises ConfigError."""
     assert config.committee is not None
     folder = folder_of(config)
-    found = None if folder is None else load_lineage(folder, config.cluster)
-    if config.committee.epoch > (0 if found is None else found.epoch):
-        problem = f"committee.epoch: the folder `{FOLDER}` beside this file lacks epoch {config.committee.epoch}. {_ADVICE}"
-        raise ConfigError(config.source or "the configuration", [problem])
+    if folder is None and config.committee.epoch:
+        raise ConfigError("the configuration", [f"committee.epoch: it needs the folder `{FOLDER}` beside a file"])
+    found = None if folder is None else load_lineage(folder, config.cluster, required=config.committee.epoch)
     return found or Lineage(config.cluster, founders_of(config), keys.verify)
 
 
-def load_lineage(folder: Path, cluster: str, founders: Roster | None = None) -> Lineage | None:
-    """Read all committees, and verify the handovers between them. Returns None if there are none. Raises ConfigError.
+def load_lineage(folder: Path, cluster: str, founders: Roster | None = None, *, required: int = 0) -> Lineage | None:
+    """Read all committees, and verify the handovers between them. Returns None if there are none. Raises ConfigError, which names
+    a file that is missing. `required`: an epoch that the folder must reach.
 
-    Give `founders` for a folder that clients may have written to, which keep only the newest committee. They stand in for a
-    missing first file, and the result ends before the next file that is missing."""
+    Give `founders` for a folder that clients may have written to, which keep only the newest committee. After the `required`
+    epoch, the result then ends before a file that is missing, and `founders` stand in for the first one."""
     epochs = _epochs_in(folder, cluster)
-    if not epochs:
+    if not epochs and not required:
         return None
-    first = founders if founders is not None and EPOCH not in epochs else _read(folder, cluster, EPOCH)[0]
+    first = founders if founders is not None and EPOCH not in epochs and not required else _read(folder, cluster, EPOCH)[0]
     lineage = Lineage(cluster, first, keys.verify)
-    for epoch in range(EPOCH + 1, epochs[-1] + 1):
-        if founders is not None and epoch not in epochs:
+    for epoch in range(EPOCH + 1, max([required, *epochs]) + 1):
+        if founders is not None and epoch not in epochs and epoch > required:
             break
         roster, handover = _read(folder, cluster, epoch)
         try:
@@ -169,6 +170,8 @@ def _read(folder: Path, cluster: str, epoch: int) -> tuple[Roster, bytes]:
             raise ValueError(f"it describes epoch {stored.epoch}, and its name says {epoch}")
         members = tuple(RosterMember(one.id, one.key, one.domain, one.address, one.authority) for one in stored.members)
         return Roster(epoch, members, stored.stop, stored.lie), stored.handover
+    except documents.MissingFile:
+        raise ConfigError(path, [f"this file, with the committee of epoch {epoch}, is missing. {_ADVICE}"]) from None
     except NewerFormat as error:
         raise ConfigError(path, [str(error)]) from None
     except ValueError as error:

@@ -273,6 +273,30 @@ ALARMS: Final = (
         todo="Look for faulty memory or a faulty disk. Keep a copy of the node's data folder.",
     ),
     Alarm(
+        name="SnapshotsDiffer",
+        metric="server_snapshots_differ",
+        comparison=">",
+        bound=0,
+        lasts_ms=5_000,  # a Byzantine member's vote may arrive before that of the last honest one
+        urgent=False,
+        means="The snapshots of BFT members differ. Until a quorum signs the same one, the journals grow, and the committee "
+        "cannot change.",
+        todo="`ridethrough cluster status` says whether a member's state is wrong, or the machine's `snapshot` gives other "
+        "bytes in each process.",
+        is_observation=True,
+    ),
+    Alarm(
+        name="HandoverHangs",
+        metric="server_handover_hangs",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=True,
+        means="A BFT committee has ended, but no quorum has signed its last snapshot for ten seconds. Nothing can be written.",
+        todo="`ridethrough cluster status` says which members are missing, or why their snapshots differ.",
+        is_observation=True,
+    ),
+    Alarm(
         name="DiskRolledBack",
         metric="server_rolled_back_from_index",
         comparison=">",

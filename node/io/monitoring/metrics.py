@@ -82,6 +82,11 @@ BY_MEMBER: Final = {
     "slow": ("server_member_slow", "1 for each member that is much slower than the others"),
 }
 """Status key that lists members -> the metric that has them in its label `member`, and its help text."""
+_FACTS: Final = {
+    "handover_hangs": ("server_handover_hangs", "1 while writes wait for a change of the BFT committee that does not end"),
+    "snapshots_differ": ("server_snapshots_differ", "1 while this BFT member finds that the members' snapshots differ"),
+}
+"""Key of `facts` that has an explanation or None -> its metric, and its help text."""
 _DEFAULT_FRESH_US: Final = 1_000_000
 """Assumed for nodes before 0.6.0, which do not report `fresh_us`."""
 _BOOLEANS: Final = frozenset(
@@ -314,6 +319,10 @@ def _computed(status: Mapping[str, Any]) -> Iterator[_Computed]:
             yield name, text, "", {"": value}
     for key, (name, text) in BY_MEMBER.items():
         yield name, text, "member", dict.fromkeys(status.get(key) or (), 1.0)
+    facts = status.get("facts") or {}
+    for key, (name, text) in _FACTS.items():
+        if key in facts:
+            yield name, text, "", {"": float(bool(facts[key]))}
     if status.get("age_us") is not None:
         ratio = status["age_us"] / (status.get("fresh_us") or _DEFAULT_FRESH_US)
         yield "server_state_age_ratio", "Age of the state divided by fresh_ms; above 1, answers are stale", "", {"": ratio}

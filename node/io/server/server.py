@@ -557,7 +557,7 @@ class Node:
                 self.metrics.event(name, fields)
             if name == "committee" and self._committee_watch is not None:
                 self._committee_watch.update()
-            if name in ("diverged", "rolled_back", "log_conflict", "bad_message", "machine_mistake"):
+            if name in ("diverged", "rolled_back", "log_conflict", "bad_message", "machine_mistake", "dry_run_failed"):
                 log.error(name, **fields)
             elif name in ("disk_full", "bad_snapshot", "timeouts_too_short"):
                 log.warning(name, **fields)

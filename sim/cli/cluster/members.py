@@ -148,7 +148,7 @@ def _rejoin(folder: Path, node: str, domain: str | None, host: str | None, wait:
 
 
 def _invite(folder: Path, host: str, replaced: str | None, learner: bool = False, votes: int = 1) -> Invitation:
-    return invite(folder, host, replaced, learner, votes, lambda result: _announce(folder, replaced, result))
+    return invite(folder, host, replaced, learner, votes, lambda result: _announce(folder, replaced, result), hint)
 
 
 def _announce(folder: Path, replaced: str | None, result: Invitation) -> None:

@@ -47,7 +47,9 @@ def status(links: bool, folder: Path) -> None:
         echo(json.dumps(result))
     else:
         show(status_table(result))
-        notes = (partitions, unanswered, epochs, other_members, tolerance, model, evidence, alarms, distance, versions)
+        notes = (
+            partitions, unanswered, epochs, uncertified, other_members, tolerance, model, evidence, alarms, distance, versions,
+        )  # fmt: skip
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
         if links:
@@ -224,6 +226,16 @@ def epochs(result: dict[str, Any]) -> list[str]:
     if max(found, default=EPOCH) == EPOCH:
         return lines
     return [f"epoch {epoch}: {', '.join(names)}" for epoch, names in sorted(found.items(), reverse=True)] + lines
+
+
+def uncertified(result: dict[str, Any]) -> list[str]:
+    """Return a line for each reason that nodes of a BFT cluster give why their snapshots get no certificate."""
+    found: dict[str, list[str]] = {}
+    for name, node in result["nodes"].items():
+        facts = (node["status"] or {}).get("facts") or {}
+        if reason := facts.get("handover_hangs") or facts.get("snapshots_differ"):
+            found.setdefault(reason, []).append(name)
+    return [f"{', '.join(names)}: {reason}" for reason, names in found.items()]
 
 
 def other_members(result: dict[str, Any]) -> list[str]:

@@ -49,20 +49,28 @@ def conform(arguments: tuple[str, ...], as_json: bool, **given: str | None) -> N
     outcomes = _Outcomes()
     with contextlib.redirect_stdout(sys.stderr if as_json else sys.stdout):
         code = _run(specs, arguments, outcomes)
+    say([f"warning: {text}" for text in outcomes.warnings], as_json)
     if code == EXIT_VIOLATION:
         say(["FAILED: the code does not keep its contract"], as_json)
     elif code == EXIT_OK and "passed" in outcomes.tests.values():  # pytest may have been asked only to list the tests
         say(["PASSED: no test found a breach of the contract"], as_json)
     if as_json:
-        echo(json.dumps({"tests": outcomes.tests, "exit_code": code}))
+        echo(json.dumps({"tests": outcomes.tests, "warnings": outcomes.warnings, "exit_code": code}))
     sys.exit(code)
 
 
 class _Outcomes:
-    """A plugin for pytest that notes for each test whether it has `passed`, `failed` or was `skipped`."""
+    """A plugin for pytest that notes for each test whether it has `passed`, `failed` or was `skipped`, and the warnings of the
+    suites."""
 
     def __init__(self) -> None:
         self.tests: dict[str, str] = {}
+        self.warnings: list[str] = []
+
+    def pytest_warning_recorded(self, warning_message: Any) -> None:
+        text = str(warning_message.message)
+        if Path(warning_message.filename).parent == Path(conformance.__file__).parent and text not in self.warnings:
+            self.warnings.append(text)
 
     def pytest_runtest_logreport(self, report: Any) -> None:
         if report.when == "call" or not report.passed:

@@ -4,7 +4,7 @@
 - `ca/`: the certificate authority, and `revoked.txt` if a certificate is revoked
 - `clients/default/`: a client's `cert.pem` and `key.pem`
 - `client.toml`: what a client needs to reach the cluster
-- `committees/`: the committees of a BFT cluster whose members have changed (`node.io.config.committees`). Its nodes have a copy.
+- `committees/`: the committees of a BFT cluster (`node.io.config.committees`). After a change, its nodes have a copy.
 - `nodes/n1/` and so on: `config.toml`, `cert.pem` and `key.pem`, with the BFT protocol also `signing.pem`; `data/` (journal and
   snapshots), `platter/` (records which of that data is durable), `log.jsonl` (output of the process)
 - `supervisor.json`: process id and control socket of the supervisor, which runs the nodes; exists while the cluster runs
@@ -225,11 +225,10 @@ class LocalClusterFolder(ClusterFolder):
             founders = tuple(RosterMember(name, key_of[name]) for name in self.committee().members)
             return Lineage(self.cluster, Roster(config.EPOCH, founders, self.stop, self.lie), keys.verify)
         try:
-            found = committees.load_lineage(self.committees, self.cluster)
+            found = committees.load_lineage(self.committees, self.cluster, required=self.epoch)
         except config.ConfigError as error:
             raise ClusterError(str(error)) from None
-        if found is None or found.epoch < self.epoch:
-            raise ClusterError(f"{self.committees}: epoch {self.epoch} is missing; copy this folder from the folder of a member")
+        assert found is not None
         return found
 
     def public_keys(self) -> dict[str, bytes]:
@@ -578,15 +577,16 @@ def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Ite
     return load(cluster.folder)
 
 
-def forget_committees(cluster: LocalClusterFolder) -> None:
+def forget_committees(cluster: LocalClusterFolder) -> LocalClusterFolder:
     """Undo `keep_committees` if the cluster still has its first committee and no other node, so that releases up to 0.6.0 can use
-    the folder again."""
+    the folder again. Returns the cluster."""
     if cluster.epoch != config.EPOCH or cluster.seated != cluster.nodes:
-        return
+        return cluster
     write_configs(dataclasses.replace(cluster, epoch=0, founders=()))
-    for home in (cluster.folder, *(cluster.node_folder(place.id) for place in cluster.nodes)):
-        if (home / committees.FOLDER).exists():
-            remove_folder(home / committees.FOLDER)
+    for place in cluster.nodes:
+        if _keeps_committees(cluster, place.id):
+            remove_folder(cluster.node_folder(place.id) / committees.FOLDER)
+    return load(cluster.folder)
 
 
 def _keeps_committees(cluster: LocalClusterFolder, node: str) -> bool:
@@ -705,6 +705,10 @@ def write_client_file(cluster: LocalClusterFolder) -> None:
     members = [member for member in cluster.members() if not cluster.node(member.id).follower]
     for path in client_files.of_cluster(cluster):
         client_files.set_members(path, members, cluster.lie if cluster.has_committee else None)
+    if abilities_of(cluster.protocol).changes_committee:
+        lineage = cluster.lineage()
+        for home in (cluster.folder, *(path.parent for path in client_files.of_cluster(cluster))):
+            committees.save_lineage(home / committees.FOLDER, lineage)
     tls = cluster.client_tls()
     values: dict[str, Any] = {
         "cluster": cluster.cluster,

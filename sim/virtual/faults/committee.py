@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any, Final
 
@@ -15,6 +16,7 @@ from consensus.bft.core import BftCore
 from consensus.bft.messages import Certificates, CheckpointVote, Handover, RollCall
 from consensus.bft.roster import Roster
 from node.protocol import ChangeCommittee, Consistency, Query
+from node.state.state import WatchedState
 from sim.faults.byzantine.committee import CLUSTER, max_byzantine, notary, roster_of
 from sim.faults.byzantine.epochs import USURPER, Turncoat
 from sim.faults.catalogue import COMMITTEE, IN_PLANS, MISHAPS
@@ -42,6 +44,8 @@ SIZES: Final = (3, 4, 4, 4, 4, 4, 4, 5, 6, 7)
 LEAST_NODES: Final = 4
 """Nodes are not switched off for good if fewer working ones than this would be left."""
 LEFT: Final = "has left the committee"
+_INTEGER_FORMATS: Final = ((0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8), (0xD0, 1), (0xD1, 2), (0xD2, 4), (0xD3, 8))
+"""The ways in which msgpack can write a small number: (first byte, number of further bytes)."""
 
 _Step = Callable[[BftCore, int], object]
 _STEPS: Final[dict[str, _Step]] = {
@@ -60,6 +64,11 @@ def _has_voted_for_end(core: BftCore) -> bool:
     vote = core.state.last_signed.vote
     placed = None if vote is None else core.tree.get(vote.block)
     return placed is not None and placed.block.ending is not None
+
+
+def _has_failed_dry_run(host: Host) -> bool:
+    core = _core(host)
+    return core is not None and bool((core.observe().facts["change"] or {}).get("disagreement"))
 
 
 def _core(host: Host) -> BftCore | None:
@@ -139,6 +148,8 @@ class _Changes:
         self._rng, self._params = running.rng, running.fault.params
         self._keys = notary(tuple(world.names), world.plan.clients)
         self._deaf: list[Host] = []
+        self._odd: dict[str, int] = {}
+        """Node whose snapshots have other bytes -> which of `_INTEGER_FORMATS` it uses."""
         self._aim: tuple[str, int, Sequence[str]] | None = None
         """(step, the epoch that ends, nodes): power is cut when one of these nodes reaches the step."""
         self._dismissed_epoch = self._lineage.newest.epoch
@@ -154,6 +165,7 @@ class _Changes:
             if self._watch_step in world.observers.acted:
                 world.observers.acted.remove(self._watch_step)
             self._end_deafness()
+            self._odd = {}
             for name in self._lineage.turncoats:
                 self._switch_off(world.hosts[name])
 
@@ -180,7 +192,7 @@ class _Changes:
             half = rng.randrange(1, len(members) + 1)
             wishes, patience_us = [(roster, members[:half]), (draw_roster(world, rng), members[half:])], HOPELESS_US
         elif mishap == "withdrawal":
-            patience_us = rng.choice((POLL_US, 3 * POLL_US, 6 * POLL_US))
+            patience_us = rng.choice((POLL_US, 6 * POLL_US, HOPELESS_US))
         elif mishap == "wrong key" and new:
             wishes, patience_us = [(self._with_wrong_key(roster, rng.choice(new)), members)], HOPELESS_US
         elif mishap == "unready":
@@ -193,6 +205,8 @@ class _Changes:
             patience_us = HOPELESS_US
         elif mishap == "stragglers":
             self._deafen(members[1:], _shows_end_of_epoch)
+        elif mishap == "unequal snapshots" and self._make_snapshots_unequal(members):
+            patience_us = CUT_OFF_US
         elif mishap == "power cut":
             step, nodes = rng.choice(list(_STEPS)), [*members, *new]
             self._aim = (step, present.epoch, nodes if rng.random() < 0.5 else [rng.choice(nodes)])
@@ -209,13 +223,38 @@ class _Changes:
                 for wanted, asked in wishes:
                     ask_members(world, wanted, asked, self._running)
                 yield from self._wait(min(ASK_AGAIN_US, patience_us - waited_us), has_changed)
+        if self._odd and any(_has_failed_dry_run(world.hosts[name]) for name in members):
+            self._running.took_effect("a change that could not be finished was refused")
         if has_changed():
             self._running.took_effect("changed the committee")
             yield from self._ask_stragglers(members) if mishap == "stragglers" else self._wait(5 * POLL_US)
         elif mishap == "withdrawal" or rng.random() < 0.5:  # otherwise the requests expire
             ask_members(world, None, members)
-        self._aim = None
+        self._aim, self._odd = None, {}
         self._end_deafness()
+
+    def _make_snapshots_unequal(self, members: Sequence[str]) -> bool:
+        """Let just so many honest members encode their snapshots in ways of their own that no quorum agrees. If the epoch ends
+        now, writes stop for good. Returns whether that was possible."""
+        world, present = self._world, self._lineage.newest
+        _, liars = _at_risk(world)
+        able = [name for name in members if name not in liars and has_first_state(world.hosts[name], present.epoch)]
+        count = len(members) - present.quorum + 1
+        # After an earlier request in this epoch, the members may rightly rely on a dry run from before this fault.
+        if len(able) < count or self._lineage.possible():
+            return False
+        self._odd = {name: number % len(_INTEGER_FORMATS) for number, name in enumerate(able[:count])}
+        for name in self._odd:
+            self._watch_step(world.hosts[name])
+        return True
+
+    def _rewrite(self, name: str, index: int, head: bytes) -> bytes:
+        """Encode the first number of a snapshot, its version, in more bytes than it needs."""
+        if name not in self._odd:
+            return head
+        self._lineage.odd_snapshots.add((name, index))
+        marker, size_bytes = _INTEGER_FORMATS[self._odd[name]]
+        return head[:1] + bytes([marker]) + head[1:2].rjust(size_bytes, b"\0") + head[2:]
 
     def _with_wrong_key(self, roster: Roster, name: str) -> Roster:
         key = self._keys.client("a key that no node has").public
@@ -255,6 +294,9 @@ class _Changes:
         self._deaf = []
 
     def _watch_step(self, host: Host) -> None:
+        if host.name in self._odd and host.replica is not None:  # it may have restarted
+            assert isinstance(host.replica.state, WatchedState)
+            host.replica.state.rewrite = partial(self._rewrite, host.name)
         if self._aim is None:
             return
         step, epoch, nodes = self._aim

@@ -53,8 +53,8 @@ class Checkpoints(Oracle):
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._readers: dict[int, Reader] = {}
-        self._said: dict[int, tuple[bytes, str]] = {}
-        """Index of a checkpoint -> (what was signed there, first member that signed it)."""
+        self._said: dict[tuple[int, str], tuple[list[Any], str]] = {}
+        """(index of a checkpoint, state or snapshot) -> (what was signed there, first member that signed it)."""
         self._marks: dict[int, None] = {}
         """Indexes at which members have exchanged digests (hashes) of their states."""
 
@@ -78,10 +78,16 @@ class Checkpoints(Oracle):
             self._readers[message.epoch] = reader_of(self.world, message.epoch)
         if not self._readers[message.epoch].signed(host.name, CHECKPOINT, sha256(body).digest(), message.signature):
             self.violated(f"{host.name} sends a checkpoint with an invalid signature", host.name)
-        index = msgpack.unpackb(body, raw=False)[3]
-        known, other = self._said.setdefault(index, (body, host.name))
-        if known != body:
-            self.violated(f"{host.name} signs another state at index {index} than {other}", host.name, other)
+        *state, root, size = msgpack.unpackb(body, raw=False)
+        index, lineage = state[3], self.world.lineage
+        self._require_same(host.name, index, "state", state)
+        if lineage is None or (host.name, index) not in lineage.odd_snapshots:
+            self._require_same(host.name, index, "snapshot", [root, size])
+
+    def _require_same(self, name: str, index: int, what: str, fields: list[Any]) -> None:
+        known, other = self._said.setdefault((index, what), (fields, name))
+        if known != fields:
+            self.violated(f"{name} signs another {what} at index {index} than {other}", name, other)
 
 
 class Blame(Oracle):

@@ -38,7 +38,7 @@ from sim.virtual.records.observers import Observer, Observers
 CHANGES: Final = "changes of the committee"
 """A counter in `RunResult.notes`."""
 CONSENT_ENTRIES: Final = 1 << 14
-CONSENT_BLOCKS: Final = 256
+CONSENT_BLOCKS: Final = 16
 """The manual promises that a consent expires after so many log entries, or so many blocks."""
 PRESENT_FOR_US: Final = 1_000_000
 """An answer to a roll call counts for this long, unless the members measure how slow the cluster is."""
@@ -99,7 +99,8 @@ def why_no_end(block: SeenBlock, reader: Reader) -> str:
 
 class Consents(Oracle):
     """E1: an honest member consents only while its operator asks for it, and not for ever. Each new member, and a quorum of the
-    next committee, have just told it with their own keys that they have caught up. Honest nodes say so only if it is true."""
+    next committee, have just told it with their own keys that they have caught up. Honest nodes say so only if it is true.
+    A quorum of the present committee has reported the same result of a dry run."""
 
     name = "consents"
     listens: ClassVar[tuple[type, ...]] = (ChangeConsent, Presence)
@@ -111,8 +112,13 @@ class Consents(Oracle):
         self._lineage = world.lineage
         self._answers: dict[tuple[str, bytes, str], tuple[int, int]] = {}
         """(member, digest of a roster, node that has proved its key) -> (when by the member's clock, highest index claimed)."""
+        self._dry_runs: dict[tuple[str, bytes], dict[Any, set[str]]] = {}
+        """(member, digest of a roster) -> a result -> the nodes that have reported it. None stands for nodes of 0.7.0."""
 
     def heard(self, host: Host, sender: str, message: Any) -> None:
+        reported = self._dry_runs.setdefault((host.name, message.roster), {})
+        for one in [None] if message.dry_runs is None else message.dry_runs:
+            reported.setdefault(one and (one.index, one.digest, one.root), set()).add(sender)
         roster = self._lineage.requested.get(message.roster)
         member = None if roster is None else roster.member(sender)
         if roster is None or member is None:
@@ -140,6 +146,14 @@ class Consents(Oracle):
             if too_late or message.last_index > view.commit_index + CONSENT_ENTRIES:
                 self.violated(f"{name} gives a consent that holds until {message.last_index}/{message.last_height}", name)
         self._check_readiness(name, self._lineage.requested[message.roster], request.committed_index, local)
+        self._check_dry_run(name, message.roster, self._lineage.rosters[message.epoch - 1])
+
+    def _check_dry_run(self, name: str, digest: bytes, present: Roster) -> None:
+        reported = self._dry_runs.get((name, digest), {})
+        taken_on_trust = {name, *reported.get(None, ())}
+        groups = [taken_on_trust, *[taken_on_trust | agreeing for agreeing in reported.values()]]
+        if all(len(group.intersection(present.names)) < present.quorum for group in groups):
+            self.violated(f"{name} consents, although no quorum has told it of the same snapshot in a dry run", name)
 
     def _check_readiness(self, name: str, roster: Roster, due_index: int, local: int) -> None:
         ready, digest = [name], roster.digest()

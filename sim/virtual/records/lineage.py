@@ -32,6 +32,8 @@ class LineageRecord:
         """The newest epoch whose working members all have its first state on their disks."""
         self.kept: dict[str, int] = {}
         """Node -> how many handovers it keeps beside its configuration, where they survive the loss of its disk."""
+        self.odd_snapshots: set[tuple[str, int]] = set()
+        """(node, index) of the snapshots to which a fault has given other bytes, although their states are right."""
         self.turncoats: list[str] = []
         """The nodes that have become Byzantine after they left. They do not count against the tolerance of any committee."""
 

@@ -311,16 +311,13 @@ def test_an_offered_certificate_that_does_not_hold_is_refused_and_changes_nothin
     assert held.offer(good.encode()) == good
 
 
-def test_a_quorum_with_another_state_than_this_nodes_is_seen() -> None:
+def test_a_quorum_certifies_another_state_than_this_nodes() -> None:
     held, _ = checkpoints()
     held.applied(ONE.index, b"x" * 32, ONE)
     held.taken(meta_of(ONE))
     for name in "bcd":
         held.vote(name, true_vote(name))
     assert held.index == ONE.index
-    assert held.differs is not None
-    own, others = held.differs
-    assert (own.digest, others.digest) == (b"x" * 32, STATE)
 
 
 def test_own_votes_come_back_from_the_journal_and_still_make_a_certificate() -> None:
@@ -441,9 +438,25 @@ def test_a_repeated_vote_cannot_replace_a_signature_that_was_verified(held: Chec
     assert held.encoded() == certificate_of(ONE)
 
 
-def test_the_first_checkpoint_at_which_a_quorum_has_signed_another_state_is_reported(held: Checkpoints) -> None:
-    for block, state in ((ONE, STATE), (TWO, OTHER_STATE), (THREE, OTHER_STATE)):
-        held.applied(block.index, state, block)
-        held.taken(meta_of(block))
-        held.offer(certificate_of(block))
-    assert held.differs == (checkpoint_at(TWO, OTHER_STATE), checkpoint_at(TWO))
+def test_votes_of_a_quorum_for_different_snapshots_are_reported_until_a_checkpoint_is_certified(held: Checkpoints) -> None:
+    held.applied(ONE.index, STATE, ONE)
+    held.taken(meta_of(ONE))
+    held.vote("b", vote_of("b", ONE))
+    assert held.why_snapshots_differ() == ""
+
+    held.vote("c", checkpoint_vote(FOUR, "c", replace(checkpoint_at(ONE), root=b"x" * 32)))
+    assert "`snapshot`" in held.why_snapshots_differ()
+    assert "a, b | c" in held.why_snapshots_differ()
+
+    held.vote("d", vote_of("d", ONE))
+    assert held.why_snapshots_differ() == ""
+
+
+def test_an_own_snapshot_that_is_not_the_certified_one_is_reported_until_the_next_one_is(held: Checkpoints) -> None:
+    held.offer(certificate_of(ONE))
+    held.taken(replace(meta_of(ONE), root=b"x" * 32))
+    assert f"entry {ONE.index}" in held.why_snapshots_differ()
+
+    held.offer(certificate_of(TWO))
+    held.taken(meta_of(TWO))
+    assert held.why_snapshots_differ() == ""

@@ -150,7 +150,7 @@ def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tu
 
 def test_kinds_lists_every_class_of_messages() -> None:
     registered = {value for value in vars(messages).values() if dataclasses.is_dataclass(value)}
-    assert registered == set(KINDS)
+    assert registered == {*KINDS, messages.DryRunResult}  # which is a part of `Presence`
 
 
 @pytest.mark.parametrize("count", [400])

@@ -49,6 +49,8 @@ WRONG: dict[str, dict[str, Any]] = {
     "TimeoutsTooShort": {"timing_advice": {"fresh_ms": 3500}},
     "DiskHangs": {"storage_stalled": True},
     "Diverged": {"quarantined": "digest differs"},
+    "SnapshotsDiffer": {"facts": {"snapshots_differ": "n1 | n2"}},
+    "HandoverHangs": {"facts": {"handover_hangs": "it waits for n2"}},
     "DiskRolledBack": {"rolled_back_from_index": 9},
     "CommittedEntriesLost": {"conflict_index": 9},
     "DiskNearlyFull": {"disk_scarce": True},
@@ -144,7 +146,8 @@ def test_the_shipped_files_are_up_to_date_with_the_alarms(tmp_path: Path) -> Non
 
 def test_every_metric_of_rules_and_dashboard_is_one_that_a_node_shows() -> None:
     metrics = Metrics("n1", "c")
-    metrics.update({**CALM, "silent": ["n2"], "slow": ["n2"], "behind": ["n2"], "missed": ["n2"], "timing_advice": {}})
+    members = {key: ["n2"] for key in ("silent", "slow", "behind", "missed")}
+    metrics.update({**CALM, **members, "timing_advice": {}, "facts": {"snapshots_differ": None, "handover_hangs": None}})
     metrics.fsync(0.001)
     metrics.query("client", "any", "ok", 0.001)
     shown = set(re.findall(r"^(ridethrough_\w+)", metrics.render().decode(), re.MULTILINE))

@@ -16,7 +16,8 @@ from consensus.bft.epochs.lineage import Lineage
 from node.admin.deployment import files as deployment
 from node.admin.deployment import operators, systemd
 from node.admin.errors import ClusterError
-from node.admin.members import consenting, deployed_committee
+from node.admin.members import committee_change
+from node.admin.members.deployed_committee import DeployedSite
 from node.io import documents
 from node.io.client import file as client_file
 from node.io.config import committees
@@ -42,7 +43,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def folder(made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Has the keys of all operators and the cluster of alice. No node runs, so her folder learns nothing."""
-    monkeypatch.setattr(consenting, "catch_up", lambda deployed: deployed)
+    monkeypatch.setattr(committee_change, "ANSWER_SECONDS", 0.0)
     monkeypatch.setattr(handovers, "key_of", lambda name: keys.load_key(made / name / "keys" / "signing.pem"))
     return Path(shutil.copytree(made, tmp_path / "all"))
 
@@ -71,7 +72,9 @@ def load(cluster: Path) -> deployment.Deployment:
 
 
 def learn(folder: Path, lineage: Lineage) -> None:
-    deployed_committee.adopt(load(folder / "alice" / "cluster"), lineage)
+    site = DeployedSite(load(folder / "alice" / "cluster"))
+    site.lineage = lineage
+    site.adopt()
 
 
 def test_a_newcomer_gets_a_node_of_the_same_cluster_that_knows_the_present_committee(folder: Path) -> None:
@@ -83,7 +86,7 @@ def test_a_newcomer_gets_a_node_of_the_same_cluster_that_knows_the_present_commi
     alice = load(folder / "alice" / "cluster")
     config, _ = config_file.load(folder / "erin" / "cluster" / "nodes" / "erin" / "config.toml")
     assert config.cluster == alice.cluster
-    assert committees.lineage_of(config).rosters == deployed_committee.lineage_of(alice).rosters
+    assert committees.lineage_of(config).rosters == alice.lineage.rosters
     assert (printed["committee"]["joining"], printed["committee"]["leaving"]) == (["erin"], ["dave"])
     assert "node/erin" in run("certificates", "renew", "--folder", folder / "erin" / "cluster", "--json")
 
