@@ -295,3 +295,23 @@ def test_a_bft_cluster_of_0_6_0_changes_its_members_when_all_but_one_are_upgrade
         assert feed.stats()["recorded"] == len(ROWS) + len(writes.done)
         answers = rankings(cluster, feed, cluster.nodes)
         assert answers == [answers[0]] * 4
+
+
+@pytest.mark.slow
+def test_a_bft_cluster_of_0_7_0_changes_its_members_and_is_warned_while_its_quorum_needs_an_old_one(tmp_path, tmp_path_factory):
+    released = checkout("679293b8", tmp_path_factory)
+    for name in ("n5", "n6", "n7", "n8"):
+        (tmp_path / name).symlink_to(ROOT)
+    with Mixed(tmp_path, released, model=3, rules=3, nodes=4, protocol="bft") as cluster, cluster.feed() as feed:
+
+        def is_warned(replaced):
+            lines = []
+            cluster.replace(replaced, new_key=True, wait=240, progress=lines.append)
+            feed.observe(1, 1)
+            return any("0.7.0" in line for line in lines)
+
+        warned = [is_warned(name) for name in ("n1", "n2", "n3", "n5")]
+
+        assert warned == [True, True, True, False]
+        assert cluster.nodes == ["n4", "n6", "n7", "n8"]
+        assert cluster.status().nodes["n4"].reported["version"] == "0.7.0"

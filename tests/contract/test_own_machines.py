@@ -88,6 +88,13 @@ def test_conform_notices_the_order_of_a_set_although_the_user_has_fixed_the_hash
         suite.test_processes_with_other_hash_seeds_get_the_same_results_and_digests("own_machines:PicksFromSet")
 
 
+@pytest.mark.medium
+@pytest.mark.process
+def test_conform_passes_a_machine_whose_snapshots_differ_between_processes_with_a_warning():
+    with pytest.warns(UserWarning, match="BFT"):
+        suite.test_processes_with_other_hash_seeds_get_the_same_results_and_digests("own_machines:ListsASet")
+
+
 def test_conform_notices_state_that_a_restart_loses():
     with pytest.raises(pytest.fail.Exception, match="after a restart"):
         suite.test_a_replica_that_often_restarts_from_its_snapshot_agrees_with_one_that_never_does(

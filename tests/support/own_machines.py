@@ -79,6 +79,16 @@ class PicksFromSet(StateMachine):
         self.picked = {one, other}.pop()
 
 
+class ListsASet(Bank):
+    """Keeps the contract, but equal states give different snapshots."""
+
+    def snapshot(self):
+        return [*super().snapshot(), "".join(set("abcdefgh")).encode()]
+
+    def restore(self, chunks):
+        super().restore(chunks[:-1])
+
+
 class ReadsTheClock(StateMachine):
     def __init__(self):
         self.visits = 0

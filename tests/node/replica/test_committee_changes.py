@@ -8,7 +8,7 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import KEY, ChangingCluster
 
-from consensus.bft.epochs.change import BEHIND, SILENT, WRONG_KEY
+from consensus.bft.epochs.change import BEHIND, CONSENT_BLOCKS, SILENT, WRONG_KEY
 from consensus.bft.messages import Blocks, CheckpointVote, Handover, NewsRequest, Vote
 from consensus.bft.storage import records
 from node.kv import append, get
@@ -139,6 +139,22 @@ def test_a_withdrawn_request_is_forgotten(cluster) -> None:
     assert set(cluster.epochs().values()) == {1}
 
 
+def test_a_consent_is_renewed_while_it_is_wanted_and_expires_after_its_withdrawal(cluster) -> None:
+    cluster.add_node("n5")
+    cluster.request(cluster.roster(2, REPLACED), ["n1", "n2"])
+    cluster.run(1500)  # several times as long as one consent holds
+    assert progress(cluster)["consents"] == ["n1", "n2"]
+
+    cluster.request(None, ["n2"])
+    withdrawn_at = cluster.core("n1").tree.committed.block.height
+    cluster.run_until(lambda: cluster.core("n1").tree.committed.block.height >= withdrawn_at + CONSENT_BLOCKS)
+    cluster.request(cluster.roster(2, REPLACED), ["n3"])
+    cluster.run(600)
+
+    assert progress(cluster)["consents"] == ["n1", "n3"]
+    assert set(cluster.epochs().values()) == {1}
+
+
 def test_nobody_consents_while_a_new_member_is_silent(cluster) -> None:
     cluster.request(cluster.roster(2, REPLACED), NAMES)
     cluster.run(400)
@@ -250,6 +266,31 @@ def test_the_last_checkpoint_is_not_skipped_on_slow_disks() -> None:
 
 
 # ------------------------------------------------------------------------------------------------ nodes that are behind
+
+
+def test_new_members_that_have_caught_up_do_not_fetch_the_state_again(cluster) -> None:
+    for committee in (REPLACED, ("n1", "n2", "n5", "n6")):  # the second epoch ends at its first checkpoint
+        cluster.add_node(committee[-1])
+        cluster.run(300)
+        receivers = []
+        cluster.drops = lambda source, dest, message, seen=receivers: type(message) is Chunk and seen.append(dest)
+
+        cluster.change(*committee)
+        cluster.write(committee[-1])
+
+        assert receivers == []
+        assert cluster.has_each_write_once(committee[-1])
+
+
+def test_a_member_without_its_disk_has_not_rejoined_before_it_has_the_state_of_the_epoch(cluster) -> None:
+    cluster.change(*REPLACED)
+    cluster.kept["n1"] = cluster.core("n1").lineage.handovers
+    cluster.drops = lambda source, dest, message: type(message) is Chunk
+
+    cluster.add_node("n1", [records.forgotten()])
+    cluster.run(1000)
+
+    assert cluster.core("n1").rejoining
 
 
 def test_a_member_that_was_down_for_two_changes_catches_up(cluster) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 from collections import Counter
 from collections.abc import Callable
@@ -18,14 +19,14 @@ from consensus.bft.roster import Roster
 from node.admin import joining
 from node.admin.errors import ClusterError
 from node.admin.folder import node_names
-from node.admin.members import changes
+from node.admin.members import changes, committee_change
 from node.admin.members.member_changes import ChangeRefused
 from node.io.client import file as client_file
 from node.io.config import committees
 from node.io.config import file as config_file
 from node.io.security import keys
 from node.io.security.revocation import read_revoked
-from sim.local import LocalCluster, committee, members
+from sim.local import LocalCluster, committee, disaster, members, operate
 from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
 
@@ -33,37 +34,54 @@ AGREED = "agreed"
 """The folder in which the invented nodes keep their committees, so that these outlive a killed command."""
 
 
-@pytest.fixture(autouse=True)
-def nodes(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
-    """A test may set `outdated`, the nodes that run 0.6.0, and `refuse`, which makes the members refuse at the last moment."""
-    state = SimpleNamespace(outdated=[], refuse=False)
+class Members:
+    """Stands in for the operator's client, and for the nodes that it reaches."""
 
-    async def learn(cluster: LocalClusterFolder, lineage: Lineage) -> None:
-        agreed = committees.load_lineage(cluster.folder / AGREED, cluster.cluster)
-        for handover in agreed.handovers_from(lineage.epoch) if agreed else []:
-            lineage.extend(handover)
+    def __init__(self, cluster: LocalClusterFolder, state: SimpleNamespace) -> None:
+        self._cluster, self._state = cluster, state
+        self._agreed = committees.load_lineage(cluster.folder / AGREED, cluster.cluster) or cluster.lineage()
+        self.connected = [place.id for place in cluster.nodes]
 
-    async def check(cluster: LocalClusterFolder, lineage: Lineage, *_: object) -> list[str]:
-        return [name for name in lineage.newest.names if name not in state.outdated]
-
-    async def consent(cluster: LocalClusterFolder, lineage: Lineage, roster: Roster, *_: object) -> None:
-        if state.refuse:
-            raise ChangeRefused("the members are unchanged")
-        monkeypatch.setattr(handovers, "key_of", lambda name: keys.load_key(cluster.node_folder(name) / "signing.pem"))
-        present = lineage.newest
-        signers = present.names[-present.quorum :]  # tests take the key of n1 away
-        lineage.extend(handovers.handover_of(cluster.cluster, present, roster, signers, start_index=present.epoch - 1))
-        committees.save_lineage(cluster.folder / AGREED, lineage)
-
-    async def settle(*_: object) -> None:
+    async def wait_connected(self, count: int, timeout_s: float) -> None:
         pass
 
-    def control(folder: Path) -> SimpleNamespace:
-        domains = {name: SimpleNamespace(power="lit", silenced=False) for name in layout.load(folder).domains}
-        return SimpleNamespace(running=True, ask=lambda *_, **__: SimpleNamespace(ended={}, domains=domains, nodes={}))
+    async def lineage(self, known: Lineage, timeout_s: float = 0) -> Lineage:
+        for handover in self._agreed.handovers_from(known.epoch):
+            known.extend(handover)
+        return known
 
-    for name, invented in {"_learn": learn, "_check": check, "_consent": consent, "_settle": settle, "Control": control}.items():
-        monkeypatch.setattr(committee, name, invented)
+    async def status(self, name: str, timeout_s: float) -> dict[str, Any]:
+        self._state.height += 1
+        facts = {"epoch": self._agreed.epoch, "committed_height": self._state.height, "snapshots_differ": None}
+        return {"facts": {} if name in self._state.outdated else facts, "members_settled": True, "snapshot_index": 99}
+
+    async def change_committee(self, name: str, roster: Roster | None, seconds: int) -> None:
+        present = self._agreed.newest
+        if roster is None or roster == present or self._state.refuse:
+            return
+        signers = present.names[-present.quorum :]  # tests take the key of n1 away
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(handovers, "key_of", lambda name: keys.load_key(self._cluster.node_folder(name) / "signing.pem"))
+            self._agreed.extend(handovers.handover_of(self._cluster.cluster, present, roster, signers, present.epoch - 1))
+        committees.save_lineage(self._cluster.folder / AGREED, self._agreed)
+
+
+@pytest.fixture(autouse=True)
+def nodes(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
+    """A test may set `outdated`, the nodes that run 0.6.0, and `refuse`, which keeps the members from consenting."""
+    state = SimpleNamespace(outdated=[], refuse=False, height=0)
+
+    def control(folder: Path) -> SimpleNamespace:
+        def ask(*_: object, **__: object) -> SimpleNamespace:
+            found = layout.load(folder)
+            running = {place.id: SimpleNamespace(pid=1) for place in found.nodes}
+            return SimpleNamespace(ended={}, usable_domains=lambda: dict.fromkeys(found.domains, True), nodes=running)
+
+        return SimpleNamespace(running=True, ask=ask)
+
+    monkeypatch.setattr(operate, "connected", lambda cluster: contextlib.nullcontext(Members(cluster, state)))
+    monkeypatch.setattr(committee_change, "_POLL_SECONDS", 0)
+    monkeypatch.setattr(committee, "Control", control)
     monkeypatch.setattr(members, "Control", control)
     monkeypatch.setattr(changes, "show", lambda where: {"leader": None, "members": seated(where.folder), "spare": 0})
     return state
@@ -141,7 +159,7 @@ def test_a_late_refusal_leaves_the_files_as_they_were_and_its_name_is_not_used_a
     nodes.refuse = True
 
     with pytest.raises(ChangeRefused):
-        cluster.add()
+        cluster.add(wait=0.01)
 
     assert toml_files(cluster.folder) == before
     assert node_names(cluster.folder) == ["n1", "n2", "n3", "n4"]
@@ -149,7 +167,9 @@ def test_a_late_refusal_leaves_the_files_as_they_were_and_its_name_is_not_used_a
     assert cluster.add().node == "n6"
 
 
-def test_to_give_up_a_new_node_ends_the_epoch_in_which_members_may_have_consented_to_it(cluster: LocalCluster) -> None:
+def test_a_new_node_that_is_given_up_leaves_the_files_as_they_were(cluster: LocalCluster) -> None:
+    before = toml_files(cluster.folder)
+
     def interrupt(line: str) -> None:
         raise KeyboardInterrupt
 
@@ -159,7 +179,26 @@ def test_to_give_up_a_new_node_ends_the_epoch_in_which_members_may_have_consente
 
     cluster.remove("n5")
 
-    assert_files_describe(cluster.folder, ["n1", "n2", "n3", "n4"], epoch=2)
+    assert {path: data for path, data in toml_files(cluster.folder).items() if "n5" not in path.parts} == before
+
+
+def test_clients_have_the_keys_of_the_first_committee_before_they_have_ever_run(cluster: LocalCluster) -> None:
+    where = client_file.load(cluster.folder)
+
+    roster = committees.load_newest(where.committees, where.cluster)
+
+    assert {member.name: member.key for member in roster.members} == layout.load(cluster.folder).public_keys()
+
+
+@pytest.mark.parametrize("epoch", [1, 2, 3])
+def test_recover_names_a_missing_committee(cluster: LocalCluster, tmp_path: Path, epoch: int) -> None:
+    cluster.add()
+    cluster.remove("n1")
+    [path] = (cluster.folder / committees.FOLDER).glob(f"*-{epoch}.toml")
+    path.unlink()
+
+    with pytest.raises(ClusterError, match=f"(?s){path.name}.*missing"):
+        disaster.survey(cluster.folder)
 
 
 @pytest.mark.parametrize(

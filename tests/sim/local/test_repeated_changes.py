@@ -66,7 +66,7 @@ class Leader:
 
 @pytest.fixture(autouse=True)
 def invented(monkeypatch: pytest.MonkeyPatch) -> None:
-    supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: SimpleNamespace(ended={}, domains={}, nodes={}))
+    supervisor = SimpleNamespace(running=True, ask=lambda *_, **__: SimpleNamespace(ended={}, usable_domains=dict, nodes={}))
     monkeypatch.setattr(members, "Control", lambda _: supervisor)
     monkeypatch.setattr(connection, "connected", lambda where: contextlib.nullcontext(Leader(where.folder)))
     monkeypatch.setattr(blocking, "run", lambda *call: trio.run(*call, clock=trio.testing.MockClock(autojump_threshold=0)))

@@ -255,3 +255,40 @@ def test_three_of_four_operators_replace_the_fourth(hosts: Hosts, tmp_path: Path
     assert consent("alice")["changed"]
     hosts.kill("carol", "bob")
     assert hosts.put_by_http("frank", tmp_path / "frank" / "cluster") == 200
+
+
+def test_an_operator_whose_node_has_missed_two_changes_catches_up_with_the_newest_file(hosts: Hosts, tmp_path: Path) -> None:
+    make_committee(tmp_path, hosts.port, first_host=11)
+    to = ("--to", "systemd", "--http-port", hosts.port + 1)
+    for name in NAMES:
+        deploy(tmp_path, name, *to)
+        hosts.install(tmp_path / name / "cluster", name)
+    hosts.kill("alice")
+
+    # Each change replaces all members except alice, so nobody is left whom she or the first new file knows.
+    present = ["bob", "carol", "dave"]
+    for epoch, newcomers in ((2, ["erin", "frank", "gina"]), (3, ["hans", "ida", "joe"])):
+        for number, name in enumerate(newcomers, 9 + 3 * epoch):
+            run("keys", tmp_path / name / "keys", "--name", name, "--host", f"127.0.0.{number}=D{number}", "--port", hosts.port)
+        file, public = tmp_path / f"{epoch}.toml", [tmp_path / name / "keys" / "member.toml" for name in ("alice", *newcomers)]
+        run("committee", file, *public, "--follows", tmp_path / present[0] / "cluster")
+        for name in newcomers:
+            run("deploy", tmp_path / name / "cluster", "--committee", file, "--keys", tmp_path / name / "keys", *to)
+            hosts.install(tmp_path / name / "cluster", name)
+        for name in present:
+            run("consent", file, "--folder", tmp_path / name / "cluster")
+        hosts.await_epoch(epoch, *newcomers)
+        assert ask("consent", file, "--folder", tmp_path / newcomers[0] / "cluster")["changed"]
+        hosts.kill(*present)
+        present = newcomers
+    folder = tmp_path / "alice" / "cluster"
+
+    assert "install it again" in run("consent", file, "--folder", folder)
+    shutil.copytree(
+        folder / "nodes" / "alice", hosts.folder / "alice", ignore=shutil.ignore_patterns("program", "data"), dirs_exist_ok=True
+    )
+    hosts.start("alice")
+    hosts.kill("hans")  # so that each write needs alice
+
+    assert members_in(folder) == ["alice", "hans", "ida", "joe"]
+    assert hosts.put_by_http("alice", folder) == 200

@@ -166,6 +166,17 @@ async def test_a_client_whose_configuration_is_newer_than_its_roster_finds_the_m
         assert client.connected == tuple(NEW.split())
 
 
+async def test_a_client_keeps_the_first_committee_and_then_needs_only_one_node_to_follow(cluster, tmp_path) -> None:
+    async with cluster.client(committees=tmp_path):
+        pass
+    cluster.lineage = lineage_of(CLUSTER, OLD, NEW)
+    for name in ("n1", "n2", "n3"):
+        cluster.peers[name].reachable = False
+
+    async with cluster.client(committees=tmp_path) as client:
+        assert client.connected == tuple(NEW.split())
+
+
 async def test_a_client_that_cannot_keep_the_committee_goes_on(cluster, tmp_path) -> None:
     (tmp_path / "a file").touch()
     events = []
