@@ -316,6 +316,8 @@ class RunVerdict(DecisionJson):
     adapter_errors: NotRequired[list[AdapterErrorRecord]]
     beyond_promise: NotRequired[str]
     """A sentence, if the cuts and faults were more than the cluster promises to survive: which, and what was still demanded."""
+    lack_of_quorum: NotRequired[str]
+    """What the cluster lacked then, in a few words. It is there even if the scenario's own limits covered those times."""
     served_without: NotRequired[list[str]]
     """Of a program that does not say who leads: the nodes that were kept away until the others acknowledged writes."""
     recovery_ms: NotRequired[list[float | None]]

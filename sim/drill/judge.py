@@ -211,6 +211,8 @@ def judge(
         if any(isinstance(result, Check) and result.name == WHILE_SLOW for result in more):
             statement += " While a quorum was only slow, some writes had to be acknowledged, however late."
         verdict["beyond_promise"] = statement
+    if quorum.lack:
+        verdict["lack_of_quorum"] = quorum.lack
     write_verdict(verdict, folder)
     return verdict
 

@@ -33,6 +33,7 @@ from sim.drill.quorum import Quorum
 from sim.drill.timetable import Timetable
 from sim.drill.view import NodeView
 from sim.drill.world import DrillNode, DrillWorld, RealProcesses
+from sim.faults.fault_keys import FaultKeys
 from sim.local.stall_meter import StallMeter
 from sim.report import run_folder
 from sim.report.run_folder import sample
@@ -200,6 +201,7 @@ class Drill(ABC, Generic[AnyWorld]):
 
     async def _main(self) -> None:
         cluster = self.cluster
+        await self._move_to_regions()
         metrics = (self.folder / "metrics.jsonl").open("w", encoding="utf-8", buffering=1 << 16)
         with metrics, HistoryWriter(self.folder / "history.jsonl") as history:
 
@@ -228,6 +230,15 @@ class Drill(ABC, Generic[AnyWorld]):
                     assert self._faults is not None
                     await self._faults.collect()
                 nursery.cancel_scope.cancel()
+
+    async def _move_to_regions(self) -> None:
+        """Give each link the delay of its distance, for good. The record of the run begins afterwards, so this is no fault."""
+        by_delay: dict[float, list[tuple[str, str]]] = {}
+        for pair, delay_ms in self.scenario.cluster.distances_ms.items():
+            by_delay.setdefault(delay_ms, []).append(pair)
+        for delay_ms, pairs in by_delay.items():
+            keys = FaultKeys(delay_ms=delay_ms)
+            await self.cluster.begin_on_links(f"distance {delay_ms:g} ms", pairs, "delay", keys, self.seed)
 
     async def _run_load(self, view: NodeView, load: Load, recorder: OperationRecorder) -> None:
         """Run the load, the cuts and the faults."""

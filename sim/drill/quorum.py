@@ -314,6 +314,11 @@ class Quorum:
         stated = any(key in self._scenario.stated for kind in CHECKS.values() for key in kind.keys)
         return f"{sentence}, besides the scenario's own limits." if stated else f"{sentence}."
 
+    @property
+    def lack(self) -> str:
+        """What the cluster lacked at the times beyond its promise; empty if there were none."""
+        return self._describe(self.unpromised) if self.unpromised else ""
+
     def _describe(self, episodes: Sequence[Episode]) -> str:
         if all(episode in self.beyond for episode in episodes):
             lack = "no quorum was left"

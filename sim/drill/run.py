@@ -480,6 +480,8 @@ def for_own_nodes(scenario: Scenario, options: DrillOptions, name: str) -> Scena
         return scenario
     if options.world == VIRTUAL or options.links != RELAY:
         raise ScenarioError("--against uses a running cluster as it is; leave out --world and --links")
+    if scenario.cluster.regions:
+        raise ScenarioError(f"{name} has [cluster] regions, so it needs a cluster of its own; leave out --against")
     made = load_cluster(options.against)
     placement = placement_of({place.id: place.domain for place in made.nodes})
     return scenarios.on_cluster(scenario, len(made.nodes), len(made.domains), made.protocol, made.machine, placement)

@@ -48,6 +48,11 @@ class Cell:
     """The keys of [require] that the user has stated, in a file or with `--vary`."""
 
     @property
+    def region_of(self) -> dict[str, str]:
+        """Power domain -> region; empty if the scenario names none."""
+        return scenarios.from_values(parse_toml(self.text), Path(SCENARIO_FILE)).cluster.region_of
+
+    @property
     def label(self) -> str:
         return _describe(self.values)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, Final
@@ -20,6 +20,8 @@ TITLES: Final = {
     "heartbeat_ms": "Heartbeat interval (ms)",
     "round_ms": "Round timeout (ms)",
     "kind": "Fault",
+    "domain": "Domain that fails",
+    "network": "Failure of the domain",
     "idle_ms": "Idle interval (ms)",
     "barrier_ms": "Read barrier interval (ms)",
     "digest_ms": "Digest interval (ms)",
@@ -43,6 +45,13 @@ TITLES: Final = {
     "rank.per_s": "Offered load (requests/s)",
 }
 """A key, or its last part -> its title, where its name would not do."""
+NAMES: Final[dict[tuple[str, str | bool], str]] = {
+    ("protocol", "raft"): "Raft",
+    ("protocol", "bft"): "BFT",
+    ("network", False): "without power",
+    ("network", True): "cut off",
+}
+"""The last part of a key, and a value -> see `name_of`."""
 
 
 def title_of(key: str) -> str:
@@ -53,6 +62,14 @@ def title_of(key: str) -> str:
     suffix = next((suffix for suffix in UNITS if name.endswith(suffix)), "")
     words = name.removesuffix(suffix).replace("_", " ").capitalize()
     return f"{words} ({UNITS[suffix]})" if suffix else words
+
+
+def name_of(key: str, value: Any, region_of: Mapping[str, str]) -> str:
+    """Returns what a paper calls a value, if that also says which key it belongs to; else an empty text."""
+    name = key.rpartition(".")[2]
+    if name == "domain":
+        return region_of.get(value, "")
+    return NAMES.get((name, value), "") if isinstance(value, str | bool) else ""
 
 
 def title_among(axis: Axis, axes: Sequence[Axis]) -> str:
@@ -109,10 +126,12 @@ class Horizontal:
         return shown
 
 
-def horizontal_of(axis: Axis) -> Horizontal:
+def horizontal_of(axis: Axis, region_of: Mapping[str, str] | None = None) -> Horizontal:
     """Keys that vary together are placed by the first one. `none` among numbers stands apart, to the left of them."""
     labels = [label_of(step[:1] if all(value == step[0] for value in step) else step) for step in axis.steps]
     values = [step[0] for step in axis.steps]
+    if len(axis.keys) == 1:
+        labels = [name_of(axis.name, value, region_of or {}) or label for value, label in zip(values, labels, strict=True)]
     numbers = sorted(value for value in values if type(value) in (int, float))
     if len(numbers) < 2 or len(numbers) + values.count(None) < len(values) or len(set(values)) < len(values):
         return Horizontal(labels, range(len(values)), ())

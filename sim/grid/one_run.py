@@ -132,4 +132,6 @@ def _read(task: Task, run: GridRun) -> GridRun:
         missed=tuple(map(describe_missed, decision.waived)),
         untested=untested_in(decision),
         made=made_in(decision),
+        beyond_promise=verdict.get("lack_of_quorum", ""),
+        write_limit_ms=scenario.require.max_write_ms,
     )

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from sim.check.history import Operation, iterate_history
+from sim.check.history import SYSTEM, Operation, iterate_history
 from sim.check.records import RunRecord
 from sim.check.run.availability import acknowledgements, gaps, percentiles
 from sim.drill.service import service_of
@@ -44,6 +44,9 @@ class Phase:
     reads_in_time_share: float | None = None
     read_p50_ms: float | None = None
     read_p99_ms: float | None = None
+    given_up_ms: Mapping[str, float] = field(default_factory=dict)
+    """A latency whose percentile falls among the requests that were given up -> for how long they had waited. The latency
+    itself is that of the successful requests, and so too low. The tables have only the names, as `at_deadline`."""
 
 
 SHARES: Final = ("write_availability", "read_availability", "fresh_share")
@@ -54,6 +57,13 @@ FIGURES: Final = (
     "read_p50_ms", "read_p99_ms",
 )  # fmt: skip
 """The fields of `Phase` that are averaged over seeds."""
+LATENCIES: Final = {
+    "write_p50_ms": ("write", 0.5),
+    "write_p99_ms": ("write", 0.99),
+    "read_p50_ms": ("query", 0.5),
+    "read_p99_ms": ("query", 0.99),
+}
+"""A figure -> its kind of operation and its quantile."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -72,17 +82,32 @@ def read_phases(folder: Path, numbers: Mapping[str, Sequence[int]], scenario: Sc
     facts = read_facts(folder)
     operations = [one for one in iterate_history(folder / "history.jsonl") if one.invoke >= facts["load_begin_us"]]
     service = service_of(facts, operations, scenario)
+    ended = list(with_ends(operations, scenario))
     phases = []
     for span in spans_of(facts, numbers):
         served = service.during(span.begin_us, span.end_us)
         phase = replace(
-            measure(span, operations, service.reads.limit_us),
+            measure(span, ended, service.reads.limit_us),
             write_availability=served["write_availability"],
             read_availability=served["read_availability"],
             fresh_share=served["fresh_share"],
         )
         phases.append(phase)
     return phases
+
+
+def with_ends(operations: Sequence[Operation], scenario: Scenario) -> Iterator[Operation]:
+    """Yield the operations, each with the time at which its client stopped waiting. The history has no such time for a write
+    with an unknown outcome, because that may still take effect."""
+    is_ranking = scenario.workload.machine == "ranking"
+    deadline_us = int((scenario.writes if is_ranking else scenario.workload).deadline_s * 1e6)
+    next_us: dict[str, int] = {}
+    for one in sorted(operations, key=lambda one: one.invoke, reverse=True):
+        end_us = one.invoke + deadline_us
+        if not is_ranking:  # these clients do one operation after the other
+            end_us = min(end_us, next_us.get(one.client, end_us))
+            next_us[one.client] = one.invoke
+        yield replace(one, returned=end_us) if one.returned is None else one
 
 
 def spans_of(facts: RunRecord, numbers: Mapping[str, Sequence[int]]) -> Iterator[Span]:
@@ -111,7 +136,7 @@ def spans_of(facts: RunRecord, numbers: Mapping[str, Sequence[int]]) -> Iterator
 
 def measure(span: Span, operations: Sequence[Operation], timeout_us: int) -> Phase:
     """An operation belongs to the phase in which it was sent, however late its answer came. Only goodput and outage go by the
-    times of the acknowledgements."""
+    times of the acknowledgements. `operations`: see `with_ends`."""
     duration_s = (span.end_us - span.begin_us) / 1e6
     if duration_s <= 0:
         return Phase(event=span.event, what=span.what, phase=span.phase, duration_s=0.0, writes=0, reads=0)
@@ -136,7 +161,18 @@ def measure(span: Span, operations: Sequence[Operation], timeout_us: int) -> Pha
         reads_in_time_share=_share(sum(latency <= timeout_us for latency in read_us), len(reads)),
         read_p50_ms=read_ms.get("p50"),
         read_p99_ms=read_ms.get("p99"),
+        given_up_ms=dict(_given_up_ms(sent)),
     )
+
+
+def _given_up_ms(sent: Sequence[Operation]) -> Iterator[tuple[str, float]]:
+    # Another system's refusal, as of a compare-and-set, is an answer.
+    asked = [one for one in sent if (one.outcome, one.source) != ("refused", SYSTEM)]
+    for figure, (op, quantile) in LATENCIES.items():
+        own = [one for one in asked if one.op == op]
+        waits_us = [(one.returned or one.invoke) - one.invoke for one in own if one.outcome != "ok"]
+        if len(own) - len(waits_us) < quantile * len(own):
+            yield figure, max(waits_us) / 1000
 
 
 def _outage_us(span: Span, operations: Sequence[Operation], acks: Sequence[int]) -> int:

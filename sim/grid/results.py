@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, make_dataclass
 from pathlib import Path
+from statistics import fmean
 from typing import Any, Final, get_type_hints
 
 from node.admin.tables import table_files
@@ -17,7 +18,7 @@ from sim.drill.run import VIRTUAL
 from sim.drill.untested import never_tested
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell
-from sim.grid.phases import AFTER, FIGURES, PHASES, Phase
+from sim.grid.phases import AFTER, FIGURES, PHASES, SHARES, Phase
 
 JSON: Final = "json"
 FORMATS: Final = (*table_files.FORMATS, JSON)
@@ -51,6 +52,13 @@ class GridRun(Assertable):
     untested: Mapping[str, Reason] = field(default_factory=dict, repr=False)
     made: Sequence[str] = field(default=(), repr=False)
     """The checks that it has not made, and those that it has (`sim.drill.untested`)."""
+    beyond_promise: str = ""
+    """What the cluster lacked, if its cuts and faults were more than it promises to serve through."""
+    write_limit_ms: float = 0.0
+    """A write counts as served if it is acknowledged within this time."""
+
+    def phase(self, event: str, phase: str) -> Phase | None:
+        return next((one for one in self.phases if (one.event, one.phase) == (event, phase)), None)
 
     @property
     def has_divided_outage(self) -> bool:
@@ -82,6 +90,11 @@ class ResultRow(Phase):
     folder: str
     missed: str
     world: str
+    beyond_promise: str
+    at_deadline: str
+
+
+ROW_TYPES: Final = {column: kind for column, kind in get_type_hints(ResultRow).items() if column != "given_up_ms"}
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -97,6 +110,9 @@ class Mean:
     runs: int
     left_out: int
     world: str
+    beyond_promise: int
+    mean_within_promise: float | None
+    at_deadline: int
 
 
 @dataclass(slots=True, frozen=True, kw_only=True, repr=False)
@@ -137,6 +153,17 @@ class GridResult(Assertable):
         return sentences
 
     @property
+    def beyond_promise(self) -> list[str]:
+        """A sentence for each cell with runs that went beyond the promise."""
+        sentences = []
+        for cell in self.cells:
+            runs = self.runs_of(cell)
+            if beyond := [run for run in runs if run.beyond_promise]:
+                lacks = "; ".join(dict.fromkeys(run.beyond_promise for run in beyond))
+                sentences.append(f"Beyond the promise in {len(beyond)} of {len(runs)} runs of {cell.label}: {lacks}.")
+        return sentences
+
+    @property
     def passed(self) -> bool:
         """Every run was made and has passed."""
         return not self.missing and not self.not_passed
@@ -156,7 +183,7 @@ class GridResult(Assertable):
         """The table `results` (docs/reference/tables.md), as `pandas.DataFrame` takes it."""
         keys = self._key_columns()
         return [
-            {**keys[run.cell.label], **asdict(row)}
+            {**keys[run.cell.label], **{column: getattr(row, column) for column in ROW_TYPES}}
             for cell in self.cells
             for run in self.runs_of(cell)
             for row in _rows(run, self.world)
@@ -177,17 +204,20 @@ class GridResult(Assertable):
     def runs_of(self, cell: Cell) -> list[GridRun]:
         return sorted((run for run in self.runs if run.cell is cell), key=lambda run: run.seed)
 
+    def kinds_of(self, cell: Cell) -> list[list[GridRun]]:
+        """Returns the runs of a cell that were within the promise, and those beyond it, as far as there are any. A mean of both
+        kinds would describe no run."""
+        kinds = ([run for run in self.runs_of(cell) if bool(run.beyond_promise) == beyond] for beyond in (False, True))
+        return [runs for runs in kinds if runs]
+
     def means(self, cell: Cell) -> dict[tuple[str, str, str], Mean]:
         """Returns (event, phase, figure) -> its mean over the runs of a cell that have passed."""
-        runs = self.runs_of(cell)
-        samples: dict[tuple[str, str, str], list[float]] = {}
-        for run in runs:
-            for phase in run.phases:
-                for figure in FIGURES:
-                    values = samples.setdefault((phase.event, phase.phase, figure), [])
-                    if run.verdict == PASSED and (value := getattr(phase, figure)) is not None:
-                        values.append(value)
-        return {place: _mean(*place, values, len(runs), self.world) for place, values in samples.items()}
+        return self.means_of(self.runs_of(cell))
+
+    def means_of(self, runs: Sequence[GridRun]) -> dict[tuple[str, str, str], Mean]:
+        """Like `means`, for some runs."""
+        phases = dict.fromkeys((phase.event, phase.phase) for run in runs for phase in run.phases)
+        return {(*phase, figure): _mean(runs, *phase, figure, self.world) for phase in phases for figure in FIGURES}
 
     def _key_columns(self) -> dict[str, dict[str, Any]]:
         """Returns the label of a cell -> its values in the columns of the varied keys."""
@@ -236,12 +266,34 @@ def _rows(run: GridRun, world: str) -> Iterator[ResultRow]:
             folder=str(run.folder),
             missed="; ".join(run.missed),
             world=world,
+            beyond_promise=run.beyond_promise,
+            at_deadline=";".join(phase.given_up_ms),
         )
 
 
-def _mean(event: str, phase: str, figure: str, values: Sequence[float], runs: int, world: str) -> Mean:
+def _mean(runs: Sequence[GridRun], event: str, phase: str, figure: str, world: str) -> Mean:
+    phases = [(run, found) for run in runs if run.passed and (found := run.phase(event, phase))]
+    measured = [(run, value) for run, found in phases if (value := getattr(found, figure)) is not None]
+    values = [value for _, value in measured]
+    within = [value for run, value in measured if not run.beyond_promise]
+
     interval = mean_interval(values).as_json() if values else dict.fromkeys(("mean", "low", "high"))
-    return Mean(event=event, phase=phase, figure=figure, **interval, runs=len(values), left_out=runs - len(values), world=world)
+    low, high = interval["low"], interval["high"]
+    is_share = figure in SHARES or figure.endswith("_share")
+    return Mean(
+        event=event,
+        phase=phase,
+        figure=figure,
+        mean=interval["mean"],
+        low=None if low is None else max(0.0, low),
+        high=min(1.0, high) if high is not None and is_share else high,
+        runs=len(values),
+        left_out=len(runs) - len(values),
+        world=world,
+        beyond_promise=sum(bool(run.beyond_promise) for run in runs),
+        mean_within_promise=round(fmean(within), 4) if within else None,
+        at_deadline=sum(figure in found.given_up_ms for _, found in phases),
+    )
 
 
 def check_formats(formats: Sequence[str]) -> None:
@@ -254,7 +306,7 @@ def check_formats(formats: Sequence[str]) -> None:
 def write_tables(result: GridResult, to: Path, formats: Sequence[str]) -> None:
     """Write both tables to a folder. Raises OSError and TableError."""
     keys = {column: kind | None for column, kind in result.key_types().items()}
-    _write(result.rows, keys | get_type_hints(ResultRow), to / "results", formats)
+    _write(result.rows, keys | ROW_TYPES, to / "results", formats)
     _write(result.summary, keys | get_type_hints(Mean), to / "summary", formats)
 
 

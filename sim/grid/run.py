@@ -25,7 +25,7 @@ from sim.grid.axes import Axis, axes_of
 from sim.grid.cells import Cell, Checked
 from sim.grid.one_run import Task
 from sim.grid.results import GridResult, GridRun
-from sim.grid.single_plot import Panel, panel_of
+from sim.grid.single_plot import Panel, panels_of
 from sim.scenario.from_python import AnyScenario
 from sim.scenario.scenario import ScenarioError, name_or_tables
 from sim.systems import lookup
@@ -89,7 +89,7 @@ class PreparedGrid:
     jobs: int | None
     engine: str | None
     formats: Sequence[str]
-    panels: Sequence[Panel]
+    panels: Sequence[Sequence[Panel]]
     folder: Path
     finished: list[GridRun] = field(default_factory=list)
 
@@ -177,8 +177,8 @@ class PreparedGrid:
         with durable_file.new_folder(to) as unfinished:
             results.write_tables(self.result, unfinished, self.formats)
             plot.draw_all(self.result, unfinished)
-            for panel in self.panels:
-                plot.draw_single(self.result, panel, unfinished)
+            for panels in self.panels:
+                plot.draw_single(self.result, panels, unfinished)
 
 
 def prepare_grid(
@@ -213,7 +213,7 @@ def prepare_grid(
     listed = listed_seeds(seeds, cells.MAX_RUNS, MAX_SEED, ScenarioError) if isinstance(seeds, Iterable) else ()
     count = len(listed) or whole_number(seeds, "seeds", 0, MAX_SEED, ScenarioError)
     combinations = cells.cells_of(base, axes, count, shipped=cells.is_shipped(scenario))
-    panels = [panel_of(text, combinations) for text in ([plots] if isinstance(plots, str) else plots)]
+    panels = [panels_of(text, combinations) for text in ([plots] if isinstance(plots, str) else plots)]
     checked = cells.check(combinations, options)
     system_name, modules = None, checked.modules
     if system is not None:

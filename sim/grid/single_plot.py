@@ -1,4 +1,4 @@
-"""What `--plot` asks for: one figure of one phase, to be drawn in a panel of its own."""
+"""What `--plot` asks for: some figures of one phase, to be drawn in a plot of their own."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from node.io.schema import shown, suggest
+from sim.grid.axes import TOGETHER
 from sim.grid.cells import Cell
 from sim.grid.phases import DURING, LOAD, PHASES
 from sim.scenario.scenario import ScenarioError
@@ -35,25 +36,31 @@ class Panel:
     phase: str
     figure: str
 
-    @property
-    def file_stem(self) -> str:
-        return f"{self.figure}-{LOAD}" if self.event == LOAD else f"{self.figure}-{self.event.replace(' ', '-')}-{self.phase}"
+
+def file_stem(panels: Sequence[Panel]) -> str:
+    """Returns the name of the plot with these panels, which have the same event and phase."""
+    figures, first = TOGETHER.join(panel.figure for panel in panels), panels[0]
+    return f"{figures}-{LOAD}" if first.event == LOAD else f"{figures}-{first.event.replace(' ', '-')}-{first.phase}"
 
 
-def panel_of(text: str, cells: Sequence[Cell]) -> Panel:
-    """Read `FIGURE[:EVENT[:PHASE]]`. Raises ScenarioError."""
-    figure, *rest = text.split(":")
+def panels_of(text: str, cells: Sequence[Cell]) -> list[Panel]:
+    """Read `FIGURE[+FIGURE...][:EVENT[:PHASE]]`. Raises ScenarioError."""
+    joined, *rest = text.split(":")
     if len(rest) > 2:
         raise ScenarioError(f"--plot {shown(text)}: write FIGURE, FIGURE:EVENT or FIGURE:EVENT:PHASE")
+
+    figures = list(dict.fromkeys(joined.split(TOGETHER)))
     planned = [f"{table[:-1]}-{number}" for table in ("cuts", "faults") for cell in cells for number in cell.numbers[table]]
     events = [*dict.fromkeys(planned), LOAD]
-    event = rest[0].replace(" ", "-") if rest else _usual_event(figure, events, cells)
+    event = rest[0].replace(" ", "-") if rest else _usual_event(figures[0], events, cells)
     phase = rest[1] if len(rest) > 1 else DURING
     phases = [DURING] if event == LOAD else PHASES
-    for kind, name, known in (("figure", figure, list(TITLES)), ("event", event, events), ("phase", phase, phases)):
+
+    named = [*(("figure", figure, list(TITLES)) for figure in figures), ("event", event, events), ("phase", phase, phases)]
+    for kind, name, known in named:
         if name not in known:
             raise ScenarioError(f"--plot {shown(text)}: there is no {kind} {shown(name)}; {suggest(name, known)}")
-    return Panel(event.replace("-", " "), phase, figure)
+    return [Panel(event.replace("-", " "), phase, figure) for figure in figures]
 
 
 def _usual_event(figure: str, events: Sequence[str], cells: Sequence[Cell]) -> str:

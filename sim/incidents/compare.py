@@ -17,9 +17,11 @@ from statistics import fmean
 from typing import Final
 
 from node.ranking import queries
+from node.settings import COLD
 from sim import invocation
 from sim.check.assertable import Assertable
 from sim.check.history import Operation, read_history
+from sim.check.run.goodput import WELL
 from sim.check.verdict import PASSED, AlarmsJson, GoodputJson, exit_code, sentence
 from sim.drill import run as drills
 from sim.drill.live import Live, Watcher
@@ -80,6 +82,10 @@ class Outcome(Assertable):
     they been given `OLD_S` seconds later. `random`: that of random items."""
     summary: str = ""
     """The verdict in a sentence, which says why a run has failed or is void."""
+    capacity: tuple[tuple[float, float], ...] = ()
+    """(from, requests a second): how many personal rankings the nodes could compute, from each time on at which that changed."""
+    restored_s: float | None = None
+    """From when on all nodes had their power again, in seconds after the load began. None if some never had."""
 
     @property
     def name(self) -> str:
@@ -89,6 +95,12 @@ class Outcome(Assertable):
     def share(self) -> float:
         """The share of all requests that were answered in time."""
         return self.goodput["share"]
+
+    @property
+    def is_down_at_end(self) -> bool:
+        """Whether users were still not served well when the load ended."""
+        asked, in_time, *_ = self.goodput["seconds"][-1]
+        return in_time < WELL * asked
 
     @property
     def passed(self) -> bool:
@@ -158,7 +170,23 @@ def run_one(
         begin_us=begin,
         folder=str(folder),
         ndcg_by_tier=by_tier,
+        capacity=_capacity(dark, scenario),
+        restored_s=max((until for _, _, until in dark), default=None) if incident.ends(configuration.layout) else None,
     )
+
+
+def _capacity(dark: Sequence[tuple[str, float, float]], scenario: Scenario) -> tuple[tuple[float, float], ...]:
+    shape = scenario.cluster
+
+    def of_node(node: str, at_s: float) -> float:
+        own = [(at, until) for name, at, until in dark if name == node]
+        if any(at <= at_s < until for at, until in own):
+            return 0.0
+        is_cold = any(until <= at_s < until + shape.cold_s for _, until in own)
+        return shape.rank_per_s / COLD if is_cold else shape.rank_per_s
+
+    changes = sorted({0.0, *(edge for _, at, until in dark for edge in (at, until, until + shape.cold_s))})
+    return tuple((round(at_s, 3), sum(of_node(node, at_s) for node in shape.node_names)) for at_s in changes)
 
 
 def _leader_changes(folder: Path) -> int:

@@ -5,6 +5,7 @@ reads really stop."""
 from __future__ import annotations
 
 import dataclasses
+import functools
 import json
 import tempfile
 from collections.abc import Callable, Iterable, Mapping
@@ -97,11 +98,12 @@ def refuted(
     of all trials."""
     places = {node: place for place, node in enumerate(nodes)}
     claims: list[tuple[str, CutSet, tuple[str, ...], bool]] = []
+    without = functools.cache(grid.without)
     for what, sets in (("writes", found.stops_writes), ("reads", found.stops_ranking)):
         for one in sets:
             claims.append((what, one, one.dark, False))
             for left_out in one.parts:
-                gone = grid.without(part for part in one.parts if part != left_out)
+                gone = without(tuple(part for part in one.parts if part != left_out))
                 claims.append((what, one, tuple(node for node in nodes if node in gone), True))
     wanted = list(dict.fromkeys(frozenset(places[node] for node in dark) for _, _, dark, _ in claims))
     trials: dict[frozenset[int], Trial] = {}

@@ -133,6 +133,10 @@ class Incident:
         """Returns the failures that happen in a layout, in order of time."""
         return sorted((one for one in self.failures if one.only in ("", layout)), key=lambda one: one.at_min)
 
+    def ends(self, layout: str) -> bool:
+        """Returns whether all nodes get their power back. Raises GridError."""
+        return all(until < FOREVER for spans in self.dark(layout).values() for _, until in spans)
+
     def first_min(self, layout: str) -> float:
         """Returns the minute of the incident at which the first node goes dark. Raises GridError."""
         spans = [span for spans in self.dark(layout).values() for span in spans]
@@ -235,7 +239,7 @@ def scenario_of(
     switches = dict.fromkeys((item.name for item in dataclasses.fields(Protections)), configuration.protected)
     judged = configuration.judged and not off
     most = _most_at_once(dark)
-    returns = all(until < FOREVER for spans in dark.values() for _, until in spans)
+    returns = incident.ends(configuration.layout)
     return Scenario(
         name=incident.name,
         title=f"{incident.title}: {configuration.name}",

@@ -4,23 +4,29 @@ or without protections against overload."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from markdown_it import MarkdownIt
+from markupsafe import Markup
 
 from node import escape
+from sim.check.run.goodput import WELL
+from sim.incidents import charts
 from sim.incidents.compare import OLD_S, Outcome
 from sim.incidents.incident import NODE_RANK_PER_S, NODES, ONE_FEED, RANK_PER_S, RETRIES, SEPARATE, USER_TIMEOUT_MS, Incident
-from sim.report import simulated
-from sim.report.svg import Scale, line, path, picture, rect, text, ticks
+from sim.report import html, simulated
 
 PAGE: Final = "comparison.html"
 POST_MORTEM: Final = "post-mortem.md"
-WIDTH: Final = 900
-HEIGHT: Final = 150
-LEFT: Final = 60
+PICTURE: Final = "comparison.svg"
+TEMPLATE: Final = Path(__file__).parent / "page.html.j2"
+AT_ONCE_S: Final = 1.0
+"""Recovery is measured in whole seconds, so one that takes no longer than this may have taken no time."""
+STORM: Final = 1.5
+"""Retries are blamed for an outage only if they multiplied the load by at least this."""
 
 HEADINGS: Final = (
     "configuration", "goodput", "worst second", "recovery time", "fresh again", "NDCG@10", "writes lost", "alert lead",
@@ -32,33 +38,32 @@ CAVEATS: Final = (
     "unanswered request as 0. The data is synthetic, with trends that last some ten seconds."
 )
 
-_STYLE: Final = """
-body { font: 15px/1.5 system-ui, sans-serif; max-width: 960px; margin: 2em auto; padding: 0 1em; color: #222; background: #fff }
-table { border-collapse: collapse } td, th { padding: .3em .8em; text-align: right; border-bottom: 1px solid #ddd }
-td:first-child, th:first-child { text-align: left } h2 { font-size: 1.05em; margin: 1.6em 0 .2em }
-text { font-size: 12px; fill: #555 } .axis { stroke: #ccc } .dark { fill: #0002 } .good { fill: #2a7f62 } .model { fill: #8fd0b8 }
-@media (prefers-color-scheme: dark) { body { color: #ddd; background: #181818 } td, th { border-color: #444 } text { fill: #aaa }
-.dark { fill: #fff3 } .axis { stroke: #444 } }
-"""
-
 
 def row(outcome: Outcome) -> tuple[str, ...]:
     """Returns what users experienced in a configuration, in the order of `HEADINGS`."""
     seen = outcome.goodput
 
-    def since(value: float | None) -> str:
-        return "never" if value is None else f"{value:g} s"
-
     return (
         outcome.name,
         f"{outcome.share:.1%}",
         f"{seen['worst']:.0%}",
-        since(seen["well_again_s"]),
-        since(seen["fresh_again_s"]),
+        *_recovery(outcome),
         f"{outcome.ndcg:.4f}",
         str(outcome.lost),
         _warned(outcome),
     )
+
+
+def _recovery(outcome: Outcome) -> list[str]:
+    """Returns how long after the last return of power users were served again, and got fresh answers again. It is `-` if they
+    were served in the end, but no power came back from which to count."""
+    seen = outcome.goodput
+    asked, in_time, fresh, _ = seen["seconds"][-1]
+    texts = []
+    for again_s, good in ((seen["well_again_s"], in_time), (seen["fresh_again_s"], fresh)):
+        without = "never" if good < WELL * asked else "-"
+        texts.append(without if again_s is None else f"{again_s:g} s")
+    return texts
 
 
 def _warned(outcome: Outcome) -> str:
@@ -73,24 +78,47 @@ def _warned(outcome: Outcome) -> str:
 
 
 def write_page(folder: Path, incident: Incident, outcomes: Sequence[Outcome], command: str, is_simulated: bool = False) -> Path:
-    """Write the comparison of the configurations as an HTML page. Returns its path."""
-    head = "".join(f"<th>{escape.html(name)}</th>" for name in HEADINGS)
-    rows = "".join("<tr>" + "".join(f"<td>{escape.html(cell)}</td>" for cell in row(outcome)) + "</tr>" for outcome in outcomes)
-    charts = "".join(f"<h2>{escape.html(one.name)}</h2>{_chart(one)}" for one in outcomes)
-    account = "".join(f"<p>{escape.html(paragraph)}</p>" for paragraph in incident.account())
-    title = escape.html(simulated.titled(incident.title, is_simulated))
-    note = f"<p>{simulated.NOTE}</p>" if is_simulated else ""
-    body = f"""<!doctype html><html lang="en"><meta charset="utf-8"><title>{title}</title><style>{_STYLE}</style>
-<h1>{title}</h1>{note}{account}<p><b>{escape.html(incident.lesson)}</b></p>
-<table><tr>{head}</tr>{rows}</table><p>{escape.html(staleness(outcomes))}</p>
-<p>{escape.html(_load_sentence())}</p><p>{escape.html(CAVEATS)}</p>{charts}
-<p>Light green: users who got their own ranking from a fresh model in time. Dark green: who got another answer in time.
-Grey: nodes without power.</p>
-<p><code>{escape.html(command)}</code></p></html>
-"""
-    place = folder / PAGE
-    place.write_text(body, encoding="utf-8")
-    return place
+    """Write the comparison of the configurations as an HTML page, and its charts also as a picture. Returns the page's path."""
+    # Side by side, two charts differ only in the protections.
+    ordered = sorted(outcomes, key=lambda one: (one.layout == SEPARATE, one.protected))
+    (folder / PICTURE).write_text(charts.all_charts(ordered), encoding="utf-8")
+
+    page = _page(
+        simulated.titled(incident.title, is_simulated),
+        simulated=simulated.NOTE if is_simulated else "",
+        finding=finding(outcomes),
+        legend=[(Markup(charts.swatch(kind)), label) for kind, label in charts.LEGEND.items()],
+        charts=[(one.name.capitalize(), charts.result_of(one), Markup(charts.chart(one, outcomes))) for one in ordered],
+        load=_load_sentence(),
+        headings=HEADINGS,
+        rows=[row(one) for one in ordered],
+        staleness=staleness(outcomes),
+        caveats=CAVEATS,
+        account=incident.account(),
+        lesson=incident.lesson,
+        command=command,
+    )
+    (folder / PAGE).write_text(page, encoding="utf-8")
+    return folder / PAGE
+
+
+def _page(title: str, post_mortem: str = "", **parts: object) -> str:
+    style = Markup(html.style("style.css", "page.css"))
+    return html.template(TEMPLATE).render(title=title, style=style, post_mortem=Markup(post_mortem), **parts)
+
+
+def finding(outcomes: Sequence[Outcome]) -> str:
+    """Returns in which configurations users fared best, and what happened in the worst."""
+    shown = {one.name: f"{one.share:.1%}" for one in outcomes}
+    worst, best = min(outcomes, key=lambda one: one.share), max(outcomes, key=lambda one: one.share)
+    if shown[worst.name] == shown[best.name]:
+        return f"In every configuration, {shown[best.name]} of the requests were answered in time."
+
+    equals = "; ".join(name for name, share in shown.items() if share == shown[best.name])
+    return (
+        f"At best, {shown[best.name]} of the requests were answered in time ({equals}), and at worst {shown[worst.name]} "
+        f"({worst.name}). {_why_it_continued(worst)}"
+    )
 
 
 def staleness(outcomes: Sequence[Outcome]) -> str:
@@ -107,30 +135,6 @@ def _load_sentence() -> str:
         f"The load was the same for all: {RANK_PER_S:g} rank requests a second on {len(NODES)} nodes that can answer "
         f"{NODE_RANK_PER_S:g} each; users wait {USER_TIMEOUT_MS} ms and ask again up to {RETRIES} times."
     )
-
-
-def _chart(outcome: Outcome) -> str:
-    seconds = outcome.goodput["seconds"]
-    x = Scale(0, len(seconds), LEFT, WIDTH - 10)
-    y = Scale(0, 1, HEIGHT - 20, 10)
-    parts = []
-    for number, classes in ((1, "good"), (2, "model")):
-        points = [
-            (x(place + edge), y(second[number] / second[0] if second[0] else 0.0))
-            for place, second in enumerate(seconds)
-            for edge in (0, 1)
-        ]
-        parts.append(path(points, classes, close_at=y(0)))
-    parts += [
-        rect(x(at), 10, x(until) - x(at), HEIGHT - 30, "dark", f"{node} without power") for node, at, until in outcome.dark
-    ]  # fmt: skip
-    parts += [
-        line(LEFT, y(0), WIDTH - 10, y(0), "axis"),
-        text(LEFT - 8, y(1) + 4, "100 %", anchor="end"),
-        text(LEFT - 8, y(0), "0 %", anchor="end"),
-        *(text(x(at), HEIGHT - 5, f"{at:g} s", anchor="middle") for at in ticks(0, len(seconds), 10)),
-    ]
-    return picture(parts, WIDTH, HEIGHT, f"share of requests answered in time, {outcome.name}")
 
 
 def write_post_mortem(
@@ -165,7 +169,7 @@ def write_post_mortem(
         "Timeline of the model (separate feeds)": _timeline(incident, protected, began, restored),
         "Trigger, and why the outage continued in the drill": [
             f"The trigger was the loss of power, for {restored - began:.1f} s of the drill.",
-            _why_it_continued(by_name[ONE_FEED, False]),
+            f"With one feed and no protections: {_why_it_continued(by_name[ONE_FEED, False])}",
         ],
         "Near misses": [_near_misses(protected)],
         "Draft actions": _actions(outcomes),
@@ -179,10 +183,8 @@ def write_post_mortem(
     text = "\n".join([*lines, f"Created by {escape.markdown_code(command)}.", ""])
     place = folder / POST_MORTEM
     place.write_text(text, encoding="utf-8")
-    html = MarkdownIt("commonmark", {"html": False}).enable("table").render(text)
-    title = escape.html(simulated.titled(incident.title, is_simulated))
-    page = f'<!doctype html><html lang="en"><meta charset="utf-8"><title>{title}</title><style>{_STYLE}</style>\n{html}</html>\n'
-    place.with_suffix(".html").write_text(page, encoding="utf-8")
+    body = MarkdownIt("commonmark", {"html": False}).enable("table").render(text)
+    place.with_suffix(".html").write_text(_page(simulated.titled(incident.title, is_simulated), body), encoding="utf-8")
     return place
 
 
@@ -207,7 +209,7 @@ def _timeline(incident: Incident, protected: Outcome, began: float, restored: fl
             for event in incident.events(SEPARATE)
         ),
         *(f"| {at:.1f} s | | {node} has no power until {until:.1f} s |" for node, at, until in protected.dark),
-        f"| {restored:.1f} s | | all power is back |",
+        f"| {restored:.1f} s | | {'the drill ends' if protected.restored_s is None else 'all power is back'} |",
     ]
 
 
@@ -225,14 +227,13 @@ def _near_misses(protected: Outcome) -> str:
 def _detection_row(outcome: Outcome, began: float) -> str:
     """Returns a row of the table "Detection and recovery". `began`: when the first node lost its power, in seconds after the load
     began."""
-    alarms, seen = outcome.alarms, outcome.goodput
+    alarms = outcome.alarms
 
     def after(at: int | None) -> str:
         return "-" if at is None else f"{(at - outcome.begin_us) / 1e6 - began:+.1f} s"
 
     alarm = "none" if alarms["first"] is None else f"{after(alarms['first_us'])}, {alarms['first']}"
-    again = ["never" if value is None else f"{value:g} s" for value in (seen["well_again_s"], seen["fresh_again_s"])]
-    return f"| {outcome.name} | {alarm} | {after(alarms['affected_us'])} | {' | '.join(again)} |"
+    return f"| {outcome.name} | {alarm} | {after(alarms['affected_us'])} | {' | '.join(_recovery(outcome))} |"
 
 
 def _dark_at(outcome: Outcome, at: float) -> int:
@@ -240,22 +241,26 @@ def _dark_at(outcome: Outcome, at: float) -> int:
     return len({node for node, begin, until in outcome.dark if begin <= at < until})
 
 
-def _why_it_continued(unprotected: Outcome) -> str:
-    """Returns whether the overload continued after all power was back, with one feed and without protections."""
-    restored = max((until for _, _, until in unprotected.dark), default=0.0)
-    after = unprotected.goodput["seconds"][int(restored) + 1 :]
-    asked, sent = sum(second[0] for second in after), sum(second[3] for second in after)
-    in_time = sum(second[1] for second in after)
+def _why_it_continued(outcome: Outcome) -> str:
+    """Returns whether the outage continued after all power was back, and what users sent and got for as long as it did."""
+    if outcome.restored_s is None:
+        return "The power did not come back for all nodes."
+
+    again_s, seconds = outcome.goodput["well_again_s"], outcome.goodput["seconds"]
+    if again_s is not None and again_s <= AT_ONCE_S:
+        return "The outage ended with its trigger: users were served again as soon as all power was back."
+
+    after = seconds[math.ceil(outcome.restored_s) : None if again_s is None else round(outcome.restored_s + again_s)]
+    asked, in_time, _, sent = (sum(second[place] for second in after) for place in range(4))
     if not asked:
         return "The load ended with the outage."
-    if unprotected.goodput["well_again_s"] is not None:
-        return (
-            f"The outage ended with its trigger: {in_time / asked:.0%} of requests were answered in time once all power was back."
-        )
-    return (
-        "Retries kept the outage going with one feed and no protections: after all power was back, users sent "
-        f"{sent / asked:.1f} requests for each answer that they wanted, and {in_time / asked:.0%} of them got it in time."
-    )
+
+    got = f"{in_time / asked:.0%} of the users got an answer in time"
+    if sent < STORM * asked:
+        return f"For {len(after)} s after all power was back, {got}."
+    how_long = "to the end of the drill" if again_s is None else f"for {again_s:g} s"
+    retried = f"each request was sent {sent / asked:.1f} times"
+    return f"Retries kept the outage going {how_long}: after all power was back, {retried}, and {got}."
 
 
 def _actions(outcomes: Sequence[Outcome]) -> list[str]:
@@ -273,4 +278,4 @@ def _actions(outcomes: Sequence[Outcome]) -> list[str]:
     if by_name[SEPARATE, True].all_dark_s:
         seconds = by_name[SEPARATE, True].all_dark_s
         actions.append(f"- Put a node on another site: for {seconds:g} s, no node on this site had power.")
-    return actions or ["- None: no configuration answered more requests in time than another."]
+    return actions or ["- None: neither separate feeds nor protections raised the share answered in time by a point."]

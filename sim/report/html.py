@@ -40,27 +40,38 @@ def render(run_folder: Path) -> Path:
     return path
 
 
-def page(run: Run) -> str:
+def template(path: Path) -> jinja2.Template:
+    """Returns the template of a page, in which users' texts stay text."""
     environment = jinja2.Environment(
-        loader=jinja2.FileSystemLoader(_HERE),
+        loader=jinja2.FileSystemLoader(path.parent),
         autoescape=True,
         undefined=jinja2.StrictUndefined,
         finalize=shown_in_page,
         trim_blocks=True,
     )
+    return environment.get_template(path.name)
+
+
+def style(*names: str) -> str:
+    """Returns style sheets. `style.css` has the colours and the drawings, and `page.css` the layout of a page."""
+    return "".join((_HERE / name).read_text(encoding="utf-8") for name in names)
+
+
+def page(run: Run) -> str:
     verdict = run.verdict
     decision = decision_of(verdict)
-    return environment.get_template("report.html.j2").render(
+    return template(_HERE / "report.html.j2").render(
         run=run,
         v=verdict,
         simulated=simulated.NOTE if simulated.is_simulated(verdict) else "",
         state=decision.outcome.capitalize(),
         made=[check for check in verdict["checks"] if not is_empty(check)],
         not_made=decision.as_json()["not_made"],
+        headline=_headline(verdict),
         sentence=sentence(verdict),
         worst_period=service.of_worst_period(verdict),
         service=service.rows(verdict),
-        style=Markup((_HERE / "style.css").read_text(encoding="utf-8")),
+        style=Markup(style("style.css", "page.css")),
         cards=_system_cards(verdict) if "system" in verdict else _cards(verdict),
         system=verdict.get("system"),
         timeline=Markup(timeline(run)),
@@ -76,6 +87,19 @@ def page(run: Run) -> str:
         quality=_quality(verdict),
         series=_series(run),
     )
+
+
+def _headline(verdict: RunVerdict) -> str:
+    """Returns the verdict in so few words that they fit into two lines of a phone."""
+    if lost := verdict["acked_updates_lost"]:
+        return f"{lost:,} of {verdict['acked_updates']:,} acknowledged writes lost"
+    if failed := sum(not check["passed"] for check in verdict["checks"]):
+        return f"{failed} of {len(verdict['checks'])} checks failed"
+    if verdict["void"]:
+        return "The run proves nothing"
+
+    is_counted = all(check["name"] != "writes_kept" for check in verdict.get("not_made", ()))
+    return "No acknowledged write was lost" if is_counted else "No check failed"
 
 
 def _card(name: str, value: str, note: str, good: bool = True) -> dict[str, Any]:

@@ -20,6 +20,9 @@ IDLE_CHANCE: Final = 1e-4
 that is more likely than this."""
 NEGLIGIBLE: Final = 0.25
 """A limit on pauses stays as it is if the load's own pauses are below this share of it."""
+FAILOVER_ROUND_TRIPS: Final = 30
+"""Between regions, limits on pauses grow by this many of the longest round trip. Time-outs grow with the round trip, and a
+failover can need several elections."""
 
 
 def writes_per_s(scenario: Scenario) -> float:
@@ -41,6 +44,7 @@ def with_own_requirements(scenario: Scenario) -> Scenario:
     """Returns the scenario with a fitting value for each key of [require] that its file does not state."""
     cuts, idle = scenario.cuts, idle_ms(scenario)
     trapped = any(cut.trap and not cut.network for cut in cuts)
+    distance_ms = math.ceil(FAILOVER_ROUND_TRIPS * 2 * max(scenario.cluster.distances_ms.values(), default=0))
     own: dict[str, Any] = {
         "min_cuts": min(len(cuts), _USUAL.min_cuts),
         # A leader on battery has handed over when the power fails.
@@ -48,8 +52,8 @@ def with_own_requirements(scenario: Scenario) -> Scenario:
         "cut_between_write_and_fsync": trapped,
         "unsynced_bytes": trapped,
         "min_writes_per_s": _least_writes_per_s(scenario) if cuts else 0.0,
-        "max_outage_ms": _allowing_for(idle, _USUAL.max_outage_ms),
-        "max_progress_ms": _allowing_for(idle, _USUAL.max_progress_ms),
+        "max_outage_ms": _allowing_for(idle, _USUAL.max_outage_ms) + distance_ms,
+        "max_progress_ms": _allowing_for(idle, _USUAL.max_progress_ms) + distance_ms,
         "min_writes_in_time": 1.0 if "max_write_ms" in scenario.stated else 0.0,
     }
     unstated = {key: value for key, value in own.items() if key not in scenario.stated}

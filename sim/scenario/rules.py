@@ -15,6 +15,7 @@ from sim.faults import catalogue, shapes
 from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import ByzantineSetupError
 from sim.faults.fault_keys import TRUNCATE
+from sim.scenario.regions import ROUND_TRIPS_MS
 from sim.scenario.tables import (
     ALL,
     LEADER_DOMAIN,
@@ -33,6 +34,7 @@ from sim.scenario.tables import (
 
 def check_scenario(scenario: Scenario, where: str) -> None:
     _check_shape(scenario.cluster, where)
+    _check_regions(scenario.cluster, where)
     check_cuts(scenario.cuts, scenario.cluster, where)
     for name, mixture in (("rank", scenario.rank), ("workload", scenario.workload)):
         shares = mixture.any + mixture.bounded + mixture.linearizable
@@ -61,6 +63,19 @@ def _check_shape(shape: ClusterShape, where: str) -> None:
         raise ScenarioError(
             f"{where}: [cluster] domains must be from 1 to the number of nodes, {shape.nodes}, not {shape.domains}"
         )
+
+
+def _check_regions(shape: ClusterShape, where: str) -> None:
+    for region in (*shape.regions, *([shape.client_region] if shape.client_region else [])):
+        if region not in ROUND_TRIPS_MS:
+            raise ScenarioError(f"{where}: [cluster] there is no region {shown(region)}; there are {', '.join(ROUND_TRIPS_MS)}")
+    if shape.regions and len(shape.regions) != shape.domains:
+        raise ScenarioError(
+            f"{where}: [cluster] regions names {len(shape.regions)}, but there are {shape.domains} domains; "
+            "name one for each domain, which may be the same for several"
+        )
+    if shape.client_region and not shape.regions:
+        raise ScenarioError(f"{where}: [cluster] client_region needs `regions`, which says where the domains are")
 
 
 def check_cuts(cuts: Sequence[PowerCut], shape: ClusterShape, where: str) -> None:

@@ -111,6 +111,7 @@ def from_values(values: dict[str, Any], path: Path) -> Scenario:
     stated = StatedKeys(sorted(values["require"]) if isinstance(values["require"], dict) else ())
     _join_node_lists(values["faults"])
     _expand_placement(values["cluster"], str(path))
+    _count_regions(values["cluster"])
     scenario = with_own_requirements(read_as(Scenario, values, path, stated=stated))
     stated.loaded = scenario.require
     check_scenario(scenario, str(path))
@@ -128,6 +129,12 @@ def _expand_placement(cluster: object, where: str) -> None:
     if sizes:
         cluster.setdefault("nodes", sum(sizes))
         cluster.setdefault("domains", len(sizes))
+
+
+def _count_regions(cluster: object) -> None:
+    """The number of domains follows from the regions, unless the table states it."""
+    if isinstance(cluster, dict) and isinstance(regions := cluster.get("regions"), list) and regions:
+        cluster.setdefault("domains", len(regions))
 
 
 def _join_node_lists(faults: object) -> None:
@@ -231,6 +238,7 @@ def on_cluster(
     if any(fault.kind == POISON for fault in scenario.faults):
         raise ScenarioError(f"{name} poisons and resets the model, so it needs a cluster of its own; leave out --against")
     shape = dataclasses.replace(ClusterShape(), nodes=nodes, domains=domains, protocol=protocol, placement=placement)
+    shape = dataclasses.replace(shape, regions=scenario.cluster.regions, client_region=scenario.cluster.client_region)
     check_cuts(scenario.cuts, shape, name)
     changed = dataclasses.replace(scenario, cluster=shape)
     for place, fault in enumerate(scenario.faults, 1):

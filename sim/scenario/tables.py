@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import permutations
 from numbers import Integral
 from typing import Annotated, Any, Final
 
@@ -22,6 +23,7 @@ from sim.faults import catalogue, shapes
 from sim.faults.entry import InScenarios
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.shapes import Role, Setting
+from sim.scenario.regions import ROUND_TRIPS_MS
 
 MAX_NODES: Final = 25
 """The largest number of nodes that a local cluster supports."""
@@ -93,6 +95,10 @@ class ClusterShape:
     placement: tuple[int, ...] = ()
     """The number of nodes in the domains A, B and so on. It must agree with `nodes` and `domains`, which a file may then leave
     out. If this is empty, the nodes are spread evenly."""
+    regions: tuple[str, ...] = ()
+    """The region of each domain, from `ROUND_TRIPS_MS`. If this is empty, all stand side by side."""
+    client_region: str = ""
+    """Where all clients stand. If this is empty, it is the first of `regions`."""
 
     @property
     def node_names(self) -> list[str]:
@@ -103,6 +109,20 @@ class ClusterShape:
     def domain_of(self) -> dict[str, str]:
         """Node -> power domain."""
         return deal(self.nodes, self.domains, self.placement)
+
+    @property
+    def region_of(self) -> dict[str, str]:
+        """Power domain -> region; empty without `regions`."""
+        return dict(zip(dict.fromkeys(self.domain_of.values()), self.regions, strict=False))
+
+    @property
+    def distances_ms(self) -> dict[tuple[str, str], float]:
+        """(sender, receiver) -> how long a message travels, for all nodes and `OUTSIDE`; empty without `regions`."""
+        if not self.regions:
+            return {}
+        where = {node: self.region_of[domain] for node, domain in self.domain_of.items()}
+        where[OUTSIDE] = self.client_region or self.regions[0]
+        return {(one, other): ROUND_TRIPS_MS[where[one]][where[other]] / 2 for one, other in permutations(where, 2)}
 
     @property
     def committee(self) -> Committee | None:

@@ -30,6 +30,7 @@ from sim.cli.bench.protocol_option import check_protocol, protocols_option
 from sim.cli.command_line import Finite
 from sim.engine import EngineError
 from sim.report import simulated
+from sim.scenario.regions import ROUND_TRIPS_MS, SOURCE
 
 REGIONS: Final = "us-east-1,us-west-1,eu-west-1,eu-central-1,ap-northeast-1"
 _option = partial(click.option, show_default=True)
@@ -44,7 +45,7 @@ _option = partial(click.option, show_default=True)
 @_option(
     "--latencies",
     type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help=f"JSON file with the round trips between the regions.  [default: {network.SOURCE}]",
+    help=f"JSON file with the round trips between the regions.  [default: {SOURCE}]",
 )
 @_option("--jitter", default=2.0, type=Finite(0, 100), help="Mean additional delay of a message, in percent.")
 @_option("--asymmetry", default=0.0, type=Finite(0, 90), help="Percent by which one direction is slower and the other faster.")
@@ -77,9 +78,9 @@ def wan(
         if has_own_timeouts(protocol, len(members)):
             say(f"{protocol} has no method set_timeouts, so it keeps its own time-outs, whatever --timeout-ms is")
     clients = tuple(dict.fromkeys(clients or members))
-    source = str(latencies or network.SOURCE)
+    source = str(latencies or SOURCE)
     try:
-        table = geography.read_table(latencies) if latencies else network.ROUND_TRIPS_MS
+        table = geography.read_table(latencies) if latencies else ROUND_TRIPS_MS
         times = geography.round_trips_between(table, {*members, *clients}, source if latencies else "the built-in table")
     except (OSError, geography.LatencyError) as error:
         fail(2, str(error), as_json)
@@ -98,7 +99,7 @@ def wan(
 def usual_setup(seconds: float) -> Setup:
     """Returns the setup that `wan` has without options, with runs of this virtual length."""
     members = tuple(REGIONS.split(","))
-    times = geography.round_trips_between(network.ROUND_TRIPS_MS, set(members), "the built-in table")
+    times = geography.round_trips_between(ROUND_TRIPS_MS, set(members), "the built-in table")
     return _setup(members, times, {option.name or "": option.default for option in wan.params} | {"seconds": seconds})
 
 

@@ -60,13 +60,13 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
 
     from sim.incidents import confirm
     from sim.incidents.power import site as sites
-    from sim.incidents.power.placement import advice, study
+    from sim.incidents.power.placement import advice, search, study
 
     try:
         grid, nodes = sites.load(site)
     except scenarios.ScenarioError as error:
         fail(2, str(error), as_json)
-    found = study(grid, nodes)
+    found, searched = study(grid, nodes), search(grid, nodes)
     wrong: list[str] | None = None
     if trials:
         with Progress(console=console, transient=True) as progress:
@@ -75,9 +75,10 @@ def placement(site: Path, trials: bool, as_json: bool) -> None:
                 grid, nodes, found, os.cpu_count() or 1, lambda done, of: progress.update(task, completed=done, total=of)
             )
     if as_json:
-        echo(json.dumps({**dataclasses.asdict(found), "refuted": wrong}))
+        better = {**dataclasses.asdict(searched), "before": searched.before._asdict(), "after": searched.after._asdict()}
+        echo(json.dumps({**dataclasses.asdict(found), "search": better, "refuted": wrong}))
     else:
-        echo("\n".join(advice(grid, nodes, found)))
+        echo("\n".join(advice(found, searched)))
         if wrong == []:
             echo("confirmed by simulation: each set of failures has the effect described above, and no smaller set has it")
         for message in wrong or ():

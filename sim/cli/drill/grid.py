@@ -78,7 +78,8 @@ MAX_LISTED: Final = 10
     "plots",
     multiple=True,
     metavar="FIGURE[:EVENT[:PHASE]]",
-    help="Also draw a plot of this figure alone, such as write_p99_ms:cut-1:during, as SVG and PDF. May be repeated.",
+    help="Also draw a plot of this figure alone, such as write_p99_ms:cut-1:during, as SVG and PDF. Figures joined with + "
+    "share a plot. May be repeated.",
 )
 @click.option(
     "--out",
@@ -160,6 +161,7 @@ def _as_json(result: GridResult, exit_code: int) -> dict[str, object]:
         "runs": {**result.counts, "missing": result.missing},
         "warnings": list(result.warnings),
         "not_tested": result.not_tested,
+        "beyond_promise": result.beyond_promise,
         "folder": str(result.folder),
         "files": [str(path) for path in _files(result)],
         "results": result.rows,
@@ -181,9 +183,12 @@ def _show(result: GridResult) -> None:
         echo(f"In {_runs(divided)}, the longest outage spans several phases. The table `load` shows its whole length.")
     if unfinished := [run for run in result.runs if run.ends_in_outage]:
         echo(f"In {_runs(unfinished)}, the load ended before writes resumed; to measure the whole outage, raise `seconds`.")
-    if _has_wide_interval(result):
+    shown = [mean for mean in _all_means(result) if mean.figure in PANELS]
+    if any(mean.at_deadline for mean in shown):
+        echo("A latency marked with > is too low: it leaves out so many writes that were given up that it would be the deadline.")
+    if any(mean.mean and mean.high is not None and mean.high - mean.mean > mean.mean for mean in shown):
         echo(f"Some intervals are wider than their means. To narrow them, repeat with more --seeds and --out {result.folder}")
-    for line in (*result.warnings, *result.not_tested):
+    for line in (*result.beyond_promise, *result.warnings, *result.not_tested):
         echo(line)
     if missed := [run for run in result.runs if run.missed]:
         echo(f"{_runs(missed)} missed a limit that was not applied, because you have not stated it:")
@@ -198,9 +203,8 @@ def _show(result: GridResult) -> None:
     echo(f"The tables and plots are in {result.folder / RESULTS}: {', '.join(path.name for path in _files(result))}")
 
 
-def _has_wide_interval(result: GridResult) -> bool:
-    shown = [mean for cell in result.cells for (_, _, figure), mean in result.means(cell).items() if figure in PANELS]
-    return any(mean.mean and mean.high is not None and mean.high - mean.mean > mean.mean for mean in shown)
+def _all_means(result: GridResult) -> list[Mean]:
+    return [mean for cell in result.cells for runs in result.kinds_of(cell) for mean in result.means_of(runs).values()]
 
 
 def _runs(runs: Sequence[GridRun]) -> str:
@@ -236,27 +240,34 @@ def _table(
     result: GridResult, title: str, first: str, periods: Mapping[str, tuple[str, str]], headings: Mapping[str, str]
 ) -> tables.Grid:
     """`periods`: the text in the column `first` -> an event and a phase. `headings`: a figure -> the name of its column."""
+    has_beyond = bool(result.beyond_promise)
+    groups = [(cell, runs, result.means_of(runs)) for cell in result.cells for runs in result.kinds_of(cell)]
     rows = []
     for name, period in periods.items():
-        for cell in result.cells:
-            runs, means = result.runs_of(cell), result.means(cell)
+        for cell, runs, means in groups:
             if (*period, "goodput_per_s") not in means:
-                continue  # no run of this cell had the event
+                continue  # none of these runs had the event
             passed = sum(run.verdict == PASSED for run in runs)
-            figures = [_interval(means.get((*period, figure)), passed) for figure in headings]
-            rows.append([name, *map(axes.label_of, cell.steps), f"{passed}/{len(runs)}", *figures])
-    numbers = ["passed", *headings.values()]
+            promise = [f"{len(runs)} {'beyond' if runs[0].beyond_promise else 'within'}"] if has_beyond else []
+            figures = [_interval(means[*period, figure], passed) for figure in headings]
+            rows.append([name, *map(axes.label_of, cell.steps), *promise, f"{passed}/{len(runs)}", *figures])
+
+    numbers = [*(["promise"] if has_beyond else []), "passed", *headings.values()]
     columns = [first, *("+\n".join(axis.keys) for axis in result.axes), *numbers]
     title = simulated.titled(title, result.is_simulated)
     title += ": means over the seeds, with 95 % intervals" if result.seeds > 1 else ": one seed"
     return tables.Grid(title, columns, rows, right=frozenset(numbers), spare=numbers[-1:], framed=False)
 
 
-def _interval(mean: Mean | None, passed: int) -> str:
-    if mean is None or mean.mean is None:
-        return "-"
+def _interval(mean: Mean, passed: int) -> str:
+    if mean.mean is None:
+        return "> deadline" if mean.at_deadline else "-"
+
     scale = 100 if mean.figure in SHARES else 1
-    text = f"{mean.mean * scale:,.1f}"
-    if mean.high is not None:
-        text += f" ± {(mean.high - mean.mean) * scale:,.1f}"
+    text = f"{'> ' if mean.at_deadline else ''}{mean.mean * scale:,.1f}"
+    if mean.low is not None and mean.high is not None:
+        above, below = (f"{distance * scale:,.1f}" for distance in (mean.high - mean.mean, mean.mean - mean.low))
+        low, high = (f"{end * scale:,.1f}".removesuffix(".0") for end in (mean.low, mean.high))
+        # An interval that ends at what is possible is not symmetric.
+        text += f" ({low}-{high})" if above != below and (low == "0" or high == "100") else f" ± {above}"
     return text if mean.runs == passed else f"{text} (of {mean.runs})"

@@ -103,6 +103,8 @@ def judge(folder: Path, scenario: Scenario, say: Callable[[str], None] = lambda 
         verdict["served_without"] = away
     if beyond:
         verdict["beyond_promise"] = beyond
+    if quorum.lack:
+        verdict["lack_of_quorum"] = quorum.lack
     write_verdict(verdict, folder)
     return verdict
 

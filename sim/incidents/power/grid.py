@@ -55,7 +55,8 @@ class Grid:
             if part.name in self.parts:
                 raise GridError(f"part {part.name!r} is defined twice")
             self.parts[part.name] = part
-        self._order: list[str] = []
+        self.order: list[str] = []
+        """The names of the parts, each after those that it depends on."""
         self._sort()
 
     def _sort(self) -> None:
@@ -74,7 +75,7 @@ class Grid:
             for feed in (*part.feeds, *([part.backs] if part.backs else [])):
                 visit(feed, name)
             begun[name] = True
-            self._order.append(name)
+            self.order.append(name)
 
         for name in self.parts:
             visit(name, name)
@@ -88,7 +89,7 @@ class Grid:
                 raise GridError(f"a failure names the unknown part {failure.part!r}; known: {', '.join(self.parts)}")
             own[failure.part].append((failure.at_min, failure.at_min + failure.lasts_min))
         found: dict[str, Intervals] = {}
-        for name in self._order:
+        for name in self.order:
             part = self.parts[name]
             if part.backs:
                 needed = [(at + part.start_min, until) for at, until in found[part.backs]]

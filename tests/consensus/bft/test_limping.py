@@ -17,8 +17,8 @@ from consensus.bft.messages import BlockRequest, Blocks, Certificates, Proposal,
 from consensus.bft.storage.withheld import PATIENCE_US
 from consensus.bft.timing import Timing
 from consensus.core import EntryKind, entry_payload
-from sim.bench.wan.network import ROUND_TRIPS_MS
 from sim.faults.byzantine.keys import Notary
+from sim.scenario.regions import ROUND_TRIPS_MS
 from sim.virtual.cores import FaultlessDriver
 
 TIMING = Timing(linger=20_000, deferred_bytes=4096)

@@ -13,9 +13,10 @@ import pytest
 from click.testing import CliRunner
 
 from sim.bench.reproduce import geography, regions
-from sim.bench.wan.network import ROUND_TRIPS_MS, Conditions, Network
+from sim.bench.wan.network import Conditions, Network
 from sim.bench.wan.simulation import Setup, Simulation
 from sim.cli.bench import command
+from sim.scenario.regions import ROUND_TRIPS_MS
 
 STEADY = ("--jitter", "0", "--outliers", "0", "--seconds", "2", "--rate", "4")
 PAIR = {"a": "a", "b": "b"}

@@ -183,7 +183,7 @@ def test_a_run_that_did_not_pass_is_shown_and_is_in_no_mean(scenario: Path, copy
 @pytest.mark.medium
 def test_a_plot_says_that_runs_are_left_out(grid: GridResult, tmp_path: Path) -> None:
     result = replace(grid, runs=[replace(grid.runs[0], verdict="failed"), *grid.runs[1:]])
-    plot.draw(result, {cell.label: result.means(cell) for cell in result.cells}, "load", tmp_path / "load.svg")
+    plot.draw(result, "load", tmp_path / "load.svg")
     assert "crosses" in (tmp_path / "load.svg").read_text()
     assert "crosses" not in (grid.folder / "results/load.svg").read_text()
 

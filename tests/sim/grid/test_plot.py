@@ -10,7 +10,7 @@ from sim.grid.axes import Axis
 from sim.grid.cells import Cell
 from sim.grid.horizontal import Horizontal, horizontal_of, title_of
 from sim.grid.phases import FIGURES
-from sim.grid.single_plot import TITLES, Panel, panel_of
+from sim.grid.single_plot import TITLES, Panel, panels_of
 from sim.scenario.scenario import ScenarioError
 
 CELLS = [Cell(((5,),), {"faults.2.delay_ms": 5}, "", {"cuts": [1], "faults": [1, 2]})]
@@ -44,9 +44,9 @@ def test_keys_and_figures_have_words_and_units() -> None:
 
 
 def test_a_plot_shows_the_varied_fault_unless_it_is_told_otherwise_and_an_outage_as_a_whole() -> None:
-    assert panel_of("write_p50_ms", CELLS) == Panel("fault 2", "during", "write_p50_ms")
-    assert panel_of("write_p50_ms:cut-1:after", CELLS) == Panel("cut 1", "after", "write_p50_ms")
-    assert panel_of("write_outage_ms", CELLS).event == "load"
+    assert panels_of("write_p50_ms", CELLS) == [Panel("fault 2", "during", "write_p50_ms")]
+    assert panels_of("write_p50_ms:cut-1:after", CELLS) == [Panel("cut 1", "after", "write_p50_ms")]
+    assert panels_of("write_outage_ms", CELLS)[0].event == "load"
 
 
 @pytest.mark.parametrize(
@@ -60,4 +60,4 @@ def test_a_plot_shows_the_varied_fault_unless_it_is_told_otherwise_and_an_outage
 )
 def test_a_plot_that_cannot_be_drawn_is_refused(text: str, message: str) -> None:
     with pytest.raises(ScenarioError, match=message):
-        panel_of(text, CELLS)
+        panels_of(text, CELLS)

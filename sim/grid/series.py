@@ -1,0 +1,142 @@
+"""Draws the runs of a grid into a panel, so that a mean hides nothing: each run is a dot beside it, and the runs that a reader
+must not take for ordinary ones look different."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from sim.grid.axes import label_of
+from sim.grid.cells import Cell
+from sim.grid.horizontal import horizontal_of, name_of
+from sim.grid.results import GridResult, GridRun, Mean
+from sim.grid.single_plot import Panel
+from sim.report import plots
+
+MARKERS: Final = "osDvp"
+"""Of the means. There is one fewer than there are colours, so that 30 lines look different."""
+GIVEN_UP: Final = "^"
+NOT_PASSED: Final = "x"
+
+
+@dataclass(slots=True, frozen=True)
+class _Dot:
+    """A figure of one run."""
+
+    value: float
+    marker: str
+    is_beyond: bool
+
+
+class Series:
+    """The first axis of a grid runs from left to right, and each combination of the others is a line."""
+
+    def __init__(self, result: GridResult, names: Sequence[str]) -> None:
+        """`names`: what the axes after the first are called."""
+        regions = [cell.region_of for cell in result.cells]
+        region_of = regions[0] if all(other == regions[0] for other in regions) else {}
+        self._result = result
+        self.horizontal = horizontal_of(result.axes[0], region_of)
+        self.lines = _lines(result, names, region_of)
+        """The label of each line -> its cells."""
+        # Of a cell with runs of both kinds, those within the promise give the mean.
+        self._averaged = {cell.label: next(iter(result.kinds_of(cell)), []) for cell in result.cells}
+        self._means = {label: result.means_of(runs) for label, runs in self._averaged.items()}
+
+    def draw(self, axes: Any, panel: Panel) -> list[float]:
+        """Draw all lines. Returns the values of the runs."""
+        horizontal, count = self.horizontal, len(self.lines)
+        # Side by side, so that equal values do not hide each other. On an axis of numbers, that must hardly move them.
+        gap = min(0.02, 0.06 / count) if horizontal.joined else min(0.3, 0.8 / count) / horizontal.span
+        values = []
+        for number, (label, cells) in enumerate(self.lines.items()):
+            colour, marker = plots.colour(number), MARKERS[number % len(MARKERS)]
+            shift = (number - (count - 1) / 2) * gap
+            axes.plot([], [], color=colour, marker=marker, markersize=4, linestyle="", label=label)
+
+            joined = [(horizontal.place(step, shift), self._mean(cells[step], panel)) for step in horizontal.joined]
+            axes.plot([place for place, _ in joined], [mean.mean if mean else math.nan for _, mean in joined], color=colour)
+            for step, cell in enumerate(cells):
+                dots = list(_dots(self._result.runs_of(cell), panel))
+                values += [dot.value for dot in dots]
+                for order, dot in enumerate(dots):
+                    spread = 0.6 * gap * ((order + 0.5) / len(dots) - 0.5)
+                    _draw_dot(axes, horizontal.place(step, shift + spread), dot, colour)
+                self._draw_mean(axes, horizontal.place(step, shift), cell, panel, colour, marker)
+
+        axes.grid(axis="y")
+        return values
+
+    def _mean(self, cell: Cell, panel: Panel) -> Mean | None:
+        mean = self._means[cell.label].get((panel.event, panel.phase, panel.figure))
+        return None if mean is None or mean.mean is None or mean.at_deadline else mean
+
+    def _draw_mean(self, axes: Any, place: float, cell: Cell, panel: Panel, colour: str, marker: str) -> None:
+        mean = self._mean(cell, panel)
+        if mean is None:
+            return
+        if mean.high is not None:
+            axes.vlines(place, mean.low, mean.high, color=colour, linewidth=0.8)
+        face = "white" if self._averaged[cell.label][0].beyond_promise else colour
+        axes.plot(place, mean.mean, marker=marker, markersize=4, color=colour, markerfacecolor=face, zorder=3)
+
+    def explanation(self, panels: Sequence[Panel]) -> str:
+        """Returns what the marks in these panels mean."""
+        result = self._result
+        seeds = str(result.seeds) if result.passed else f"up to {result.seeds}"
+        sentences = [f"Dots are the runs of {seeds} seeds; large marks are their means, with 95 % intervals."]
+        if result.seeds == 1:
+            sentences = ["One seed, so no intervals."]
+
+        if beyond := sum(bool(run.beyond_promise) for run in result.runs):
+            sentences.append(f"Hollow marks: runs without a healthy quorum ({beyond}), which share no mean with other runs.")
+        if any(dot.marker == GIVEN_UP for panel in panels for dot in _dots(result.runs, panel)):
+            sentences.append("Triangles: the latency is only the deadline at which requests were given up, so there is no mean.")
+        if result.not_passed:
+            sentences.append(f"Runs that did not pass ({len(result.not_passed)}) are in no mean; crosses show their figures.")
+        if result.missing:
+            sentences.append(f"Runs that were not made: {result.missing}.")
+        return " ".join(sentences)
+
+
+def _lines(result: GridResult, names: Sequence[str], region_of: Mapping[str, str]) -> dict[str, list[Cell]]:
+    def words(place: int, cell: Cell) -> str:
+        axis, step = result.axes[place], cell.steps[place]
+        # With two cuts, "cut off" would not say which one.
+        is_clear = len(step) == 1 and (len(cell.numbers["cuts"]) < 2 or not axis.name.startswith("cuts."))
+        return (is_clear and name_of(axis.name, step[0], region_of)) or f"{names[place - 1]} = {label_of(step)}"
+
+    lines: dict[tuple[str, ...], list[Cell]] = {}
+    for cell in result.cells:
+        lines.setdefault(tuple(map(label_of, cell.steps[1:])), []).append(cell)
+
+    labels = [", ".join(words(place, cells[0]) for place in range(1, len(result.axes))) for cells in lines.values()]
+    # A plugin is called by its class alone, unless two lines would then have the same label.
+    short = [re.sub(r"[\w.]+:(?=[A-Z])", "", label) for label in labels]
+    distinct = next((texts for texts in (short, labels) if len(set(texts)) == len(lines)), map(", ".join, lines))
+    return dict(zip(distinct, lines.values(), strict=True))
+
+
+def _dots(runs: Sequence[GridRun], panel: Panel) -> Iterator[_Dot]:
+    """A run may have failed just because it was slow. Without it, the plot would flatter the system."""
+    for run in runs:
+        phase = run.phase(panel.event, panel.phase)
+        if phase is None:
+            continue
+        value, marker = getattr(phase, panel.figure), "o"
+        if panel.figure in phase.given_up_ms:
+            value, marker = phase.given_up_ms[panel.figure], GIVEN_UP
+        if value is not None:
+            yield _Dot(value, marker if run.passed else NOT_PASSED, bool(run.beyond_promise))
+
+
+def _draw_dot(axes: Any, place: float, dot: _Dot, colour: str) -> None:
+    size, opacity = (2, 0.5) if dot.marker == "o" else (4, 1)
+    face = "none" if dot.is_beyond else colour
+    axes.plot(
+        place, dot.value, marker=dot.marker, markersize=size + dot.is_beyond, color=colour, alpha=opacity, markerfacecolor=face,
+        markeredgewidth=0.6,
+    )  # fmt: skip
