@@ -220,8 +220,7 @@ class BftCore:
         if self._missing_records:
             self.ledger.journal.record(out, now, *self._missing_records)
             self._missing_records = []
-        self._transition.fetch_first_state(now, out)
-        self._transition.committed(now, out)
+        self._transition.start(now, out)
         self.ledger.deliver(now, out)
 
         self._enter(self.state.certified_round + 1, now)
@@ -824,7 +823,7 @@ class BftCore:
         if ending is not None:
             due = now
         elif nothing_to_propose and parent.block.index <= tree.committed.block.index:
-            due = self.pacemaker.entered + self.timing.idle
+            due = self.pacemaker.entered + self._transition.change.idle_wait(self.timing.idle)
         else:
             due = self._pacing.propose_at(parent.block, now)
         if now < due:

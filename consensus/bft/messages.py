@@ -24,7 +24,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from consensus.bft.disagreement import DryRunResult
 from consensus.core import NodeId, Out
 from consensus.wire import register
 
@@ -203,12 +202,12 @@ class RollCall:
 @dataclass(slots=True)
 class Presence:
     """The sender could work as a member, and has applied the log up to index `applied`. The signature proves its key.
-    `dry_runs`: its latest results, or None if it runs release 0.7.0."""
+    `dry_runs`: its latest results (`dry_run.encode_results`), or None if it runs release 0.7.0."""
 
     roster: bytes
     applied: int
     signature: bytes
-    dry_runs: list[DryRunResult] | None = None
+    dry_runs: bytes | None = None
 
 
 @register(33, since=9)

@@ -66,6 +66,7 @@ def view(
         "epoch_start_index": committee.start_index,
         "change": transition.change.progress(now),
         "handover_hangs": transition.why_handover_hangs(now) or None,
+        "consents_end_height": transition.change.consents_end,
         "snapshots_differ": ledger.transfer.checkpoints.why_snapshots_differ() or transition.change.unequal_snapshots() or None,
         "round": pacemaker.round,
         "leader": leader(tip.block, pacemaker.round) if tip is not None else None,

@@ -105,5 +105,5 @@ class LocalSite:
     def report(self) -> dict[str, Any]:
         """Say what remains to be done after a change, and return the members."""
         self._control.ask(Supervisor.reload)  # a killed command may have left a removed node running
-        self._progress(changes.advice_to_copy(layout.client_file_names(self._cluster)))
+        self._progress(changes.advice_to_copy([*layout.client_file_names(self._cluster), "committees"]))
         return changes.show(access.load(self._cluster.folder))

@@ -9,7 +9,7 @@ The member's operator gives it the roster. The member then calls the roll of tha
 A member that is silent, has forgotten what it signed, or runs a release that knows no roll call, does not count. So the epoch
 ends only if this committee could hand over, and the next one could go on at once.
 
-A consent expires after a few blocks, and the member renews it as long as all this holds. So there is one way to give a change
+A consent expires after some blocks, and the member renews it as long as all this holds. So there is one way to give a change
 up: the operator withdraws the request, and waits for these blocks.
 
 Nothing here is stored. After a restart, the operator must ask again.
@@ -21,7 +21,7 @@ from collections import deque
 from typing import Any, Final
 
 from consensus.bft.block import Block, Ending, SignedConsent
-from consensus.bft.epochs.dry_run import LEAD_BLOCKS, DryRuns, Proof
+from consensus.bft.epochs.dry_run import LEAD_BLOCKS, DryRuns, Proof, decode_results, encode_results
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.messages import ChangeConsent, Presence, Rejected, RollCall
 from consensus.bft.roster import Roster, RosterKeyring, Verify
@@ -32,9 +32,15 @@ from consensus.marks import sometimes
 
 CONSENT_ENTRIES: Final = 1 << 14
 CONSENT_BLOCKS: Final = 16
-"""A consent expires after so many log entries, or so many blocks. An idle log gets hardly any entries, but it gets blocks."""
-RENEWAL_BLOCKS: Final = 4
-"""A member renews its consent after so many blocks. Under load, the consent would expire between two roll calls."""
+MAX_CONSENT_BLOCKS: Final = 256
+"""A consent expires after `CONSENT_ENTRIES` log entries, or after twice the blocks of the last second, but within these bounds.
+With fewer blocks, the consent of a distant member would expire on its way. An idle log gets hardly any entries, but blocks."""
+RENEWALS: Final = 4
+"""A member renews its consent this often within its lifetime. Under load, it could expire between two roll calls."""
+ROLL_CALL_US: Final = 500_000
+IDLE_US: Final = 150_000
+"""During a change, roll calls and empty blocks follow each other at least this quickly, even if the settings allow a long time.
+Dry runs and the end of a consent wait for blocks."""
 PROOF_OUTLASTS_US: Final = 10_000_000
 """If the next committee is not ready for this long, it takes a new dry run. A shorter wait needs none, because the dry run
 itself may have made a node fall behind."""
@@ -90,6 +96,22 @@ class Change:
         """The entry at which a dry run has last found equal states with different snapshots, and the explanation."""
         self.deadline = NEVER
         """When to call `call_roll`."""
+        self.consents_end = 0
+        """When the block at this height is committed, all consents that this member has signed have expired."""
+        self._hurries_until = 0
+        """Until this height is committed, a change is being prepared or given up."""
+
+    def restarted(self, height: int) -> None:
+        """Note that this member has forgotten its consents, which it signed at this height at the latest."""
+        self.consents_end = height + MAX_CONSENT_BLOCKS
+
+    def idle_wait(self, configured: int) -> int:
+        """Return how long a leader with nothing to propose waits."""
+        return min(configured, IDLE_US) if self._ledger.tree.committed.block.height < self._hurries_until else configured
+
+    def _hurry(self, until: int) -> None:
+        height = self._ledger.tree.committed.block.height
+        self._hurries_until = max(self._hurries_until, min(until, height + MAX_CONSENT_BLOCKS))
 
     @property
     def wanted(self) -> Roster | None:
@@ -100,6 +122,7 @@ class Change:
         """Work towards this roster until the time `until`. None withdraws the request, so that its consent expires."""
         if roster is None:
             self._request, self.deadline = None, NEVER
+            self._hurries_until = max(self._hurries_until, self.consents_end)
         elif self._request is not None and self._request.roster == roster:
             self._request.until = until
         else:
@@ -114,8 +137,9 @@ class Change:
         if request is None or now >= request.until:
             self.want(None, now, now)
             return
-        self.deadline = now + self._ledger.waits.resend
-        committed = self._ledger.tree.committed.block
+        waits, committed = self._ledger.waits, self._ledger.tree.committed.block
+        self.deadline = now + min(waits.resend, waits.stretched(ROLL_CALL_US))
+        self._hurry(committed.height + CONSENT_BLOCKS)
         request.calls.append((now, committed))
         while request.calls[0][0] < now - self._max_lag():
             request.calls.popleft()
@@ -158,10 +182,11 @@ class Change:
         if applied is None or len(call.roster) != _DIGEST_BYTES:
             return
         self._called_at[sender] = now
+        self._hurry(self._ledger.tree.committed.block.height + CONSENT_BLOCKS)
         if call.dry_run_height and self._ledger.is_member and self._is_change_requested(now):
             self.dry_runs.ask(call.dry_run_since, call.dry_run_height, now)
         signature = self._keyring.sign(presence_statement(self._committee, call.roster))
-        out.now.append((sender, Presence(call.roster, applied, signature, list(self.dry_runs.results))))
+        out.now.append((sender, Presence(call.roster, applied, signature, encode_results(self.dry_runs.results))))
 
     def _is_change_requested(self, now: int) -> bool:
         """Whether an honest operator wants a change. Byzantine members alone must not make this one hash its state."""
@@ -182,7 +207,7 @@ class Change:
         request.wrong_keys.discard(sender)
         request.answers[sender] = (now, message.applied)
         if request.proof is not None:
-            request.proof.note(sender, message.dry_runs)
+            request.proof.note(sender, None if message.dry_runs is None else decode_results(message.dry_runs))
 
     def _max_lag(self) -> int:
         waits = self._ledger.waits
@@ -227,8 +252,12 @@ class Change:
 
     def _consent(self, request: _Request, committed: Block, out: Out) -> None:
         sometimes("a member consents to the next committee")
-        request.renew_height = committed.height + RENEWAL_BLOCKS
-        last_index, last_height = committed.index + CONSENT_ENTRIES, committed.height + CONSENT_BLOCKS
+        recent_blocks = committed.height - request.calls[0][1].height
+        blocks = min(max(2 * recent_blocks, CONSENT_BLOCKS), MAX_CONSENT_BLOCKS)
+        last_index, last_height = committed.index + CONSENT_ENTRIES, committed.height + blocks
+        request.renew_height = committed.height + blocks // RENEWALS
+        self.consents_end = max(self.consents_end, last_height)
+
         signature = self._keyring.sign(change_statement(self._committee, request.digest, last_index, last_height))
         request.consents[self._node] = SignedConsent(self._node, last_index, last_height, signature)
         message = ChangeConsent(self._committee.epoch, request.digest, last_index, last_height, signature)
@@ -236,6 +265,7 @@ class Change:
 
     def on_consent(self, sender: NodeId, message: ChangeConsent, now: int, out: Out) -> None:
         """Keep a member's consent, if it is to the roster that this one wants. Raises Rejected if it is invalid."""
+        self._hurry(message.last_height)
         request = self._request
         if request is None or (message.epoch, message.roster) != (self._committee.epoch, request.digest):
             return

@@ -13,11 +13,13 @@ the members choose different entries all the same, the caller asks again.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from struct import Struct
 from typing import Final
 
 from consensus.bft import disagreement
 from consensus.bft.disagreement import DryRunResult, Hashes
+from consensus.bft.messages import Rejected
 from consensus.bft.storage.ledger import Ledger
 from consensus.core import NEVER, NodeId
 from consensus.marks import sometimes
@@ -32,6 +34,20 @@ LONGEST_PAUSE_US: Final = 60_000_000
 """The pause between two attempts to get a proof doubles, because a request may hold for a day, and each costs a snapshot."""
 _STRIDE_LASTS: Final = 8
 """A longer stride holds for this many times the duration of the dry run that has caused it."""
+_RESULT: Final = Struct(">qq33p33p")
+"""Each hash has 32 bytes or none, and its length before it."""
+
+
+def encode_results(results: Iterable[DryRunResult]) -> bytes:
+    """A node refuses long messages with nested lists (`consensus.wire`), so the results travel as bytes."""
+    return b"".join([_RESULT.pack(one.height, one.index, one.digest, one.root) for one in results])
+
+
+def decode_results(data: bytes) -> list[DryRunResult]:
+    """Raises Rejected if the bytes are not from `encode_results`, or have too many results."""
+    if len(data) % _RESULT.size or len(data) > KEPT_RESULTS * _RESULT.size:
+        raise Rejected("malformed results of dry runs")
+    return [DryRunResult(height, index, digest, root) for height, index, digest, root in _RESULT.iter_unpack(data)]
 
 
 class DryRuns:
@@ -103,7 +119,7 @@ class Proof:
 
     def note(self, member: NodeId, results: Sequence[DryRunResult] | None) -> None:
         """Note a member's answer to the roll call. None: it runs release 0.7.0, which has no dry runs."""
-        self._results[member] = None if results is None else results[-KEPT_RESULTS:]
+        self._results[member] = results
 
     def judge(self, present: Collection[NodeId], committed_height: int, now: int) -> None:
         """Update the verdict. `present`: the members that have answered lately."""

@@ -104,8 +104,17 @@ class Transition:
             BatchRequest: self.last_blocks.on_batch_request,
         }
 
+    def start(self, now: int, out: Out) -> None:
+        """Do what is due when the core starts."""
+        tree = self._ledger.tree
+        height = (tree.get(self._ledger.state.high_qc.block) or tree.committed).block.height
+        if height:
+            self.change.restarted(height)
+        self.fetch_first_state(now, out)
+        self.committed(now, out)
+
     def committed(self, now: int, out: Out) -> None:
-        """Do what is due after a commit, or at the start."""
+        """Do what is due after a commit."""
         self.change.committed(now, out)
         self.last_blocks.expire(now)
         if self._ledger.has_ended:

@@ -44,6 +44,8 @@ _ROLL_CALL_SECONDS: Final = 1.0
 """A member that has just got the request needs about this long to find out who is ready."""
 _STANDSTILL_SECONDS: Final = 10.0
 """Enough time to commit another block, even if some leaders have failed."""
+_CONNECT_SECONDS: Final = 10.0
+"""How long an operator waits for their own node, which may be farther away than a quorum of the others."""
 _POLL_SECONDS: Final = 0.2
 
 
@@ -360,11 +362,11 @@ async def _ask(site: Site, client: Client, roster: Roster | None, seconds: int, 
     async def ask(name: str) -> None:
         try:
             if insist or name in client.connected:
-                await client.change_committee(name, roster, seconds)
+                await client.change_committee(name, roster, seconds, timeout_s=_CONNECT_SECONDS if site.own else 1.0)
         except BadCommand as error:
             problems[name] = f"refuses: {error}"
         except ClientError:
-            problems[name] = "does not answer, or runs a release before 0.7.0"
+            problems[name] = "does not answer (start it), or runs a release before 0.7.0 (upgrade it)"
 
     async with trio.open_nursery() as nursery:
         for name in members:
@@ -382,8 +384,8 @@ async def give_up(site: Site, progress: Progress) -> None:
     adopt the committee that has begun."""
     lineage = site.lineage
     present = lineage.newest
-    first_heights: dict[str, int] = {}
-    blocks: dict[str, int] = {}
+    ends: dict[str, int] = {}
+    heights: dict[str, int] = {}
     expired: set[str] = set()
     async with _connected(site) as client:
         withdrawn = await _ask(site, client, None, 0, insist=True)
@@ -395,9 +397,9 @@ async def give_up(site: Site, progress: Progress) -> None:
             for name in found.keys() - expired:
                 if (height := statuses.committed_height(found[name], present.epoch)) is None:
                     continue
-                if height - first_heights.setdefault(name, height) > blocks.get(name, 0):
-                    blocks[name], advanced_at = height - first_heights[name], trio.current_time()
-                if blocks.get(name, 0) >= statuses.consent_blocks(found[name]):
+                if height > heights.get(name, -1):
+                    heights[name], advanced_at = height, trio.current_time()
+                if height >= ends.setdefault(name, statuses.consents_end(found[name], height)):
                     expired.add(name)
             if trio.current_time() - advanced_at > _STANDSTILL_SECONDS:
                 reason = statuses.hanging_handover(found, min(present.lie, needed - 1)) or "its log stands still"

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from consensus.bft.epochs.change import BEHIND, CONSENT_BLOCKS, SILENT, WRONG_KEY
+from consensus.bft.epochs.change import BEHIND, MAX_CONSENT_BLOCKS, SILENT, WRONG_KEY
 from consensus.bft.roster import Roster
 from node.admin.members.rejoining import count_signing
 from node.admin.statuses import ask_statuses, leader_among
@@ -20,7 +20,6 @@ from node.replica.status import StatusFields
 ANSWER_SECONDS: Final = 3.0
 """How long a member may take to connect or to answer."""
 _STATUS_SECONDS: Final = 1.0
-_CONSENT_BLOCKS_OF_0_7_0: Final = 256
 _UNREADY: Final = {
     SILENT: "does not answer the members",
     BEHIND: "has not caught up",
@@ -93,9 +92,12 @@ def committed_height(status: StatusFields, epoch: int) -> int | None:
     return height if is_in_epoch and type(height) is int else None
 
 
-def consent_blocks(status: StatusFields) -> int:
-    """Return after how many blocks the consents of a member expire."""
-    return CONSENT_BLOCKS if has_dry_runs(status) else _CONSENT_BLOCKS_OF_0_7_0
+def consents_end(status: StatusFields, height: int) -> int:
+    """Return the height at which the consents of a member expire that has just withdrawn them at `height`."""
+    end = _facts(status).get("consents_end_height")
+    if type(end) is not int:  # 0.7.0 does not say
+        return height + MAX_CONSENT_BLOCKS
+    return min(end, height + 2 * MAX_CONSENT_BLOCKS)  # a Byzantine member must not make the operator wait for ever
 
 
 def hanging_handover(statuses: Statuses, lie: int) -> str:
@@ -134,6 +136,8 @@ class Standing:
 
     def why_not(self) -> str:
         """Return what is wrong with the nodes of both committees."""
+        if self.goes_on_by_itself:
+            return f"Enough nodes take part, and {self.describe()}. Give a longer --wait"
         return sentences(self.obstacles | failed(self._present, self._statuses)) or self.describe()
 
     def describe(self) -> str:

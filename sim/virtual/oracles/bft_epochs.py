@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any, ClassVar, Final
 
 import msgpack
 
+from consensus.bft.epochs.dry_run import decode_results
 from consensus.bft.messages import (
     Batch,
     Blocks,
@@ -18,6 +20,7 @@ from consensus.bft.messages import (
     Presence,
     Proposal,
     ReadReply,
+    Rejected,
     Timeout,
     Vote,
 )
@@ -38,8 +41,8 @@ from sim.virtual.records.observers import Observer, Observers
 CHANGES: Final = "changes of the committee"
 """A counter in `RunResult.notes`."""
 CONSENT_ENTRIES: Final = 1 << 14
-CONSENT_BLOCKS: Final = 16
-"""The manual promises that a consent expires after so many log entries, or so many blocks."""
+CONSENT_BLOCKS: Final = 256
+"""The manual promises that a consent expires after so many log entries, or so many blocks at most."""
 PRESENT_FOR_US: Final = 1_000_000
 """An answer to a roll call counts for this long, unless the members measure how slow the cluster is."""
 _SIGNED_FOR_THE_LOG: Final = (Proposal, Vote, Timeout, CheckpointVote)
@@ -117,8 +120,11 @@ class Consents(Oracle):
 
     def heard(self, host: Host, sender: str, message: Any) -> None:
         reported = self._dry_runs.setdefault((host.name, message.roster), {})
-        for one in [None] if message.dry_runs is None else message.dry_runs:
-            reported.setdefault(one and (one.index, one.digest, one.root), set()).add(sender)
+        if message.dry_runs is None:
+            reported.setdefault(None, set()).add(sender)
+        with suppress(Rejected):
+            for one in decode_results(message.dry_runs or b""):
+                reported.setdefault((one.index, one.digest, one.root), set()).add(sender)
         roster = self._lineage.requested.get(message.roster)
         member = None if roster is None else roster.member(sender)
         if roster is None or member is None:
@@ -142,7 +148,9 @@ class Consents(Oracle):
         if request is None or request.life != host.life or local > request.until:
             self.violated(f"{name} consents to a committee for which its operator does not ask", name)
         if view.epoch == message.epoch:
-            too_late = message.last_height > view.facts["committed_height"] + CONSENT_BLOCKS
+            # An operator who withdraws waits only until the height that the status names.
+            latest = min(view.facts["committed_height"] + CONSENT_BLOCKS, view.facts["consents_end_height"])
+            too_late = message.last_height > latest
             if too_late or message.last_index > view.commit_index + CONSENT_ENTRIES:
                 self.violated(f"{name} gives a consent that holds until {message.last_index}/{message.last_height}", name)
         self._check_readiness(name, self._lineage.requested[message.roster], request.committed_index, local)

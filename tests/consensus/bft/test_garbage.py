@@ -4,6 +4,7 @@ them."""
 from __future__ import annotations
 
 import dataclasses
+import typing
 from typing import Any, get_type_hints
 
 import msgpack
@@ -150,7 +151,13 @@ def test_no_messages_make_a_core_raise_an_exception_or_vote_twice(heard: list[tu
 
 def test_kinds_lists_every_class_of_messages() -> None:
     registered = {value for value in vars(messages).values() if dataclasses.is_dataclass(value)}
-    assert registered == {*KINDS, messages.DryRunResult}  # which is a part of `Presence`
+    assert registered == set(KINDS)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_no_message_has_nested_lists_which_a_node_refuses_once_they_are_long(kind) -> None:
+    flat = (int, bool, str, bytes, bytes | None, list[int], list[str], list[bytes])
+    assert [hint for hint in typing.get_type_hints(kind).values() if hint not in flat] == []
 
 
 @pytest.mark.parametrize("count", [400])

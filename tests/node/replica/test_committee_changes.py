@@ -8,7 +8,7 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import KEY, ChangingCluster
 
-from consensus.bft.epochs.change import BEHIND, CONSENT_BLOCKS, SILENT, WRONG_KEY
+from consensus.bft.epochs.change import BEHIND, SILENT, WRONG_KEY
 from consensus.bft.messages import Blocks, CheckpointVote, Handover, NewsRequest, Vote
 from consensus.bft.storage import records
 from node.kv import append, get
@@ -146,8 +146,8 @@ def test_a_consent_is_renewed_while_it_is_wanted_and_expires_after_its_withdrawa
     assert progress(cluster)["consents"] == ["n1", "n2"]
 
     cluster.request(None, ["n2"])
-    withdrawn_at = cluster.core("n1").tree.committed.block.height
-    cluster.run_until(lambda: cluster.core("n1").tree.committed.block.height >= withdrawn_at + CONSENT_BLOCKS)
+    end = cluster.core("n2").observe().facts["consents_end_height"]
+    cluster.run_until(lambda: cluster.core("n1").tree.committed.block.height >= end)
     cluster.request(cluster.roster(2, REPLACED), ["n3"])
     cluster.run(600)
 

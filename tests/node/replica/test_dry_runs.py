@@ -8,6 +8,9 @@ import pytest
 from bft_replicas import NAMES, TIMING
 from changing_replicas import ChangingCluster
 
+from consensus import wire
+from consensus.bft.disagreement import DryRunResult
+from consensus.bft.epochs.dry_run import KEPT_RESULTS, decode_results, encode_results
 from consensus.bft.epochs.transition import HANGS_AFTER_US
 from consensus.bft.messages import CheckpointVote, Presence, RollCall
 from node.io.monitoring.alarms import raised_by
@@ -149,7 +152,13 @@ def test_a_request_that_waits_for_other_operators_costs_one_dry_run(cluster) -> 
     cluster.request(cluster.roster(2, NAMES), ["n1", "n2"])
     cluster.run(1500)
 
-    assert max(len(answer.dry_runs) for answer in answers) == 1
+    assert max(len(decode_results(answer.dry_runs)) for answer in answers) == 1
+
+
+def test_an_answer_with_all_its_results_passes_the_decoder_of_a_real_node() -> None:
+    results = [DryRunResult(height, 2 * height, bytes(32 * (height % 2)), bytes([height]) * 32) for height in range(KEPT_RESULTS)]
+    answer = wire.round_trip(Presence(bytes(32), 5, bytes(64), encode_results(results)), untrusted=True)
+    assert decode_results(answer.dry_runs) == results
 
 
 def test_one_member_alone_cannot_make_the_others_hash_their_states(cluster) -> None:
@@ -159,7 +168,7 @@ def test_one_member_alone_cannot_make_the_others_hash_their_states(cluster) -> N
         cluster.replicas["n1"].receive_peer("n4", RollCall(1, bytes(32), 1, 1 << 40), cluster.now)
         cluster.run(50)
 
-    assert [answer.dry_runs for answer in answers] == [[]] * 10
+    assert [answer.dry_runs for answer in answers] == [b""] * 10
 
 
 # ------------------------------------------------------------------------------------------------ handovers that hang
