@@ -22,7 +22,7 @@ from sim.foreign.isolation import in_isolation
 from sim.grid.axes import PLACEMENT, REPEATED, Axis, is_required, label_of, text_of
 from sim.grid.effects import OF_VERDICT, why_ignored, why_without_effect
 from sim.scenario import scenario as scenarios
-from sim.scenario.scenario import Scenario, ScenarioError
+from sim.scenario.scenario import ClusterShape, Scenario, ScenarioError
 from sim.scenario.writing import to_toml, values_of
 
 MAX_RUNS: Final = 2000
@@ -48,9 +48,8 @@ class Cell:
     """The keys of [require] that the user has stated, in a file or with `--vary`."""
 
     @property
-    def region_of(self) -> dict[str, str]:
-        """Power domain -> region; empty if the scenario names none."""
-        return scenarios.from_values(parse_toml(self.text), Path(SCENARIO_FILE)).cluster.region_of
+    def cluster(self) -> ClusterShape:
+        return scenarios.from_values(parse_toml(self.text), Path(SCENARIO_FILE)).cluster
 
     @property
     def label(self) -> str:

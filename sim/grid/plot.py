@@ -90,7 +90,7 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
     horizontal, lines = series.horizontal, series.lines
     width, height = COLUMN_INCHES
     legend_columns = 2 if max(map(len, lines)) < 22 else 1
-    height += PANEL_INCHES * (len(panels) - 1) + 0.17 * len(lines) / legend_columns * (len(lines) > 1)
+    height += 0.15 + PANEL_INCHES * (len(panels) - 1) + 0.17 * len(lines) / legend_columns * (len(lines) > 1)
     when = "Whole run" if panels[0].event == LOAD else f"{panels[0].phase} {panels[0].event}".capitalize()
 
     for kind in FORMATS:
@@ -103,7 +103,7 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
                 _scale(axes, panel.figure, drawn if horizontal.is_log or not horizontal.joined else ())
                 axes.set_ylabel(fill(_title(result, panel.figure), LABEL_LETTERS))
 
-            column[0].set_title(f"{when}. Simulated: computing takes no time" if result.is_simulated else when)
+            column[0].set_title(f"{when}\nSimulated: computing takes no time" if result.is_simulated else when)
             horizontal.apply(column[-1], int(LETTERS_AN_INCH * width))
             column[-1].set_xlabel(_horizontal_title(result))
             canvas.align_ylabels()
@@ -120,7 +120,7 @@ def _title(result: GridResult, figure: str) -> str:
 
 def _horizontal_title(result: GridResult) -> str:
     title = title_among(result.axes[0], result.axes)
-    return title.replace("Domain that", "Region that") if result.cells[0].region_of else title
+    return title.replace("Domain that", "Region that") if result.cells[0].cluster.regions else title
 
 
 def _scale(axes: Any, figure: str, known: Sequence[float]) -> None:

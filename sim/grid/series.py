@@ -36,9 +36,11 @@ class Series:
 
     def __init__(self, result: GridResult, names: Sequence[str]) -> None:
         """`names`: what the axes after the first are called."""
-        regions = [cell.region_of for cell in result.cells]
+        shapes = [cell.cluster for cell in result.cells]
+        regions = [shape.region_of for shape in shapes]
         region_of = regions[0] if all(other == regions[0] for other in regions) else {}
         self._result = result
+        self._client_regions = {shape.region_of_clients for shape in shapes}
         self.horizontal = horizontal_of(result.axes[0], region_of)
         self.lines = _lines(result, names, region_of)
         """The label of each line -> its cells."""
@@ -50,11 +52,11 @@ class Series:
         """Draw all lines. Returns the values of the runs."""
         horizontal, count = self.horizontal, len(self.lines)
         # Side by side, so that equal values do not hide each other. On an axis of numbers, that must hardly move them.
-        gap = min(0.02, 0.06 / count) if horizontal.joined else min(0.3, 0.8 / count) / horizontal.span
+        gap = min(0.03, 0.08 / count) if horizontal.joined else min(0.3, 0.8 / count) / horizontal.span
         values = []
         for number, (label, cells) in enumerate(self.lines.items()):
             colour, marker = plots.colour(number), MARKERS[number % len(MARKERS)]
-            shift = (number - (count - 1) / 2) * gap
+            shift = (number - (count - 1) / 2 + (0 if horizontal.joined else 0.2)) * gap
             axes.plot([], [], color=colour, marker=marker, markersize=4, linestyle="", label=label)
 
             joined = [(horizontal.place(step, shift), self._mean(cells[step], panel)) for step in horizontal.joined]
@@ -63,8 +65,9 @@ class Series:
                 dots = list(_dots(self._result.runs_of(cell), panel))
                 values += [dot.value for dot in dots]
                 for order, dot in enumerate(dots):
-                    spread = 0.6 * gap * ((order + 0.5) / len(dots) - 0.5)
-                    _draw_dot(axes, horizontal.place(step, shift + spread), dot, colour)
+                    # To the left of the mean, which would hide them.
+                    beside = gap * (0.25 + 0.3 * order / len(dots))
+                    _draw_dot(axes, horizontal.place(step, shift - beside), dot, colour)
                 self._draw_mean(axes, horizontal.place(step, shift), cell, panel, colour, marker)
 
         axes.grid(axis="y")
@@ -81,7 +84,7 @@ class Series:
         if mean.high is not None:
             axes.vlines(place, mean.low, mean.high, color=colour, linewidth=0.8)
         face = "white" if self._averaged[cell.label][0].beyond_promise else colour
-        axes.plot(place, mean.mean, marker=marker, markersize=4, color=colour, markerfacecolor=face, zorder=3)
+        axes.plot(place, mean.mean, marker=marker, markersize=3.2, color=colour, markerfacecolor=face, zorder=3)
 
     def explanation(self, panels: Sequence[Panel]) -> str:
         """Returns what the marks in these panels mean."""
@@ -91,6 +94,8 @@ class Series:
         if result.seeds == 1:
             sentences = ["One seed, so no intervals."]
 
+        if len(self._client_regions) == 1 and (region := min(self._client_regions)):
+            sentences.append(f"The clients are in {region}.")
         if beyond := sum(bool(run.beyond_promise) for run in result.runs):
             sentences.append(f"Hollow marks: runs without a healthy quorum ({beyond}), which share no mean with other runs.")
         if any(dot.marker == GIVEN_UP for panel in panels for dot in _dots(result.runs, panel)):
@@ -134,7 +139,7 @@ def _dots(runs: Sequence[GridRun], panel: Panel) -> Iterator[_Dot]:
 
 
 def _draw_dot(axes: Any, place: float, dot: _Dot, colour: str) -> None:
-    size, opacity = (2, 0.5) if dot.marker == "o" else (4, 1)
+    size, opacity = (1.6, 0.55) if dot.marker == "o" else (4, 1)
     face = "none" if dot.is_beyond else colour
     axes.plot(
         place, dot.value, marker=dot.marker, markersize=size + dot.is_beyond, color=colour, alpha=opacity, markerfacecolor=face,

@@ -39,7 +39,7 @@ def result_of(outcome: Outcome) -> str:
     words = f"{outcome.share:.1%} answered in time"
     if outcome.is_down_at_end:
         return f"{words}; never recovered"
-    return f"{words}; recovered {again_s:g} s after the power" if again_s else words
+    return f"{words}; recovered {again_s:g} s after power was back" if again_s else words
 
 
 def chart(outcome: Outcome, among: Sequence[Outcome]) -> str:

@@ -114,10 +114,10 @@ def finding(outcomes: Sequence[Outcome]) -> str:
     if shown[worst.name] == shown[best.name]:
         return f"In every configuration, {shown[best.name]} of the requests were answered in time."
 
-    equals = "; ".join(name for name, share in shown.items() if share == shown[best.name])
+    equals = " and with ".join(name for name, share in shown.items() if share == shown[best.name])
     return (
-        f"At best, {shown[best.name]} of the requests were answered in time ({equals}), and at worst {shown[worst.name]} "
-        f"({worst.name}). {_why_it_continued(worst)}"
+        f"Users fared best with {equals}: {shown[best.name]} of their requests were answered in time. With {worst.name}, it was "
+        f"{shown[worst.name]}. There, {_why_it_continued(worst)}"
     )
 
 
@@ -169,7 +169,7 @@ def write_post_mortem(
         "Timeline of the model (separate feeds)": _timeline(incident, protected, began, restored),
         "Trigger, and why the outage continued in the drill": [
             f"The trigger was the loss of power, for {restored - began:.1f} s of the drill.",
-            f"With one feed and no protections: {_why_it_continued(by_name[ONE_FEED, False])}",
+            f"With one feed and no protections, {_why_it_continued(by_name[ONE_FEED, False])}",
         ],
         "Near misses": [_near_misses(protected)],
         "Draft actions": _actions(outcomes),
@@ -242,25 +242,25 @@ def _dark_at(outcome: Outcome, at: float) -> int:
 
 
 def _why_it_continued(outcome: Outcome) -> str:
-    """Returns whether the outage continued after all power was back, and what users sent and got for as long as it did."""
+    """Returns the end of a sentence: whether the outage continued after all power was back, and what users sent and got then."""
     if outcome.restored_s is None:
-        return "The power did not come back for all nodes."
+        return "the power did not come back for all nodes."
 
     again_s, seconds = outcome.goodput["well_again_s"], outcome.goodput["seconds"]
     if again_s is not None and again_s <= AT_ONCE_S:
-        return "The outage ended with its trigger: users were served again as soon as all power was back."
+        return "the outage ended with its trigger: users were served again as soon as all power was back."
 
     after = seconds[math.ceil(outcome.restored_s) : None if again_s is None else round(outcome.restored_s + again_s)]
     asked, in_time, _, sent = (sum(second[place] for second in after) for place in range(4))
     if not asked:
-        return "The load ended with the outage."
+        return "the load ended with the outage."
 
     got = f"{in_time / asked:.0%} of the users got an answer in time"
     if sent < STORM * asked:
-        return f"For {len(after)} s after all power was back, {got}."
+        return f"for {len(after)} s after all power was back, {got}."
     how_long = "to the end of the drill" if again_s is None else f"for {again_s:g} s"
     retried = f"each request was sent {sent / asked:.1f} times"
-    return f"Retries kept the outage going {how_long}: after all power was back, {retried}, and {got}."
+    return f"retries kept the outage going {how_long}: after all power was back, {retried}, and {got}."
 
 
 def _actions(outcomes: Sequence[Outcome]) -> list[str]:

@@ -33,8 +33,7 @@ from sim.scenario.tables import (
 
 
 def check_scenario(scenario: Scenario, where: str) -> None:
-    _check_shape(scenario.cluster, where)
-    _check_regions(scenario.cluster, where)
+    check_shape(scenario.cluster, where)
     check_cuts(scenario.cuts, scenario.cluster, where)
     for name, mixture in (("rank", scenario.rank), ("workload", scenario.workload)):
         shares = mixture.any + mixture.bounded + mixture.linearizable
@@ -46,7 +45,7 @@ def check_scenario(scenario: Scenario, where: str) -> None:
     check_faults(scenario, where)
 
 
-def _check_shape(shape: ClusterShape, where: str) -> None:
+def check_shape(shape: ClusterShape, where: str) -> None:
     """Check that the numbers in [cluster] fit together."""
     try:
         check_placement(shape.placement, shape.nodes, shape.domains)
@@ -63,6 +62,7 @@ def _check_shape(shape: ClusterShape, where: str) -> None:
         raise ScenarioError(
             f"{where}: [cluster] domains must be from 1 to the number of nodes, {shape.nodes}, not {shape.domains}"
         )
+    _check_regions(shape, where)
 
 
 def _check_regions(shape: ClusterShape, where: str) -> None:

@@ -27,6 +27,7 @@ from sim.scenario.rules import (
     check_faults,
     check_plugin_machine,
     check_scenario,
+    check_shape,
 )
 from sim.scenario.tables import (
     ALL,
@@ -112,7 +113,9 @@ def from_values(values: dict[str, Any], path: Path) -> Scenario:
     _join_node_lists(values["faults"])
     _expand_placement(values["cluster"], str(path))
     _count_regions(values["cluster"])
-    scenario = with_own_requirements(read_as(Scenario, values, path, stated=stated))
+    scenario = read_as(Scenario, values, path, stated=stated)
+    check_shape(scenario.cluster, str(path))  # the requirements depend on it
+    scenario = with_own_requirements(scenario)
     stated.loaded = scenario.require
     check_scenario(scenario, str(path))
     return scenario

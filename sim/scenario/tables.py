@@ -116,12 +116,16 @@ class ClusterShape:
         return dict(zip(dict.fromkeys(self.domain_of.values()), self.regions, strict=False))
 
     @property
+    def region_of_clients(self) -> str:
+        return self.client_region or next(iter(self.regions), "")
+
+    @property
     def distances_ms(self) -> dict[tuple[str, str], float]:
         """(sender, receiver) -> how long a message travels, for all nodes and `OUTSIDE`; empty without `regions`."""
         if not self.regions:
             return {}
         where = {node: self.region_of[domain] for node, domain in self.domain_of.items()}
-        where[OUTSIDE] = self.client_region or self.regions[0]
+        where[OUTSIDE] = self.region_of_clients
         return {(one, other): ROUND_TRIPS_MS[where[one]][where[other]] / 2 for one, other in permutations(where, 2)}
 
     @property

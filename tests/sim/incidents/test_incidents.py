@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import html
 import io
+import json
 from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,11 +15,11 @@ import pytest
 from node.admin.console import Console
 from sim.check.verdict import FAILED, PASSED, VOID
 from sim.cli.drill import incidents as command
-from sim.incidents import compare
+from sim.incidents import charts, compare
 from sim.incidents import incident as incidents
 from sim.incidents.compare import Outcome, run_one, training_data
 from sim.incidents.incident import AFTER_S, CONFIGURATIONS, ONE_FEED, SEPARATE, Configuration, Incident, scenario_of
-from sim.incidents.report import write_page, write_post_mortem
+from sim.incidents.report import finding, row, write_page, write_post_mortem
 from sim.scenario.scenario import Protections, ScenarioError
 
 pytestmark = pytest.mark.slow
@@ -125,12 +126,61 @@ def test_page_and_post_mortem_contain_the_figures_of_the_run(outcomes: dict[str,
     incident = incidents.load("tiktok-2026")
     page = write_page(tmp_path, incident, list(outcomes.values()), "a command", is_simulated=True).read_text()
     assert "(simulated)</h1>" in page
-    assert page.count("<svg") == 4
+    assert page.count('<figure class="card">') == 4
     words = write_post_mortem(tmp_path, incident, list(outcomes.values()), "a command", is_simulated=True).read_text()
     assert "(simulated)" in words
     assert "No acknowledged write was lost" in words
-    assert "Retries kept the outage going" in words
+    assert "retries kept the outage going to the end of the drill" in words
     assert f"{outcomes[PROTECTED.name].share:.1%}" in words
+
+
+def test_the_figures_agree_with_a_naive_count_of_the_history(outcomes: dict[str, Outcome]) -> None:
+    for outcome in outcomes.values():
+        rows = map(json.loads, Path(outcome.folder, "history.jsonl").read_text().splitlines())
+        counted = [[0, 0, 0, 0] for _ in outcome.goodput["seconds"]]
+        for one in (one for one in rows if one.get("op") == "query"):
+            in_time = one["outcome"] == "ok" and one["return"] - one["invoke"] <= 300_000
+            for second in counted[(one["invoke"] - outcome.begin_us) // 1_000_000 :][:1]:
+                for place, count in enumerate((1, in_time, in_time and one["tier"] == "fresh", one.get("attempts", 1))):
+                    second[place] += count
+
+        assert [list(second) for second in outcome.goodput["seconds"]] == counted
+        assert outcome.share == pytest.approx(sum(one[1] for one in counted) / sum(one[0] for one in counted), abs=1e-5)
+        assert outcome.goodput["worst"] == pytest.approx(min(one[1] / one[0] for one in counted if one[0]), abs=1e-4)
+        assert outcome.restored_s == max(until for _, _, until in outcome.dark)
+        for key, place in (("well_again_s", 1), ("fresh_again_s", 2)):
+            good_from = max((number + 1 for number, one in enumerate(counted) if one[place] < 0.95 * one[0]), default=0)
+            again_s = pytest.approx(max(0, good_from - outcome.restored_s), abs=0.06)
+            assert outcome.goodput[key] == (None if good_from == len(counted) else again_s)
+
+
+def test_the_capacity_that_is_drawn_is_what_the_nodes_could_answer(outcomes: dict[str, Outcome]) -> None:
+    outcome = outcomes[Configuration(ONE_FEED, True).name]
+    capacities = [per_s for _, per_s in outcome.capacity]
+    assert (capacities[0], min(capacities), capacities[-1]) == (90, 0, 90)
+    for second, (_, _, fresh, _) in enumerate(outcome.goodput["seconds"]):
+        since = max(number for number, (at_s, _) in enumerate(outcome.capacity) if at_s <= second)
+        assert fresh <= 2 + max(per_s for at_s, per_s in outcome.capacity[since:] if at_s <= second + 1.3)
+
+
+def changed(outcome: Outcome, last_seconds: list[int], restored_s: float | None, **goodput) -> Outcome:
+    seconds = [*outcome.goodput["seconds"][:-5], *[last_seconds] * 5]
+    return dataclasses.replace(outcome, restored_s=restored_s, goodput={**outcome.goodput, "seconds": seconds, **goodput})
+
+
+def test_users_who_are_served_without_a_node_that_stays_dark_are_not_said_never_to_recover(outcomes) -> None:
+    served = changed(outcomes[PROTECTED.name], [60, 60, 0, 60], None, well_again_s=None, fresh_again_s=None)
+    assert row(served)[3:5] == ("-", "never")
+    assert "never" not in charts.result_of(served)
+
+
+def test_retries_are_blamed_only_if_there_were_many_and_a_late_recovery_is_not_called_immediate(outcomes) -> None:
+    best = outcomes[PROTECTED.name]
+    length = len(best.goodput["seconds"])
+    without_retries = changed(best, [60, 6, 6, 61], length - 5, well_again_s=None, share=0.5)
+    assert "for 5 s after all power was back, 10% of the users got" in finding([best, without_retries])
+    late = changed(best, [60, 0, 0, 240], length - 5, well_again_s=4, share=0.5)
+    assert "retries kept the outage going for 4 s" in finding([best, late])
 
 
 @pytest.mark.parametrize("name", incidents.names())
