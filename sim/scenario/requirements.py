@@ -23,6 +23,9 @@ NEGLIGIBLE: Final = 0.25
 FAILOVER_ROUND_TRIPS: Final = 30
 """Between regions, limits on pauses grow by this many of the longest round trip. Time-outs grow with the round trip, and a
 failover can need several elections."""
+FAR_MS: Final = 80
+"""With round trips of this length, a rank request that needs a quorum may miss its fixed limit of 500 ms without any fault."""
+ANY_NUMBER: Final = 100_000_000
 
 
 def writes_per_s(scenario: Scenario) -> float:
@@ -44,7 +47,8 @@ def with_own_requirements(scenario: Scenario) -> Scenario:
     """Returns the scenario with a fitting value for each key of [require] that its file does not state."""
     cuts, idle = scenario.cuts, idle_ms(scenario)
     trapped = any(cut.trap and not cut.network for cut in cuts)
-    distance_ms = math.ceil(FAILOVER_ROUND_TRIPS * 2 * max(scenario.cluster.distances_ms.values(), default=0))
+    round_trip_ms = 2 * max(scenario.cluster.distances_ms.values(), default=0)
+    distance_ms = math.ceil(FAILOVER_ROUND_TRIPS * round_trip_ms)
     own: dict[str, Any] = {
         "min_cuts": min(len(cuts), _USUAL.min_cuts),
         # A leader on battery has handed over when the power fails.
@@ -56,6 +60,8 @@ def with_own_requirements(scenario: Scenario) -> Scenario:
         "max_progress_ms": _allowing_for(idle, _USUAL.max_progress_ms) + distance_ms,
         "min_writes_in_time": 1.0 if "max_write_ms" in scenario.stated else 0.0,
     }
+    if round_trip_ms >= FAR_MS and scenario.workload.machine == "ranking":
+        own["rank_requests_may_fail"] = ANY_NUMBER
     unstated = {key: value for key, value in own.items() if key not in scenario.stated}
     return replace(scenario, require=replace(scenario.require, **unstated))
 

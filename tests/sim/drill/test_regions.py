@@ -48,6 +48,10 @@ def test_the_default_limits_on_pauses_allow_for_the_distance():
     near, far = load(calm()).require, load(calm(regions=THREE)).require
     assert far.max_outage_ms - near.max_outage_ms == far.max_progress_ms - near.max_progress_ms == 2091
 
+    distant = {"cluster": {"regions": ["us-east-1", "sa-east-1", "eu-west-1"]}, "require": {"min_cuts": 0}}
+    assert load(distant).require.rank_requests_may_fail > 1_000_000
+    assert load({**distant, "require": {"min_cuts": 0, "rank_requests_may_fail": 0}}).require.rank_requests_may_fail == 0
+
 
 @pytest.mark.parametrize(
     ("cluster", "words"),

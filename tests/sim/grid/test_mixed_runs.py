@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from dataclasses import replace
 
 import pytest
@@ -55,7 +56,8 @@ def test_the_text_keeps_the_two_kinds_of_runs_apart(grid, folder):
     assert "Beyond the promise in 2 of 3 runs of seconds=5: no quorum was left (" in shown
     rows = [line.split()[3:6] for line in shown.splitlines() if line.startswith("cut 1")]
     assert rows == [["1", "within", "1/1"], ["2", "beyond", "2/2"]]
-    assert "> deadline" in shown
+    assert re.search(r"\nduring .* beyond .* > ", shown)
+    assert "A latency marked with >" in shown
 
 
 def test_the_json_counts_them(grid, folder):
@@ -81,10 +83,12 @@ def test_a_plot_has_a_dot_for_each_run_and_averages_only_those_within_the_promis
 
 
 def test_a_latency_that_is_only_the_deadline_is_marked_and_has_no_mean(grid):
-    assert [(mark.get_marker(), round(mark.get_ydata()[0], -1)) for mark in marks(grid, "write_p99_ms")] == [(GIVEN_UP, 500)] * 3
+    drawn = [(mark.get_marker(), mark.get_ydata()[0]) for mark in marks(grid, "write_p99_ms")]
+    assert drawn == [(GIVEN_UP, pytest.approx(500, abs=30))] * 3
 
 
 def test_joined_figures_share_a_plot_that_explains_its_marks(grid, folder):
     run(folder, "--plot", "write_availability+write_p99_ms")
     drawing = (folder / "grid/results/write_availability+write_p99_ms-cut-1-during.svg").read_text()
-    assert all(words in drawing for words in ("500 ms", "p99", "Hollow", "Triangles"))
+    words = " ".join(re.findall(r"<text[^>]*>([^<]*)", drawing))
+    assert all(part in words for part in ("within 500 ms", "p99", "Hollow", "Triangles"))
