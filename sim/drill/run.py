@@ -492,6 +492,8 @@ def _check_world(scenario: Scenario, world: str, links: str) -> None:
         if links != RELAY:
             raise ScenarioError("--links is only for --world local")
     elif links == NAMESPACES:
+        if scenario.cluster.regions:
+            raise ScenarioError("[cluster] regions is not possible with --links namespaces; use --links relay")
         for place, fault in enumerate(scenario.faults, 1):
             if fault.entry.hits_links and not fault.entry.any_program:
                 raise ScenarioError(

@@ -48,8 +48,8 @@ TITLES: Final = {
 NAMES: Final[dict[tuple[str, str | bool], str]] = {
     ("protocol", "raft"): "Raft",
     ("protocol", "bft"): "BFT",
-    ("network", False): "without power",
-    ("network", True): "cut off",
+    ("network", False): "power cut",
+    ("network", True): "network cut",
 }
 """The last part of a key, and a value -> see `name_of`."""
 
@@ -113,7 +113,7 @@ class Horizontal:
         shown = self._with_room(order, letters) if self.joined else order
         places, labels = [self.place(step) for step in shown], [self.labels[step] for step in shown]
         axes.set_xticks(places, labels, rotation=40 if crowded else 0, ha="right" if crowded else "center")
-        margin = MARGIN if self.joined else 0.4 / self.span
+        margin = MARGIN if self.joined else 0.5 / self.span
         axes.set_xlim(self.place(order[0], -margin), self.place(order[-1], margin))
 
     def _with_room(self, order: Sequence[int], letters: int) -> list[int]:

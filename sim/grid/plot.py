@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from sim.drill.run import LOCAL, VIRTUAL
 from sim.grid.horizontal import title_among
-from sim.grid.phases import LOAD, SHARES
+from sim.grid.phases import DURING, LOAD, SHARES
 from sim.grid.results import GridResult
 from sim.grid.series import Series
 from sim.grid.single_plot import TITLES, Panel, file_stem
@@ -31,12 +31,13 @@ PANELS: Final = {
 WIDTH_INCHES: Final = 6.5
 COLUMN_INCHES: Final = (3.4, 2.4)
 """The size of a single figure: one column of a paper with two."""
-PANEL_INCHES: Final = 1.3
+PANEL_INCHES: Final = 1.5
 """What each further panel adds to its height."""
-LABEL_LETTERS: Final = 24
+LABEL_LETTERS: Final = 21
 """How many letters fit beside a panel in one line."""
 LETTERS_AN_INCH: Final = 12
 """How many letters of the ticks' labels fit below a panel, for each inch that it takes with its own labels."""
+HIGH_SHARE: Final = 0.5
 WIDE_RANGE: Final = 5
 """An axis is logarithmic if its highest value is more than this many times its lowest."""
 WORLDS: Final = {
@@ -91,7 +92,7 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
     width, height = COLUMN_INCHES
     legend_columns = 2 if max(map(len, lines)) < 22 else 1
     height += 0.15 + PANEL_INCHES * (len(panels) - 1) + 0.17 * len(lines) / legend_columns * (len(lines) > 1)
-    when = "Whole run" if panels[0].event == LOAD else f"{panels[0].phase} {panels[0].event}".capitalize()
+    when = _when(result, panels[0])
 
     for kind in FORMATS:
         # A paper has its own caption. Only what the marks mean is said here.
@@ -101,7 +102,10 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
                 drawn = series.draw(axes, panel)
                 # Over a linear axis, a logarithmic one would bend a straight line.
                 _scale(axes, panel.figure, drawn if horizontal.is_log or not horizontal.joined else ())
-                axes.set_ylabel(fill(_title(result, panel.figure), LABEL_LETTERS))
+                if panel.figure in SHARES and min(drawn, default=0) > HIGH_SHARE:
+                    _zoom_in(axes, min(drawn))
+                title = _title(result, panel.figure) + ", log scale" * (axes.get_yscale() == "log")
+                axes.set_ylabel(fill(title, LABEL_LETTERS))
 
             column[0].set_title(f"{when}\nSimulated: computing takes no time" if result.is_simulated else when)
             horizontal.apply(column[-1], int(LETTERS_AN_INCH * width))
@@ -109,6 +113,25 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
             canvas.align_ylabels()
             if len(lines) > 1:
                 plots.legend(canvas, column[0], legend_columns)
+
+
+def _when(result: GridResult, panel: Panel) -> str:
+    """Returns the time that a panel shows, for a reader who does not know the scenario."""
+    if panel.event == LOAD:
+        return "Whole run"
+    event = "the failure" if len(result.events) == 2 else panel.event  # beside the whole load
+
+    during = (run.phase(panel.event, DURING) for run in result.runs)
+    lengths_s = {round(phase.duration_s, 1) for phase in during if phase and phase.duration_s}
+    length = f" ({min(lengths_s):g} s)" if len(lengths_s) == 1 else ""
+    return f"{panel.phase.capitalize()} {event}{length}"
+
+
+def _zoom_in(axes: Any, lowest: float) -> None:
+    """Shares that are all high would be a single line on the whole scale."""
+    room = max(1 - lowest, 0.05)
+    axes.set_ylim(1 - 1.3 * room, 1 + 0.1 * room)
+    axes.locator_params(axis="y", nbins=5, steps=[1, 2, 5, 10])
 
 
 def _title(result: GridResult, figure: str) -> str:
@@ -129,7 +152,7 @@ def _scale(axes: Any, figure: str, known: Sequence[float]) -> None:
 
     if figure in SHARES or figure.endswith("_share"):
         axes.set_ylim(-0.05, 1.05)
-        axes.yaxis.set_major_formatter(PercentFormatter(1))
+        axes.yaxis.set_major_formatter(PercentFormatter(1, decimals=0))
     elif known and max(known) > WIDE_RANGE * min(known) > 0:
         axes.set_yscale("log")
         axes.set_ylim(bottom=min(known) / 1.5)

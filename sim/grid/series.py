@@ -15,6 +15,7 @@ from sim.grid.horizontal import horizontal_of, name_of
 from sim.grid.results import GridResult, GridRun, Mean
 from sim.grid.single_plot import Panel
 from sim.report import plots
+from sim.scenario.scenario import ClusterShape
 
 MARKERS: Final = "osDvp"
 """Of the means. There is one fewer than there are colours, so that 30 lines look different."""
@@ -40,7 +41,7 @@ class Series:
         regions = [shape.region_of for shape in shapes]
         region_of = regions[0] if all(other == regions[0] for other in regions) else {}
         self._result = result
-        self._client_regions = {shape.region_of_clients for shape in shapes}
+        self._geographies = {_geography(shape) for shape in shapes}
         self.horizontal = horizontal_of(result.axes[0], region_of)
         self.lines = _lines(result, names, region_of)
         """The label of each line -> its cells."""
@@ -64,10 +65,9 @@ class Series:
             for step, cell in enumerate(cells):
                 dots = list(_dots(self._result.runs_of(cell), panel))
                 values += [dot.value for dot in dots]
-                for order, dot in enumerate(dots):
-                    # To the left of the mean, which would hide them.
-                    beside = gap * (0.25 + 0.3 * order / len(dots))
-                    _draw_dot(axes, horizontal.place(step, shift - beside), dot, colour)
+                # To the left of the mean, which would hide them.
+                places = [horizontal.place(step, shift - gap * (0.25 + 0.3 * order / len(dots))) for order in range(len(dots))]
+                _draw_dots(axes, places, dots, colour)
                 self._draw_mean(axes, horizontal.place(step, shift), cell, panel, colour, marker)
 
         axes.grid(axis="y")
@@ -90,12 +90,12 @@ class Series:
         """Returns what the marks in these panels mean."""
         result = self._result
         seeds = str(result.seeds) if result.passed else f"up to {result.seeds}"
-        sentences = [f"Dots are the runs of {seeds} seeds; large marks are their means, with 95 % intervals."]
+        sentences = [f"Dots are the runs of {seeds} seeds; large marks are their means, with 95 % t-intervals."]
         if result.seeds == 1:
             sentences = ["One seed, so no intervals."]
 
-        if len(self._client_regions) == 1 and (region := min(self._client_regions)):
-            sentences.append(f"The clients are in {region}.")
+        if len(self._geographies) == 1:
+            sentences += filter(None, self._geographies)
         if beyond := sum(bool(run.beyond_promise) for run in result.runs):
             sentences.append(f"Hollow marks: runs without a healthy quorum ({beyond}), which share no mean with other runs.")
         if any(dot.marker == GIVEN_UP for panel in panels for dot in _dots(result.runs, panel)):
@@ -107,10 +107,17 @@ class Series:
         return " ".join(sentences)
 
 
+def _geography(shape: ClusterShape) -> str:
+    if not shape.regions:
+        return ""
+    nodes = f"{shape.nodes} nodes in {len(set(shape.regions))} regions"
+    return f"{nodes}; the clients are in {shape.region_of_clients}, and do not fail with it."
+
+
 def _lines(result: GridResult, names: Sequence[str], region_of: Mapping[str, str]) -> dict[str, list[Cell]]:
     def words(place: int, cell: Cell) -> str:
         axis, step = result.axes[place], cell.steps[place]
-        # With two cuts, "cut off" would not say which one.
+        # With two cuts, "power cut" would not say which one.
         is_clear = len(step) == 1 and (len(cell.numbers["cuts"]) < 2 or not axis.name.startswith("cuts."))
         return (is_clear and name_of(axis.name, step[0], region_of)) or f"{names[place - 1]} = {label_of(step)}"
 
@@ -138,10 +145,12 @@ def _dots(runs: Sequence[GridRun], panel: Panel) -> Iterator[_Dot]:
             yield _Dot(value, marker if run.passed else NOT_PASSED, bool(run.beyond_promise))
 
 
-def _draw_dot(axes: Any, place: float, dot: _Dot, colour: str) -> None:
-    size, opacity = (1.6, 0.55) if dot.marker == "o" else (4, 1)
-    face = "none" if dot.is_beyond else colour
-    axes.plot(
-        place, dot.value, marker=dot.marker, markersize=size + dot.is_beyond, color=colour, alpha=opacity, markerfacecolor=face,
-        markeredgewidth=0.6,
-    )  # fmt: skip
+def _draw_dots(axes: Any, places: Sequence[float], dots: Sequence[_Dot], colour: str) -> None:
+    alike: dict[tuple[str, bool], list[tuple[float, float]]] = {}
+    for place, dot in zip(places, dots, strict=True):
+        alike.setdefault((dot.marker, dot.is_beyond), []).append((place, dot.value))
+
+    for (marker, is_hollow), points in alike.items():
+        size, opacity = (1.6 + is_hollow, 0.7) if marker == "o" else (4, 1)
+        look = {"marker": marker, "markersize": size, "markerfacecolor": "none" if is_hollow else colour, "alpha": opacity}
+        axes.plot(*zip(*points, strict=True), color=colour, linestyle="", markeredgewidth=0.6, **look)

@@ -25,6 +25,7 @@ LEGEND: Final = {
     "answered-fresh": "fresh ranking in time",
     "answered-otherwise": "stale or popular items",
     "unanswered": "no answer in time",
+    "power-on": "node has power",
     "power-off": "no power",
     "requests": "new requests",
     "retries": "retries",
@@ -39,7 +40,7 @@ def result_of(outcome: Outcome) -> str:
     words = f"{outcome.share:.1%} answered in time"
     if outcome.is_down_at_end:
         return f"{words}; never recovered"
-    return f"{words}; recovered {again_s:g} s after power was back" if again_s else words
+    return f"{words}; last dip {again_s:g} s after power was back" if again_s else words
 
 
 def chart(outcome: Outcome, among: Sequence[Outcome]) -> str:

@@ -241,7 +241,6 @@ def on_cluster(
     if any(fault.kind == POISON for fault in scenario.faults):
         raise ScenarioError(f"{name} poisons and resets the model, so it needs a cluster of its own; leave out --against")
     shape = dataclasses.replace(ClusterShape(), nodes=nodes, domains=domains, protocol=protocol, placement=placement)
-    shape = dataclasses.replace(shape, regions=scenario.cluster.regions, client_region=scenario.cluster.client_region)
     check_cuts(scenario.cuts, shape, name)
     changed = dataclasses.replace(scenario, cluster=shape)
     for place, fault in enumerate(scenario.faults, 1):

@@ -90,10 +90,8 @@ def _obstacles(scenario: Scenario, subject: Subject, domains: int) -> Iterator[s
         yield "its protocol, witnesses, founders or Byzantine nodes are Ridethrough's own; `durability` fits every system"
     if shape.placement and shape.nodes != subject.system.nodes:
         yield f"[cluster] placement has {shape.nodes} nodes, and the system has {subject.system.nodes}"
-    if shape.regions and len(shape.regions) != domains:
-        yield f"[cluster] regions names {len(shape.regions)}, and the system has {counted(subject.system.nodes, 'node')}"
-    if shape.regions and subject.no_network:
-        yield f"[cluster] regions needs network namespaces: {subject.no_network}"
+    if shape.regions:
+        yield "the links of another program cannot be delayed; remove [cluster] regions"
     for number, cut in enumerate(scenario.cuts, 1):
         where = f"[[cuts]] number {number}"
         dark = sum(other.at_s + other.dark_s > cut.at_s for other in scenario.cuts[: number - 1])

@@ -37,6 +37,11 @@ def test_a_write_takes_the_round_trips_of_its_way_and_the_run_has_no_fault(world
     assert "distance" not in (tmp_path / "run" / "metrics.jsonl").read_text()
 
 
+def test_links_that_cannot_be_delayed_are_refused_before_the_run(tmp_path):
+    with pytest.raises(ScenarioError, match="regions is not possible with --links namespaces"):
+        run_drill(calm(regions=THREE), links="namespaces", out=tmp_path / "run")
+
+
 def test_the_clients_stand_in_the_first_region_and_the_regions_give_the_number_of_domains():
     shape = load(calm(nodes=4, regions=[*THREE, "sa-east-1"])).cluster
     assert shape.domains == 4

@@ -71,19 +71,18 @@ def test_the_json_counts_them(grid, folder):
 def marks(grid, figure):
     axes = Figure().subplots()
     Series(grid, []).draw(axes, Panel("cut 1", "during", figure))
-    return [line for line in axes.lines if len(line.get_ydata()) == 1]
+    return [(line.get_marker(), line.get_markerfacecolor() == "none", value) for line in axes.lines for value in line.get_ydata()]
 
 
 def test_a_plot_has_a_dot_for_each_run_and_averages_only_those_within_the_promise(grid):
-    *dots, mean = marks(grid, "write_outage_ms")
+    *dots, (_, _, mean) = marks(grid, "write_outage_ms")
     values = [run.phase("cut 1", "during").write_outage_ms for run in grid.runs_of(grid.cells[0])]
-    assert [dot.get_ydata()[0] for dot in dots] == values
-    assert [dot.get_markerfacecolor() == "none" for dot in dots] == [False, True, True]
-    assert mean.get_ydata()[0] == pytest.approx(values[0])
+    assert dots == list(zip("ooo", [False, True, True], values, strict=True))
+    assert mean == pytest.approx(values[0])
 
 
 def test_a_latency_that_is_only_the_deadline_is_marked_and_has_no_mean(grid):
-    drawn = [(mark.get_marker(), mark.get_ydata()[0]) for mark in marks(grid, "write_p99_ms")]
+    drawn = [(marker, value) for marker, _, value in marks(grid, "write_p99_ms")]
     assert drawn == [(GIVEN_UP, pytest.approx(500, abs=30))] * 3
 
 
