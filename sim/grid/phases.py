@@ -24,7 +24,7 @@ PHASES: Final = (BEFORE, DURING, AFTER)
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
-class Phase:
+class PhaseColumns:
     """A part of a run. docs/reference/tables.md describes the fields. A figure without anything to measure is None."""
 
     event: str
@@ -44,6 +44,12 @@ class Phase:
     reads_in_time_share: float | None = None
     read_p50_ms: float | None = None
     read_p99_ms: float | None = None
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Phase(PhaseColumns):
+    """The same, with what only the plots need."""
+
     given_up_ms: Mapping[str, float] = field(default_factory=dict)
     """A latency whose percentile falls among the requests that were given up -> for how long they had waited. The latency
     itself is that of the successful requests, and so too low. The tables have only the names, as `at_deadline`."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, make_dataclass
+from dataclasses import asdict, dataclass, field, fields, make_dataclass
 from pathlib import Path
 from statistics import fmean
 from typing import Any, Final, get_type_hints
@@ -18,7 +18,7 @@ from sim.drill.run import VIRTUAL
 from sim.drill.untested import never_tested
 from sim.grid.axes import Axis, text_of
 from sim.grid.cells import Cell
-from sim.grid.phases import AFTER, FIGURES, PHASES, SHARES, Phase
+from sim.grid.phases import AFTER, FIGURES, PHASES, SHARES, Phase, PhaseColumns
 
 JSON: Final = "json"
 FORMATS: Final = (*table_files.FORMATS, JSON)
@@ -81,7 +81,7 @@ class GridRun(Assertable):
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
-class ResultRow(Phase):
+class ResultRow(PhaseColumns):
     """A row of the table `results`, without the columns of the varied keys."""
 
     seed: int
@@ -92,9 +92,6 @@ class ResultRow(Phase):
     world: str
     beyond_promise: str
     at_deadline: str
-
-
-ROW_TYPES: Final = {column: kind for column, kind in get_type_hints(ResultRow).items() if column != "given_up_ms"}
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -183,7 +180,7 @@ class GridResult(Assertable):
         """The table `results` (docs/reference/tables.md), as `pandas.DataFrame` takes it."""
         keys = self._key_columns()
         return [
-            {**keys[run.cell.label], **{column: getattr(row, column) for column in ROW_TYPES}}
+            {**keys[run.cell.label], **asdict(row)}
             for cell in self.cells
             for run in self.runs_of(cell)
             for row in _rows(run, self.world)
@@ -259,7 +256,7 @@ def _as(kind: type, value: Any) -> Any:
 def _rows(run: GridRun, world: str) -> Iterator[ResultRow]:
     for phase in run.phases:
         yield ResultRow(
-            **asdict(phase),
+            **{column.name: getattr(phase, column.name) for column in fields(PhaseColumns)},
             seed=run.seed,
             verdict=run.verdict,
             reason=run.reason,
@@ -306,7 +303,7 @@ def check_formats(formats: Sequence[str]) -> None:
 def write_tables(result: GridResult, to: Path, formats: Sequence[str]) -> None:
     """Write both tables to a folder. Raises OSError and TableError."""
     keys = {column: kind | None for column, kind in result.key_types().items()}
-    _write(result.rows, keys | ROW_TYPES, to / "results", formats)
+    _write(result.rows, keys | get_type_hints(ResultRow), to / "results", formats)
     _write(result.summary, keys | get_type_hints(Mean), to / "summary", formats)
 
 

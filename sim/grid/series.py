@@ -12,6 +12,7 @@ from typing import Any, Final
 from sim.grid.axes import label_of
 from sim.grid.cells import Cell
 from sim.grid.horizontal import horizontal_of, name_of
+from sim.grid.phases import DURING, LOAD
 from sim.grid.results import GridResult, GridRun, Mean
 from sim.grid.single_plot import Panel
 from sim.report import plots
@@ -74,7 +75,7 @@ class Series:
         return values
 
     def _mean(self, cell: Cell, panel: Panel) -> Mean | None:
-        mean = self._means[cell.label].get((panel.event, panel.phase, panel.figure))
+        mean = self._means[cell.label].get((*_period(cell, panel), panel.figure))
         return None if mean is None or mean.mean is None or mean.at_deadline else mean
 
     def _draw_mean(self, axes: Any, place: float, cell: Cell, panel: Panel, colour: str, marker: str) -> None:
@@ -96,6 +97,8 @@ class Series:
 
         if len(self._geographies) == 1:
             sentences += filter(None, self._geographies)
+        if any(_period(cell, panel)[0] != panel.event for cell in result.cells for panel in panels):
+            sentences.append("Runs without the failure show their whole load.")
         if beyond := sum(bool(run.beyond_promise) for run in result.runs):
             sentences.append(f"Hollow marks: runs without a healthy quorum ({beyond}), which share no mean with other runs.")
         if any(dot.marker == GIVEN_UP for panel in panels for dot in _dots(result.runs, panel)):
@@ -132,10 +135,17 @@ def _lines(result: GridResult, names: Sequence[str], region_of: Mapping[str, str
     return dict(zip(distinct, lines.values(), strict=True))
 
 
+def _period(cell: Cell, panel: Panel) -> tuple[str, str]:
+    """Returns the event and the phase to draw. A cell that leaves the event out is the baseline, and shows its whole load."""
+    kind, _, number = panel.event.partition(" ")
+    is_left_out = panel.event != LOAD and int(number) not in cell.numbers[f"{kind}s"]
+    return (LOAD, DURING) if is_left_out else (panel.event, panel.phase)
+
+
 def _dots(runs: Sequence[GridRun], panel: Panel) -> Iterator[_Dot]:
     """A run may have failed just because it was slow. Without it, the plot would flatter the system."""
     for run in runs:
-        phase = run.phase(panel.event, panel.phase)
+        phase = run.phase(*_period(run.cell, panel))
         if phase is None:
             continue
         value, marker = getattr(phase, panel.figure), "o"

@@ -86,6 +86,12 @@ def test_a_latency_that_is_only_the_deadline_is_marked_and_has_no_mean(grid):
     assert drawn == [(GIVEN_UP, pytest.approx(500, abs=30))] * 3
 
 
+def test_a_cell_without_the_cut_is_drawn_as_the_baseline(folder):
+    result = run_grid(folder / "scenario.toml", {"cuts.1.domain": [None, "A"]}, seeds=1, jobs=1, out=folder / "baseline")
+    without = result.runs_of(result.cells[0])[0]
+    assert marks(result, "goodput_per_s")[0][2] == without.phase("load", "during").goodput_per_s
+
+
 def test_joined_figures_share_a_plot_that_explains_its_marks(grid, folder):
     run(folder, "--plot", "write_availability+write_p99_ms")
     drawing = (folder / "grid/results/write_availability+write_p99_ms-cut-1-during.svg").read_text()

@@ -55,7 +55,7 @@ class Members:
         facts = {"epoch": self._agreed.epoch, "committed_height": self._state.height, "snapshots_differ": None}
         return {"facts": {} if name in self._state.outdated else facts, "members_settled": True, "snapshot_index": 99}
 
-    async def change_committee(self, name: str, roster: Roster | None, seconds: int) -> None:
+    async def change_committee(self, name: str, roster: Roster | None, seconds: int, timeout_s: float) -> None:
         present = self._agreed.newest
         if roster is None or roster == present or self._state.refuse:
             return

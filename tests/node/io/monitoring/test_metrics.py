@@ -13,6 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from node.io.monitoring.metrics import FSYNC_BUCKETS, Metrics
 
 STATUS: dict[str, Any] = {
+    "facts": {"handover_hangs": None, "snapshots_differ": None},
     "disk_scarce": False,
     "on_battery": False,
     "silent": [],
