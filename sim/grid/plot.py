@@ -34,7 +34,7 @@ COLUMN_INCHES: Final = (3.4, 2.4)
 PANEL_INCHES: Final = 1.5
 """What each further panel adds to its height."""
 LABEL_LETTERS: Final = 21
-"""How many letters fit beside a panel in one line."""
+"""How many letters fit beside one of several panels in one line. A single panel is taller."""
 LETTERS_AN_INCH: Final = 12
 """How many letters of the ticks' labels fit below a panel, for each inch that it takes with its own labels."""
 HIGH_SHARE: Final = 0.5
@@ -105,7 +105,7 @@ def draw_single(result: GridResult, panels: Sequence[Panel], to: Path) -> None:
                 if panel.figure in SHARES and min(drawn, default=0) > HIGH_SHARE:
                     _zoom_in(axes, min(drawn))
                 title = _title(result, panel.figure) + ", log scale" * (axes.get_yscale() == "log")
-                axes.set_ylabel(fill(title, LABEL_LETTERS))
+                axes.set_ylabel(fill(title, LABEL_LETTERS if len(panels) > 1 else LABEL_LETTERS + 7))
 
             column[0].set_title(f"{when}\nSimulated: computing takes no time" if result.is_simulated else when)
             horizontal.apply(column[-1], int(LETTERS_AN_INCH * width))

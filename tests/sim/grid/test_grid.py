@@ -206,12 +206,12 @@ def test_what_no_run_has_tested_is_said(scenario: Path, copy: Path) -> None:
 def test_more_seeds_are_suggested_if_an_interval_is_wider_than_its_mean(
     scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch, high: float
 ) -> None:
-    means = GridResult.means
+    means = GridResult.means_of
 
-    def with_interval(result: GridResult, cell: Any) -> dict[Any, Any]:
-        return {key: replace(mean, mean=10.0, low=20 - high, high=high) for key, mean in means(result, cell).items()}
+    def with_interval(result: GridResult, runs: Any) -> dict[Any, Any]:
+        return {key: replace(mean, mean=10.0, low=20 - high, high=high) for key, mean in means(result, runs).items()}
 
-    monkeypatch.setattr(GridResult, "means", with_interval)
+    monkeypatch.setattr(GridResult, "means_of", with_interval)
     assert (f"more --seeds and --out {copy}" in command(scenario, copy, "--seeds", "2").stdout) == (high > 20)
 
 
