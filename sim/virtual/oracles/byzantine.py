@@ -80,7 +80,13 @@ class SignedLog(CommittedLog):
             return False
         first = self.world.settings.first_command
         needs = [[LIMITS, NEEDS, known] for known in range(1, formats.newest_format + 1)]
-        return group in needs or (bool(first) and group == [FIRST, first])
+        if group in needs or (bool(first) and group == [FIRST, first]):
+            return True
+
+        # A Byzantine member may propose any well-formed command as the first one, just as it may sign any with its own key.
+        if len(group) != 2 or group[0] != FIRST or not any(other.lied for other in self.world.hosts.values()):
+            return False
+        return self.world.machine.make().check(group[1]) is None
 
 
 def earliest_barrier(host: Host, age: int) -> int:
