@@ -46,6 +46,8 @@ from sim.virtual.world import observed
 # bft-a-session-is-evicted-before-it-is-confirmed: the real client repeated its request forever, and nobody answered the copies.
 # bft-a-twin-evicts-an-unconfirmed-session: the simulated client had the same fault.
 # bft-a-former-liar-rejoins-late: the others ignored its nonce for ten seconds, as they should. The check allowed only six.
+# bft-a-liar-alters-the-first-command: a Byzantine joiner changed a bit of it in its own batch. Nodes accept any well-formed first
+# command, and ignore it once the log has begun. The oracle allowed only the true one.
 # bft-a-member-fetches-deleted-snapshots: checkpoints came so often that the others had deleted each snapshot before n1 asked for
 # it. All of them said so, but n1 waited three seconds each time before it turned to a newer one.
 # bft-a-new-checkpoint-just-before-the-last-denial: n1 heard of each new checkpoint a millisecond before it learned that the old
