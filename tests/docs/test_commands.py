@@ -54,7 +54,6 @@ SMALLER: Final = {
     r"(drill grid .*protocol-latency.*delay_ms=)1,15,30,50": r"\g<1>15,50",
     r"(drill grid \S*overload\.toml --seeds) 5": r"\1 1",
     r"(?s)(drill grid regions .*domain=none,A),B,C,D(.*--seeds) 10": r"\1\2 1",
-    r"(drill grid leader-dark .*--seeds) 5": r"\1 2",
     r"(drill explore --seeds) 30": r"\1 1 --first 2 --world virtual",
     r"partition explore .*--out found$": r"\g<0> --jobs 1",  # all seeds, because the page goes on with one of them
     r"partition shrink .*--out small$": r"\g<0>",  # to its end, because the page explains the result
