@@ -182,9 +182,7 @@ class LeaderState:
         if index <= state.commit_index:
             return
 
-        # The rule of Figure 8 (5.4.2): a later leader can still overwrite an entry of an earlier term, even if a majority has it.
-        # So only entries of the current term are committed by counting replicas.
-        if state.log.term_at(index) != state.term:
+        if not self._may_count_replicas(index):
             sometimes("an entry of an earlier term is not committed by counting")
             return
         state.commit_to(index, out)
@@ -194,6 +192,11 @@ class LeaderState:
         if self._is_leaving and self.is_removed():
             self.deadline = self._check_at = now  # so that this server steps down at once
         self._advance_reads(now, out)
+
+    def _may_count_replicas(self, index: int) -> bool:
+        """The rule of Figure 8 (5.4.2): a later leader can still overwrite an entry of an earlier term, even if a majority has
+        it. So only entries of the current term are committed by counting replicas."""
+        return self._state.log.term_at(index) == self._state.term
 
     def hears_majority(self, now: int) -> bool:
         """Check-quorum (thesis 6.2): return whether a majority has answered within two election time-outs."""

@@ -193,7 +193,7 @@ def check_plan(request: Request, plan: Plan) -> None:
     if plan.nodes < least:
         raise SubjectError(f"nodes: {plan.protocol} needs at least {least} nodes, not {plan.nodes}")
     try:
-        observed(replace(plan, walk=None))
+        observed(plan)
     except (SubjectError, FaultError):
         raise
     except Exception as error:

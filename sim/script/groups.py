@@ -38,10 +38,11 @@ def nodes_in(domains: Domains, group: Group) -> list[str]:
 
 def between(domains: Domains, a: Group | None, b: Group | None, one_way: bool) -> list[Pair]:
     """Return the pairs of sender and receiver between two groups. A group that is None stands for all nodes that the other
-    does not have."""
+    does not have, or for all nodes if the other has them all."""
     senders = [] if a is None else _ends_in(domains, a)
     receivers = [] if b is None else _ends_in(domains, b)
     rest = [node for node in _all_nodes(domains) if node not in (*senders, *receivers)]
+    rest = rest or _all_nodes(domains)
     if a is None:
         senders = rest
     if b is None:

@@ -7,84 +7,49 @@ copied goes on to the later faults.
 from __future__ import annotations
 
 import copy
-import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal
 
-from consensus import wire
 from node.admin.errors import ClusterError
 from sim.faults.shapes import Pair
+from sim.script.message_choice import Choice, HeldMessage, HeldMessages
 from sim.virtual.context import ActiveFault
 from sim.virtual.drills.fault_log import FaultLog
 from sim.virtual.net.network import Link
 from sim.virtual.world import World
 
 Kind = Literal["drop", "hold", "duplicate", "reorder"]
-Chooser = Callable[[str, str, Any], object]
-"""(sender, receiver, message) -> whether the message is meant."""
-When = Chooser | type | tuple[type, ...] | None
-"""How a script chooses messages: by a function, or by their classes. None chooses all."""
 
 MAX_HELD: Final = 100_000
 """How many messages one fault can hold."""
 
 
-class HeldMessage(NamedTuple):
-    """An element of the results of `VirtualCluster.held` and `release`."""
-
-    sender: str
-    receiver: str
-    message: Any
-
-
 @dataclass(slots=True, frozen=True)
 class _Arrival:
+    """`seen` is what a script gets. Its identity names the arrival, because equal messages are common."""
+
     link: Link
-    message: Any
+    seen: HeldMessage
     number: int
 
-    def described(self) -> HeldMessage:
-        return HeldMessage(self.link.source, self.link.dest, self.message)
+    @classmethod
+    def of(cls, link: Link, message: Any, number: int) -> _Arrival:
+        return cls(link, HeldMessage(link.source, link.dest, message), number)
 
 
 @dataclass(slots=True, kw_only=True)
 class MessageFault:
-    """`share`: of the messages that `chooses` accepts. `delay_us`: the longest delay of a copy or of a reordered message."""
+    """`share`: of the messages of `choice`. `delay_us`: the longest delay of a copy or of a reordered message."""
 
     kind: Kind
     pairs: list[Pair]
-    chooses: Chooser
+    choice: Choice
     share: float
     delay_us: int
     running: ActiveFault = field(init=False)
-    held: list[_Arrival] = field(default_factory=list)
-
-
-def chooser_of(when: Any) -> Chooser:
-    """Return the argument `when` as a function, or raise ClusterError."""
-    if when is None:
-        return lambda sender, receiver, message: True
-    problem = f"when={when!r}: give a message class, a tuple of them, or a function of (sender, receiver, message)"
-    if isinstance(when, type | tuple):
-        classes = when if isinstance(when, tuple) else (when,)
-        if not classes or not all(map(_is_class_of_messages, classes)):
-            raise ClusterError(problem)
-        return lambda sender, receiver, message: isinstance(message, classes)
-    try:
-        inspect.signature(when).bind("sender", "receiver", "message")
-    except (TypeError, ValueError):
-        raise ClusterError(problem) from None
-    if inspect.iscoroutinefunction(when):  # its result would always count as true
-        raise ClusterError(f"{problem} that is not async")
-    function: Chooser = when
-    return function
-
-
-def _is_class_of_messages(cls: object) -> bool:
-    if not isinstance(cls, type):
-        return False
-    return wire.field_types(cls) is not None or any(issubclass(message, cls) for message in wire.plugin_classes())
+    held: dict[int, _Arrival] = field(default_factory=dict)
+    """By the `id` of `_Arrival.seen`, oldest first."""
 
 
 class MessageFaults:
@@ -107,27 +72,41 @@ class MessageFaults:
 
     def heal(self, label: str) -> dict[str, int]:
         """End a fault, and deliver what it holds. Returns the counts of its effects."""
-        fault = self.active.pop(label)
-        self.release(fault, chooser_of(None))
+        fault = self.active[label]
+        self.release([arrival.seen for arrival in fault.held.values()])
+        del self.active[label]
         effects = fault.running.effects
         self._log.end(fault.running.fault, effects.total())
         return {f"{what}_messages": count for what, count in effects.items()}
 
-    def release(self, fault: MessageFault, chooses: Chooser) -> list[HeldMessage]:
-        """Deliver the chosen ones of the messages that a fault holds, oldest first, and return them."""
-        chosen: list[_Arrival] = []
-        kept: list[_Arrival] = []
-        for arrival in fault.held:
-            side = chosen if chooses(*arrival.described()) else kept
-            side.append(arrival)
-        fault.held = kept  # only now, because `chooses` may raise
-        for arrival in chosen:
+    def held(self, holds: Sequence[MessageFault], choice: Choice) -> HeldMessages:
+        """Returns the chosen ones of the messages that these faults hold, oldest first within each fault."""
+        chosen = [arrival.seen for hold in holds for arrival in hold.held.values() if choice.chooses(*arrival.seen)]
+        by_class = choice.by_class or all(hold.choice.by_class for hold in holds)
+        return HeldMessages(chosen, folds=not by_class)
+
+    def release(self, messages: Sequence[HeldMessage]) -> None:
+        """Deliver held messages in this order. Raises ClusterError, and delivers none, if one is not held."""
+        for fault, arrival in self._take(messages):
             self._pass_on_later(arrival, fault, delay_us=0)
-        self.released += len(chosen)
-        return [arrival.described() for arrival in chosen]
+            self.released += 1
+
+    def discard(self, messages: Sequence[HeldMessage]) -> None:
+        """Like `release`, but lose the messages."""
+        for fault, arrival in self._take(messages):
+            arrival.link.refuse(arrival.seen.message, arrival.number, fault.running)
+
+    def _take(self, messages: Sequence[HeldMessage]) -> list[tuple[MessageFault, _Arrival]]:
+        holders = {}
+        for message in messages:
+            holder = next((fault for fault in self.active.values() if id(message) in fault.held), None)
+            if holder is None:
+                raise ClusterError(f"{message!r} is not held: it has been released or dropped already, or its hold has ended")
+            holders[id(message)] = holder
+        return [(holder, holder.held.pop(key)) for key, holder in holders.items()]
 
     def _intercept(self, link: Link, message: Any, number: int) -> None:
-        self._pass_on(_Arrival(link, message, number), after=0)
+        self._pass_on(_Arrival.of(link, message, number), after=0)
 
     def _pass_on_later(self, arrival: _Arrival, fault: MessageFault, delay_us: int) -> None:
         self._simulation.timeline.after(delay_us, lambda _: self._pass_on(arrival, after=fault.running.fault.number))
@@ -138,14 +117,14 @@ class MessageFaults:
             if fault.running.fault.number > after and self._affects(fault, arrival):
                 self._apply(fault, arrival)
                 return
-        arrival.link.admit(arrival.message, arrival.number)
+        arrival.link.admit(arrival.seen.message, arrival.number)
 
     def _affects(self, fault: MessageFault, arrival: _Arrival) -> bool:
-        sender, receiver, message = arrival.described()
+        sender, receiver, message = arrival.seen
         if arrival.link.cuts or (sender, receiver) not in fault.pairs:
             return False
         try:
-            if not fault.chooses(sender, receiver, message):
+            if not fault.choice.chooses(sender, receiver, message):
                 return False
         except Exception as error:
             error.add_note(f"{fault.kind}() called `when` with a {type(message).__name__} from {sender} to {receiver}.")
@@ -154,20 +133,20 @@ class MessageFaults:
         return fault.running.rng.random() < fault.share
 
     def _apply(self, fault: MessageFault, arrival: _Arrival) -> None:
-        running = fault.running
+        running, message = fault.running, arrival.seen.message
         if fault.kind == "drop":
-            arrival.link.refuse(arrival.message, arrival.number, running)
+            arrival.link.refuse(message, arrival.number, running)
         elif fault.kind == "reorder":
             running.took_effect("reordered")
             self._pass_on_later(arrival, fault, running.rng.randint(0, fault.delay_us))
         elif fault.kind == "duplicate":
             running.took_effect("duplicated")
-            again = _Arrival(arrival.link, copy.deepcopy(arrival.message), arrival.number)  # a receiver may change what it gets
+            again = _Arrival.of(arrival.link, copy.deepcopy(message), arrival.number)  # a receiver may change what it gets
             self._pass_on_later(again, fault, running.rng.randint(0, fault.delay_us))
             self._pass_on(arrival, after=running.fault.number)
         elif len(fault.held) < MAX_HELD:
             running.took_effect("held")
-            fault.held.append(arrival)
+            fault.held[id(arrival.seen)] = arrival
         else:
-            arrival.link.refuse(arrival.message, arrival.number, running)
+            arrival.link.refuse(message, arrival.number, running)
             self.report(ClusterError(f"hold() has reached its limit of {MAX_HELD:,} messages; release() them, or use drop()"))

@@ -35,7 +35,7 @@ POLL_SECONDS: Final = 0.05
 
 class InvariantViolated(ClusterError):
     """An oracle of the simulator has found a violation, or a node's code has raised an exception, is in an endless loop or sends
-    a storm of messages. The simulation has stopped at that moment. `status`, `verify` and `draw` still work."""
+    a storm of messages. The simulation has stopped at that moment. `status`, `view`, `verify` and `draw` still work."""
 
     def __init__(self, verdict: BaseException) -> None:
         self.oracle: str = getattr(verdict, "oracle", "stopped")

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, Self, TypeVar, overload
 
 import trio
 
@@ -29,12 +29,14 @@ from sim.faults.shapes import Pair
 from sim.local import operate, results
 from sim.local.folder.layout import CLUSTER_FILE
 from sim.local.results import ClusterStatus, DomainStatus
+from sim.report.logs.view import ENTRIES, ClusterView
 from sim.scenario.tables import ALL, OUTSIDE
 from sim.script import groups, verification, virtual_members
 from sim.script.cluster import START_SECONDS, ScriptedCluster, quiet, require_ranking
 from sim.script.groups import Group
 from sim.script.guards import GuardLimits, LoopGuard, StormGuard
-from sim.script.message_faults import HeldMessage, Kind, MessageFault, When, chooser_of
+from sim.script.message_choice import HeldMessage, HeldMessages, When, are_held_messages, choice_of
+from sim.script.message_faults import Kind, MessageFault, MessageFaults
 from sim.script.options import (
     ClusterOptions,
     require_count,
@@ -56,6 +58,8 @@ from sim.virtual.hosts.host import CLUSTER
 from sim.virtual.records.result import trace_hash
 
 T = TypeVar("T")
+Held = results.LinksAffected | HeldMessage | list[HeldMessage]
+"""A hold, or some of its messages."""
 
 DEFAULT_SEED: Final = 1
 PICTURE: Final = "lanes.html"
@@ -251,7 +255,7 @@ class VirtualCluster(ScriptedCluster):
         return results.ClusterStopped(pids=list(pids.values()), killed=[], exit_codes=dict.fromkeys(pids, 0))
 
     def close(self) -> None:
-        """End the simulation and its clients. `verify`, `draw` and `history` still work. May be called again."""
+        """End the simulation and its clients. `verify`, `view`, `draw` and `history` still work. May be called again."""
         if self._closed or self._stepper is None:
             return
         self._running, self._closed = False, True
@@ -440,13 +444,25 @@ class VirtualCluster(ScriptedCluster):
 
     # Single messages
 
+    @overload
+    def drop(self, a: Held, *, when: When = None) -> HeldMessages: ...  # type: ignore[overload-overlap]  # a message is a tuple
+
+    @overload
     def drop(
         self, a: Group | None = None, b: Group | None = None, *, when: When = None, share: float = 1, one_way: bool = False
-    ) -> results.LinksAffected:
+    ) -> results.LinksAffected: ...
+
+    def drop(
+        self, a: Any = None, b: Group | None = None, *, when: When = None, share: float = 1, one_way: bool = False
+    ) -> results.LinksAffected | HeldMessages:
         """Lose messages between nodes, until `heal`. The links are named as for `delay`.
 
-        `when` chooses the messages: a class, a tuple of classes, or a function of (sender, receiver, message). `share`: how
-        likely it is that a chosen message is affected."""
+        `when` chooses the messages: a class, its name, a list of these, or a function of (sender, receiver, message). `share`:
+        how likely it is that a chosen message is affected.
+
+        Given the arguments of `release` instead, this loses only those held messages, and returns them."""
+        if b is None and (isinstance(a, results.LinksAffected) or are_held_messages(a)):
+            return self._end_holding(a, when, MessageFaults.discard)
         return self._begin_on_messages("drop", groups.between(self.domains, a, b, one_way), when, share)
 
     def duplicate(
@@ -469,17 +485,34 @@ class VirtualCluster(ScriptedCluster):
         """Keep messages back until `release` or `heal` delivers them. They are chosen as for `drop`."""
         return self._begin_on_messages("hold", groups.between(self.domains, a, b, one_way), when, share)
 
-    def held(self, hold: results.LinksAffected) -> list[HeldMessage]:
-        """Return the messages that are kept back, oldest first, given what `hold` has returned."""
-        return self._require_running().look(lambda: [arrival.described() for arrival in self._active_hold(hold).held])
+    def held(self, hold: results.LinksAffected | None = None, *, when: When = None) -> HeldMessages:
+        """Return the messages that are kept back, oldest first. `hold`: what that method has returned; by default all holds.
+        `when` chooses among the messages."""
+        return self._require_running().look(lambda: self._chosen(hold, when))
 
-    def release(self, hold: results.LinksAffected, *, when: When = None) -> list[HeldMessage]:
-        """Deliver the held messages that `when` chooses, by default all, and return them. Later messages are still held."""
+    def release(self, hold: Held | None = None, *, when: When | Held = None) -> HeldMessages:
+        """Deliver what `held` returns for these arguments, and return it. Later messages are still held.
 
-        async def release(world: VirtualScriptWorld) -> list[HeldMessage]:
-            return world.message_faults.release(self._active_hold(hold), chooser_of(when))
+        In place of the hold, you can give one of the messages that `held` has returned, or a list of them in any order."""
+        return self._end_holding(hold, when, MessageFaults.release)
 
-        return self._act(release)
+    def _end_holding(self, hold: object, when: object, end: Callable[[MessageFaults, HeldMessages], None]) -> HeldMessages:
+        async def end_them(world: VirtualScriptWorld) -> HeldMessages:
+            messages = self._chosen(hold, when)
+            end(world.message_faults, messages)
+            return messages
+
+        return self._act(end_them)
+
+    def _chosen(self, hold: Any, when: Any) -> HeldMessages:
+        if are_held_messages(when):
+            hold, when = when, None
+        choice, faults = choice_of(when, self._protocol), self._world.message_faults
+        if are_held_messages(hold):
+            given = [hold] if isinstance(hold, HeldMessage) else hold
+            return HeldMessages([one for one in given if choice.chooses(*one)], folds=getattr(hold, "folds", False))
+        holds = list(faults.active.values()) if hold is None else [self._active_hold(hold)]
+        return faults.held([one for one in holds if one.kind == "hold"], choice)
 
     def _active_hold(self, hold: object) -> MessageFault:
         fault = self._world.message_faults.active.get(getattr(hold, "label", ""))
@@ -494,7 +527,7 @@ class VirtualCluster(ScriptedCluster):
             raise ClusterError(f"{kind}() is for messages between nodes; for clients, use disconnect(), delay() or loss()")
         delay_us = round(1000 * require_number("delay_ms", delay_ms, MAX_LATE_MS))
         share = require_number("share", share, 1)
-        fault = MessageFault(kind=kind, pairs=pairs, chooses=chooser_of(when), share=share, delay_us=delay_us)
+        fault = MessageFault(kind=kind, pairs=pairs, choice=choice_of(when, self._protocol), share=share, delay_us=delay_us)
         label = self._new_label(kind)
 
         async def begin(world: VirtualScriptWorld) -> results.LinksAffected:
@@ -534,8 +567,22 @@ class VirtualCluster(ScriptedCluster):
         self._looks = self._world.now(), looks
         return self._require_running().look(self._world.status)
 
+    def view(self, entries: int = ENTRIES) -> ClusterView:
+        """Return the role, term, vote and log of each node, and the messages that are held. The result prints as a table with up
+        to so many `entries`, and a notebook shows it as a picture. This takes no virtual time, and does not change the run."""
+        require_count("entries", entries)
+        stepper = self._stepper or self._require_running()  # the cluster may have stopped, but it must have run
+        return stepper.look(lambda: self._view(plain(entries)))
+
+    def _view(self, entries: int) -> ClusterView:
+        world = self._world
+        nodes = {node: world.log_watch.node(node) for node in self.nodes}
+        held = [f"held: {line}" for line in self._chosen(None, None).lines()]
+        at_us = world.now() if world.clock.stopped_at is None else world.clock.stopped_at
+        return ClusterView(at_us, nodes, world.simulation.protocol.byzantine, entries, held)
+
     def logs(self, node: str, lines: int = 20) -> list[str]:
-        """Return the last events of a node, as lines of JSON."""
+        """Return the last events of a node's process, as lines of JSON. `view` shows the replicated log."""
         require_count("lines", lines)
         if not lines:  # the slice from -0 would have all of them
             return []

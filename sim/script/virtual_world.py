@@ -32,6 +32,7 @@ from sim.faults.fault_keys import FaultKeys
 from sim.faults.node_faults import in_order
 from sim.local import operate
 from sim.local.results import ClusterStatus, DomainStatus, LinkFault, NodeStatus, Phase, ProcessExit, ReplicaStatus
+from sim.report.logs.watch import LogWatch
 from sim.scenario.scenario import read_as
 from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scenario, ScenarioError, Workload, WriteLoad
 from sim.script.message_faults import MessageFaults
@@ -150,6 +151,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
             host.settings = replace(world.settings, witness=name in world.witnesses)
 
         self.message_faults = MessageFaults(world, self.fault_log)
+        self.log_watch = LogWatch(world)
         self.endpoints: dict[str, str] = {}
         """Name of a client -> the endpoint that it uses."""
         self._dark_links: dict[str, ActiveFault] = {}

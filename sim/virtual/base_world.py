@@ -11,9 +11,10 @@ from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client
 from sim.virtual.context import ActiveFault, Course, RunContext
-from sim.virtual.hosts.describe import describe_host
+from sim.virtual.hosts.describe import describe_core, describe_host
 from sim.virtual.hosts.host import Host, leader_among
 from sim.virtual.net.network import Network
+from sim.virtual.walks.walk import Walk
 
 
 class BaseWorld(RunContext):
@@ -26,6 +27,8 @@ class BaseWorld(RunContext):
     """The clients that `admit` has added."""
     running: list[ActiveFault]
     """The faults of the schedule and the injected ones, whether or not they are active."""
+    walk: Walk | None = None
+    """If the plan is that of a walk: its cores. The hosts then run no process, and there are no clients and no oracles."""
 
     def make_client(self, name: str) -> Client:
         """Create a client. Subclasses may return another class with the same interface."""
@@ -125,6 +128,8 @@ class BaseWorld(RunContext):
 
     def core(self, name: str) -> Core | None:
         """Returns the consensus core of a node, or None if the node does not run."""
+        if self.walk is not None:
+            return self.walk.hosts[name].core
         replica = self.hosts[name].replica
         return replica.core if replica else None
 
@@ -153,4 +158,6 @@ class BaseWorld(RunContext):
 
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""
+        if self.walk is not None:
+            return "\n".join([describe_core(host.view, host.index) for host in self.walk.hosts.values() if host.life])
         return "\n".join([*map(describe_host, self.hosts.values()), *[client.explain() for client in self.any_clients()]])

@@ -64,6 +64,10 @@ class CoreHost(Generic[C]):
         assert self.core is not None, f"{self.name} is down"
         return self.core
 
+    @property
+    def unsynced_bytes(self) -> int:
+        return sum(len(data) for write in self.writes for _, data in write.records)
+
     def boot(self, core: C) -> None:
         """Begin a new life with a core that has recovered, and is not started yet."""
         self.life += 1

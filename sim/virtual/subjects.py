@@ -122,6 +122,8 @@ class ProtocolSubject(ProtocolDescription):
     """Kinds of faults that a campaign draws only if the user asks for them."""
     new_request: Callable[[Sequence[NodeId], Plan, Random], tuple[int, bytes]] | None = field(default=None, kw_only=True)
     """(members, plan, random number generator) -> (kind, payload) of a valid entry. None: the core takes any payload."""
+    entries: Callable[[Core], list[bytes]] | None = field(default=None, kw_only=True)
+    """Core -> the encoded entries that it has not handed out yet, for views of the log, if its records do not have them."""
 
     @property
     def strategy_names(self) -> tuple[str, ...]:

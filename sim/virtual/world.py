@@ -4,6 +4,8 @@
 process. A run has three parts. First, faults happen as scheduled. Then a randomly chosen majority is healthy while all other
 nodes have permanent faults, and the majority must make progress. Last, everything is repaired, and all nodes must reach the same
 state. The last two parts are in `sim.virtual.phases`, with the further rounds that a plan may have between and after them.
+
+The plan of a walk has none of these parts. Its world only takes the plan's steps (`sim.virtual.walks`).
 """
 
 from __future__ import annotations
@@ -41,6 +43,10 @@ from sim.virtual.plan import SICK_ROUNDS, Plan
 from sim.virtual.records.observers import Observer, Observers
 from sim.virtual.records.result import CRASH, LIVENESS, OK, VIOLATION, RunResult, trace_hash
 from sim.virtual.records.trace import Trace
+from sim.virtual.walks.rules import Broken
+from sim.virtual.walks.timed import TimedWalk
+from sim.virtual.walks.traced import TracedWalk
+from sim.virtual.walks.walk import Walk
 
 ClientFactory = Callable[[RunContext, dict[str, Host], str], Any]
 """(world, its hosts, a name) -> what takes the place of a client, such as a `sim.virtual.clients.dialling.Dialler`."""
@@ -57,7 +63,7 @@ class World(BaseWorld):
     - To act on it: `run`, `begin`, `inject`, `start`, `end_fault`, `connect`, `asked`, `count`.
     """
 
-    verdicts = (Violation, Stuck, CoreFailed)
+    verdicts = (Violation, Stuck, CoreFailed, Broken)
     """The exceptions that end a run with a failure."""
 
     def __init__(
@@ -72,8 +78,10 @@ class World(BaseWorld):
 
         Raises SubjectError or FaultError if the plan cannot be carried out."""
         super().__init__(plan, trace, on_crash, timeline)
+        self._timed_walk: TimedWalk | None = None
         if plan.walk is not None:
-            raise subjects.SubjectError("this plan is a walk, which has only cores; `partition replay` shows each of its steps")
+            self._prepare_walk()
+            return
         self.check_faults(plan.schedule)
         if plan.sick_rounds and not (plan.timing.get("pulse") and set(plan.sick_rounds) <= set(SICK_ROUNDS)):
             raise subjects.SubjectError(f"sick_rounds need a timing.pulse above 0, and their kinds are {', '.join(SICK_ROUNDS)}")
@@ -99,6 +107,20 @@ class World(BaseWorld):
             self.clients = [self.make_client(name) for name in clients]
         self.running = [ActiveFault(self, fault) for fault in plan.schedule]
 
+    def _prepare_walk(self) -> None:
+        plan = self.plan
+        self.protocol.core(self.names[0], self.names, Random(0), plan)  # only to check the options
+        self.network = Network(self, self.names, [], plan.weather)
+        self.hosts = {name: Host(self, name, Clock()) for name in self.names}
+        self.clients, self.guests, self.running = [], [], []
+        walk = self.walk = Walk(plan) if self.trace is None else TracedWalk(plan, self.trace, self.observers)
+        self._timed_walk = TimedWalk(walk, self.timeline, self._copy_views_of_walk)
+
+    def _copy_views_of_walk(self) -> None:
+        assert self.walk is not None
+        for name, host in self.walk.hosts.items():
+            self.hosts[name].view, self.hosts[name].applied = host.view, host.index
+
     def check_faults(self, faults: Sequence[Fault]) -> None:
         catalogue.check(faults, self.topology)
 
@@ -111,6 +133,13 @@ class World(BaseWorld):
         """Run the whole plan and return the result."""
         began = time.perf_counter()
         marks.clear()
+        result = self._run_in_full() if self._timed_walk is None else self._timed_walk.run()
+        if self.trace is not None and result.outcome != OK:
+            self.trace.tell(result.at, "violation", oracle=result.oracle, text=result.text, nodes=result.nodes)
+        result.real_s = time.perf_counter() - began
+        return result
+
+    def _run_in_full(self) -> RunResult:
         result = RunResult(self.plan, OK)
         try:
             try:
@@ -131,10 +160,7 @@ class World(BaseWorld):
             if failure.exception.partition(" ")[0] == ForkError.__name__:
                 result.outcome, result.oracle, result.exception = VIOLATION, AGREEMENT, ""
         result.at = self.timeline.now
-        if self.trace is not None and result.outcome != OK:
-            self.trace.tell(result.at, "violation", oracle=result.oracle, text=result.text, nodes=result.nodes)
         self._sum_up(result)
-        result.real_s = time.perf_counter() - began
         return result
 
     def _play(self, result: RunResult) -> None:
@@ -195,6 +221,9 @@ class World(BaseWorld):
 
         For callers that drive a world step by step instead of calling `run`: call this first, then `timeline.run` as often as
         needed, then `settle`. Each of these calls may raise one of `verdicts`."""
+        if self._timed_walk is not None:
+            self._timed_walk.begin()
+            return
         self.enter_phase("faults", "scheduled faults")
         for host in self.hosts.values():
             for hook in self.observers.formatted:
@@ -208,6 +237,8 @@ class World(BaseWorld):
     def settle(self) -> None:
         """End every fault, repair everything, wait until all nodes have the same state, and check the whole run. Raises one of
         `verdicts` if a check fails."""
+        if self.walk is not None:
+            return  # it has checked each step at once
         if self.damage.at_risk is not None:
             wait_for_fate_of_entries(self)
         if self.damage.loss_excused:

@@ -302,9 +302,6 @@ def debug(what: str, commands: tuple[str, ...], as_json: bool, **asked: Any) -> 
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     with exit_on_error(as_json):
         plan, line = load_plan(what, request)
-        if plan.walk is not None and what.isdecimal():
-            say([f"This is the full run of the seed. To see the steps of its failing walk, run: {line}"], as_json)
-            plan = request.plan(plan.seed)
         session = Session(request, plan)
     say([as_command(line, "debug"), *describe_plan(plan)], as_json)
     try:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from node.wording import counted
 from sim.explore.coverage import mark_places
 from sim.explore.debug import language, views
 from sim.explore.debug.language import LEADER, Argument, Command, CommandError, Condition, FieldCondition, Names, Occurrence, Time
@@ -16,6 +17,7 @@ from sim.explore.debug.views import EntryLog, numbers
 from sim.explore.replay import verdict_lines
 from sim.explore.request import Request
 from sim.report.facts import describe_moment, seconds
+from sim.report.logs.watch import LogWatch
 from sim.virtual.plan import Plan
 from sim.virtual.records.trace import Moment
 
@@ -40,12 +42,16 @@ class Session:
         self._request, self._plan = request, plan
         self._breakpoints: dict[int, Condition] = {}
         self._numbers = itertools.count(1)
-        self._run = PausedRun(request, plan)
-        self._entries = EntryLog(self._run)
+        self._open()
         world = self._run.world
         self.names = Names(world.names, world.network.clients, mark_places(plan.protocol))
         self.ended = False
         """Whether the user has left the debugger."""
+
+    def _open(self) -> None:
+        self._run = PausedRun(self._request, self._plan)
+        self._entries = EntryLog(self._run)
+        self._watch = LogWatch(self._run.world)
 
     def execute(self, command: Command) -> Answer:
         """Carry out a command. Raises CommandError if that is impossible, and KeyboardInterrupt after Ctrl-C. In both cases, the
@@ -89,8 +95,7 @@ class Session:
 
     def _restart(self) -> None:
         self._run.close()
-        self._run = PausedRun(self._request, self._plan)
-        self._entries = EntryLog(self._run)
+        self._open()
 
     def do_run(self, _argument: Argument) -> Answer:
         return self._advance(lambda: False)
@@ -163,18 +168,21 @@ class Session:
         run = self._run
         if not node:
             states = [views.state_of(run, name) for name in run.world.names]
-            return Answer(views.table(run), {"nodes": states, "faults": list(views.faults(run))})
+            return Answer(views.table(run, self._watch), {"nodes": states, "faults": list(views.faults(run))})
         entries = self._entries.last(node, ENTRIES)
         lines = views.detail(run, node)
         lines += ["last entries:", *(f"  {entry}" for entry in entries)] if entries else ["no entries"]
         messages = self.do_messages(node)
         lines += ["messages in flight:", *(f"  {line}" for line in messages.lines)]
-        return Answer(lines, {**views.state_of(run, node), "entries": [asdict(entry) for entry in entries], **messages.data})
+        return Answer(lines, {**views.state_of(run, node), "entries": [entry.as_json() for entry in entries], **messages.data})
 
     def do_messages(self, node: str) -> Answer:
         found = [one for one in views.in_flight(self._run) if node in ("", one.source, one.dest)]
-        lines = [one.line(self._run.timeline.now) for one in found]
-        return Answer(lines or ["none"], {"messages": [asdict(one) for one in found]})
+        lines = [one.line(self._run.timeline.now) for one in found] or ["none"]
+        lost = [one for one in views.lost(self._run) if node in ("", one.source, one.dest)]
+        if lost:
+            lines.append(f"The walk never delivers {counted(len(lost), 'other message')}.")
+        return Answer(lines, {"messages": [asdict(one) for one in found], "lost": [asdict(one) for one in lost]})
 
     def do_events(self, count: int) -> Answer:
         position = self._run.position
@@ -252,9 +260,9 @@ class Trigger:
 
     def _compared(self, condition: FieldCondition) -> bool:
         holds = _RELATIONS[condition.relation]
-        hosts = self._run.world.hosts
-        chosen = [hosts[condition.node]] if condition.node else hosts.values()
-        found = (numbers(host).get(condition.field) for host in chosen)
+        world = self._run.world
+        chosen = [condition.node] if condition.node else world.names
+        found = (numbers(world, node).get(condition.field) for node in chosen)
         return any(number is not None and holds(number, condition.number) for number in found)
 
     def _shows(self, moment: Moment, condition: Occurrence) -> bool:

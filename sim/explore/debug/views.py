@@ -7,19 +7,26 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from consensus.core import EntryKind, Record, entry_position
+from consensus.core import EntryKind, Record, entry_kind, entry_position
 from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
-from sim.virtual.hosts.describe import describe_host, leader_in, obstacles
+from sim.report.logs.commands import entry_in_words
+from sim.report.logs.messages import describe_message
+from sim.report.logs.view import ClusterView
+from sim.report.logs.watch import LogWatch
+from sim.virtual.hosts.describe import describe_core, describe_host, leader_in
 from sim.virtual.hosts.disk_lanes import DiskLanes
 from sim.virtual.hosts.host import Host
 from sim.virtual.net.network import Link
 from sim.virtual.records.trace import Moment, note_of
+from sim.virtual.walks.traced import TracedWalk
+from sim.virtual.world import World
 
 # ---------------------------------------------------------------------------------------------------- the cluster at one moment
 
-COLUMNS: Final = ("node", "role", "term", "vote", "leader", *FIELDS[1:], "unsynced", "to it", "state")
+SHOWN_ENTRIES: Final = 8
+"""How many entries of each log the table has."""
 
 
 @dataclass(slots=True, frozen=True)
@@ -35,52 +42,67 @@ class Transit:
 
     def line(self, now: int) -> str:
         """Returns the message as text. `now`: the virtual time."""
-        when = "held back" if self.at is None else f"in {self.at - now:,} us"
-        return f"{when:>13}  {self.source}->{self.dest} {self.message} {self.note}".rstrip()
+        when = "held back" if self.at is None else f"in {max(self.at - now, 0):,} us"
+        return f"{when:>13}  {describe_message(self.source, self.dest, self.message, self.note)}"
 
 
 def in_flight(run: PausedRun) -> list[Transit]:
     """Returns the messages that were sent and have not arrived, in the order of their arrival. Some of them may still be dropped,
-    because a link is cut."""
+    because a link is cut. Of a walk, these are only the messages that one of its steps delivers."""
+    if isinstance(run.world.walk, TracedWalk):
+        letters = [(letter, at) for letter, at in run.world.walk.under_way() if at is not None]
+        return [_transit(letter.sender, letter.receiver, letter.message, at) for letter, at in letters]
     found = []
     for when, action, argument in sorted(run.timeline.pending.values(), key=lambda event: event[0]):
         link = getattr(action, "__self__", None)
         if isinstance(link, Link):  # the argument is a message with its number
-            found.append(_transit(link, argument[0], when))
-    held = [_transit(link, message, None) for link in run.world.network.links.values() for message in link.delayed]
-    return found + held
+            found.append(_transit(link.source, link.dest, argument[0], when))
+    for link in run.world.network.links.values():
+        found += [_transit(link.source, link.dest, message, None) for message in link.delayed]
+    return found
 
 
-def _transit(link: Link, message: Any, at: int | None) -> Transit:
+def lost(run: PausedRun) -> list[Transit]:
+    """Returns the messages of a walk that have been sent, and that none of its steps delivers."""
+    if not isinstance(run.world.walk, TracedWalk):
+        return []
+    return [_transit(one.sender, one.receiver, one.message, at) for one, at in run.world.walk.under_way() if at is None]
+
+
+def _transit(source: str, dest: str, message: Any, at: int | None) -> Transit:
     body = message[1] if type(message) is tuple else message  # messages of clients belong to a connection
-    return Transit(link.source, link.dest, type(body).__name__, note_of(body), at)
+    return Transit(source, dest, type(body).__name__, note_of(body), at)
 
 
-def numbers(host: Host) -> dict[str, int]:
+def numbers(world: World, node: str) -> dict[str, int]:
     """Returns the numbers of a node for the conditions of the debugger, such as `term > 4` (see `language.FIELDS`). Empty if the
     node's process does not run."""
-    if host.replica is None:
+    core = world.core(node)
+    if core is None:
         return {}
-    view = host.replica.core.observe()
-    values = (view.term, view.last_index, view.durable_index, view.commit_index, host.replica.state.applied_index)
+    view = core.observe()
+    values = (view.term, view.last_index, view.durable_index, view.commit_index, world.hosts[node].applied)
     return dict(zip(FIELDS, values, strict=True))
 
 
 def state_of(run: PausedRun, node: str) -> dict[str, Any]:
     """Returns the state of a node for JSON output."""
-    host = run.world.hosts[node]
+    world = run.world
+    host, core = world.hosts[node], world.core(node)
     syncs = [when for when, action, step in run.timeline.pending.values() if _is_sync(action, step, host)]
     row: dict[str, Any] = {
         "node": node,
-        "running": host.running,
-        "unsynced_bytes": host.disk.unsynced_bytes,
+        "running": core is not None,
+        "unsynced_bytes": host.disk.unsynced_bytes if world.walk is None else world.walk.hosts[node].unsynced_bytes,
         "sync_ends_at": min(syncs, default=None),
         "explanation": describe_host(host),
     }
-    if host.replica is not None:
-        view = host.replica.core.observe()
-        row |= {"role": view.role, "vote": view.voted_for, "leader": leader_in(view), **numbers(host)}
+    if core is not None:
+        view = core.observe()
+        row |= {"role": view.role, "vote": view.voted_for, "leader": leader_in(view), **numbers(world, node)}
         row["first"], row["match"] = view.first_index, view.match_index
+        if world.walk is not None:
+            row["explanation"] = describe_core(view, host.applied)
     return row
 
 
@@ -90,19 +112,15 @@ def _is_sync(action: Any, step: Any, host: Host) -> bool:
     return isinstance(lanes, DiskLanes) and lanes is host.lanes and step[0] == host.life
 
 
-def table(run: PausedRun) -> list[str]:
-    """Returns a table with the state of each node, and below it a line for each active fault."""
-    coming = in_flight(run)
-    rows: list[Sequence[str]] = [COLUMNS]
-    for name, host in run.world.hosts.items():
-        state = state_of(run, name)
-        values = [state.get(key) for key in ("role", "term", "vote", "leader", *FIELDS[1:])]
-        cells = ["-" if value is None else str(value) for value in values]
-        messages = sum(one.dest == name for one in coming)
-        rows.append([name, *cells, f"{state['unsynced_bytes']:,}", str(messages), "; ".join(obstacles(host)) or "runs"])
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
-    return [*lines, *faults(run)]
+def table(run: PausedRun, watch: LogWatch) -> list[str]:
+    """Returns the table that scripts print, with further columns, and below it a line for each active fault."""
+    world, coming = run.world, in_flight(run)
+    states = {name: state_of(run, name) for name in world.names}
+    more = {key: {name: state.get(key) for name, state in states.items()} for key in ("applied", "last", "leader")}
+    more["unsynced"] = {name: f"{state['unsynced_bytes']:,}" for name, state in states.items()}
+    more["to it"] = {name: sum(one.dest == name for one in coming) for name in states}
+    nodes = {name: watch.node(name) for name in world.names}
+    return ClusterView(run.timeline.now, nodes, world.protocol.byzantine, SHOWN_ENTRIES, list(faults(run))).lines(more)
 
 
 def faults(run: PausedRun) -> Iterator[str]:
@@ -125,7 +143,8 @@ def detail(run: PausedRun, node: str) -> list[str]:
 
 # ------------------------------------------------------------------------------------------------------- the history of entries
 
-CONTENTS: Final = {
+
+CONTENTS: Final[dict[int, str]] = {
     EntryKind.NOOP: "nothing",
     EntryKind.BLOCK: "commands",
     EntryKind.BLAKE3_BLOCK: "commands",
@@ -146,16 +165,21 @@ class EntryEvent:
 
 @dataclass(slots=True, frozen=True)
 class StoredEntry:
-    """An entry in the log of a node. `size`: in bytes."""
+    """An entry in the log of a node, with its encoding. `machine`: the state machine that its commands are for."""
 
     index: int
     term: int
-    contents: str
-    size: int
+    encoded: bytes
+    machine: str
 
     def describe(self) -> str:
         """Returns a description without the index."""
-        return f"term {self.term}, {self.contents}, {self.size:,} bytes"
+        return f"term {self.term}, {entry_in_words(self.encoded, self.machine)}, {len(self.encoded):,} bytes"
+
+    def as_json(self) -> dict[str, Any]:
+        contents = CONTENTS.get(entry_kind(self.encoded), "unknown contents")
+        command = entry_in_words(self.encoded, self.machine)
+        return {"index": self.index, "term": self.term, "contents": contents, "size": len(self.encoded), "command": command}
 
     def __str__(self) -> str:
         return f"{self.index}: {self.describe()}"
@@ -197,16 +221,16 @@ class EntryLog:
         """Returns node -> the entry that it has at this index now. If the entry is not known, the text says whether there is
         one."""
         found = {}
-        for name, host in self._run.world.hosts.items():
-            stored = self._logs[name].get(index)
-            last = host.replica.core.observe().last_index if host.replica is not None else 0
+        for name in self._run.world.names:
+            stored, core = self._logs[name].get(index), self._run.world.core(name)
+            last = core.observe().last_index if core is not None else 0
             if stored:
                 known = stored.describe()
             elif last >= index:
                 known = "it has an entry"
             else:
                 known = "no entry"
-            found[name] = known if host.replica is not None else f"does not run; had: {known}"
+            found[name] = known if core is not None else f"does not run; had: {known}"
         return found
 
     def _reached(self, index: int) -> Iterator[EntryEvent]:
@@ -230,11 +254,11 @@ class EntryLog:
     def _recorded(self, host: Host, records: Sequence[Record]) -> None:
         for kind, data in records:
             if kind == self._record:
-                entry = _decoded(data)
+                entry = self._decoded(data)
                 for old in _put(self._logs[host.name], entry):
                     text = f"drops its entry of term {old.term}, because entry {entry.index} is replaced"
                     self._note(old.index, host.name, text)
-                self._note(entry.index, host.name, f"stores it: term {entry.term}, {entry.contents}, {entry.size:,} bytes")
+                self._note(entry.index, host.name, f"stores it: {entry.describe()}")
 
     def _recovered(self, host: Host, records: Sequence[Record]) -> None:
         """A node has restarted: its log is what it has read from its disk."""
@@ -244,7 +268,7 @@ class EntryLog:
         log: dict[int, StoredEntry] = {}
         for kind, data in records:
             if kind == self._record:
-                _put(log, _decoded(data))
+                _put(log, self._decoded(data))
         self._logs[host.name] = log
         # If the journal has no entries, a snapshot covers those that were durable.
         last = max(log, default=self._durable(host.name))
@@ -258,9 +282,13 @@ class EntryLog:
         return next((int(moment.data["durable_index"]) for moment in logs), 0)
 
     def _entered(self, host: Host, data: bytes) -> None:
-        entry = _decoded(data)
+        entry = self._decoded(data)
         self._logs[host.name][entry.index] = entry
         self._note(entry.index, host.name, f"applies it: term {entry.term}")
+
+    def _decoded(self, data: bytes) -> StoredEntry:
+        index, term, _ = entry_position(data)
+        return StoredEntry(index, term, data, self._run.world.plan.machine)
 
     def _note(self, index: int, node: str, text: str) -> None:
         self._events.setdefault(index, []).append(EntryEvent(self._run.timeline.now, node, text))
@@ -273,8 +301,3 @@ def _put(log: dict[int, StoredEntry], entry: StoredEntry) -> list[StoredEntry]:
         removed.append(log.pop(entry.index + len(removed)))
     log[entry.index] = entry
     return removed
-
-
-def _decoded(data: bytes) -> StoredEntry:
-    index, term, kind = entry_position(data)
-    return StoredEntry(index, term, CONTENTS.get(EntryKind(kind), "unknown contents"), len(data))

@@ -19,7 +19,6 @@ from sim.virtual.faults.kind import Kind
 from sim.virtual.plan import Plan, dumps
 from sim.virtual.power import PowerTree
 from sim.virtual.records.result import OK, RunResult
-from sim.virtual.walks.run import run_walk
 from sim.virtual.world import observed
 
 STEP_US: Final = 50_000
@@ -128,7 +127,7 @@ def plans(
 def run(plan: Plan) -> RunResult:
     """Run a plan and return the result. Raises AssertionError if the run fails. The text contains the failure, the schedule, and
     the plan as JSON for a replay."""
-    result = observed(plan).run() if plan.walk is None else run_walk(plan)
+    result = observed(plan).run()
     if result.outcome != OK:
         schedule = "\n".join(f"  {fault}" for fault in plan.schedule) or "  no faults"
         raise AssertionError(

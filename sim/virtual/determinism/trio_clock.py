@@ -32,6 +32,8 @@ class TimelineClock(trio.abc.Clock):
         """`verdicts`: the exceptions that end a run with a failure (`World.verdicts`)."""
         self.verdict: BaseException | None = None
         """The exception that ended the run early, if there was one."""
+        self.stopped_at: int | None = None
+        """The virtual time of `stop`. The timeline goes on afterwards, while the tasks end."""
         self.nursery: trio.Nursery
         """For background tasks. They are cancelled when the program ends. Set by `run`."""
         self._timeline = timeline
@@ -46,7 +48,8 @@ class TimelineClock(trio.abc.Clock):
 
     def stop(self, verdict: BaseException) -> None:
         """End the run early. `verdict`: the reason. If there are several, the first one counts."""
-        self.verdict = self.verdict or verdict
+        if self.verdict is None:
+            self.verdict, self.stopped_at = verdict, self._timeline.now
         self._stopped.set()
 
     def run(self, program: Callable[[], Awaitable[None]], seed: int) -> None:

@@ -12,16 +12,19 @@ def leader_in(view: CoreView) -> str | None:
     return leader
 
 
+def describe_core(view: CoreView, applied: int) -> str:
+    """Returns one line with the role of a node, and how far its log is."""
+    role = f"{view.node}: {view.role}, term {view.term}, vote {view.voted_for}, leader {leader_in(view)}"
+    log = f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}"
+    return f"{role}; {log}; applied {applied}"
+
+
 def describe_host(host: BaseHost) -> str:
     """Returns one line: what a node is doing, and what blocks it."""
     if host.replica is None:
         return f"{host.name}: {'; '.join(obstacles(host))}"
     view = host.replica.core.observe()
-    facts = [
-        f"{host.name}: {view.role}, term {view.term}, vote {view.voted_for}, leader {leader_in(view)}",
-        f"log {view.first_index}..{view.last_index}, durable {view.durable_index}, commit {view.commit_index}",
-        f"applied {host.replica.state.applied_index}",
-    ]
+    facts = [describe_core(view, host.replica.state.applied_index)]
     if host.world.lineage is not None:
         facts.append(f"epoch {view.epoch} of {' '.join(view.members)}, change {view.facts['change']}")
     return "; ".join(facts + obstacles(host))

@@ -12,8 +12,9 @@ from consensus.bft.core import BftCore
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster, RosterKeyring
 from consensus.bft.signing import Keyring
+from consensus.bft.storage.tree import TreeBlock
 from consensus.bft.timing import Timing
-from consensus.core import Core, NodeId
+from consensus.core import Core, NodeId, encode_entry
 from consensus.seat import OnSign, Seat
 from node.io.config.config import BFT as NAME
 from node.io.config.plugins import ProtocolDescription
@@ -169,6 +170,23 @@ def make(node: NodeId, members: Sequence[NodeId], rng: Random) -> Core:
     return planned(node, members, rng, Plan(0, nodes=len(members)))
 
 
+def entries(core: Core) -> list[bytes]:
+    """Returns the entries of the newest block and its ancestors, as far as the core has not handed them out."""
+    assert isinstance(core, BftCore)
+    tree = core.ledger.tree
+    placed: TreeBlock | None = max([tree.committed, *tree.open.values()], key=lambda one: one.block.round)
+    found = []
+    while placed is not None and placed.block.index > core.ledger.delivered_index:
+        block = placed.block
+        contents = [(kind, payload) for _, kind, payload in placed.batches]
+        if block.mark:
+            contents.append((block.mark, b""))
+        first = block.index - len(contents) + 1
+        found += [encode_entry(index, block.round, *content) for index, content in enumerate(contents, first)]
+        placed = placed.parent
+    return found
+
+
 BFT = replace(
     byzantine.common(ProtocolDescription(NAME, make, seated=seated)),
     make=make,
@@ -181,6 +199,7 @@ BFT = replace(
     liar=byzantine_strategy,
     takes_part=takes_part,
     rejoins=True,
+    entries=entries,
     # Its own strategies and `partition twins` cover these more thoroughly.
     left_out=(twins.KIND, AMNESIA),
 )

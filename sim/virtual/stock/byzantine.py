@@ -74,9 +74,10 @@ def leader(world: BaseWorld) -> NodeId | None:
     leader, like a term in Raft."""
     best, found = (0, -1), None
     for host in world.hosts.values():
-        if host.replica is None or host.name in world.byzantine:
+        core = world.core(host.name)
+        if core is None or host.name in world.byzantine:
             continue
-        view = host.replica.core.observe()
+        view = core.observe()
         if (view.epoch, view.term) > best:
             best, found = (view.epoch, view.term), view.facts.get("leader")
     return found if found in world.hosts else None

@@ -8,22 +8,40 @@ from consensus.core import CoreView, entry_position
 from node.wording import counted
 from sim.virtual import step as actions
 from sim.virtual.plan import Plan
+from sim.virtual.records.observers import Observers
 from sim.virtual.records.trace import Trace, note_of
 from sim.virtual.step import Step
 from sim.virtual.walks.walk import Letter, Walk, WalkHost
 
 
 class TracedWalk(Walk):
-    """`lines` has a line for each step, and below it an indented one with the node's response."""
+    """`lines` has a line for each step, and below it an indented one with the node's response.
 
-    def __init__(self, plan: Plan, trace: Trace) -> None:
+    Of `observers`, it calls the hooks `recovered`, `recorded` and `entered`, with a `WalkHost` in place of a `Host`."""
+
+    def __init__(self, plan: Plan, trace: Trace, observers: Observers | None = None) -> None:
         super().__init__(plan)
+        self._observers = observers or Observers()
         self.lines: list[str] = []
         self._trace = trace
         self._sent: dict[Letter, tuple[int, int]] = {}
         """Letter -> its number in the trace, and when it was sent."""
         self._shown: dict[str, str] = {}
         """Node -> its state, as last told."""
+        self._roles: dict[str, tuple[str, int, str | None]] = {}
+        """Node -> its role, term and leader, as the trace has them."""
+
+    def under_way(self) -> list[tuple[Letter, int | None]]:
+        """Returns each letter that a later step of the plan delivers, with the earliest time of that step, in their order. The
+        letters that have never arrived, and never will, follow with None."""
+        letters = {(one.sender, one.receiver, type(one.message).__name__, one.sent, one.number): one for one in self._sent}
+        coming: list[tuple[Letter, int | None]] = []
+        for step in self.plan.walk or ():
+            letter = letters.get((step.sender, step.node, step.message, step.sent, step.number))
+            if letter is not None and step.at > self._at:
+                coming.append((letter, step.at))
+        arriving = {letter for letter, _ in coming}
+        return coming + [(letter, None) for letter in self._sent if not letter.deliveries and letter not in arriving]
 
     def tell_losses(self) -> None:
         """At the end of the walk, show the messages that never arrived as lost."""
@@ -40,8 +58,7 @@ class TracedWalk(Walk):
         if step.action == actions.SYNC:
             tell(self.now, "sync", host.name, file="journal", took=0)
         elif step.action == actions.RESTART:
-            unsynced = sum(len(data) for write in host.writes for _, data in write.records)
-            tell(self.now, "down", host.name, why="power", unsynced=unsynced)
+            tell(self.now, "down", host.name, why="power", unsynced=host.unsynced_bytes)
         elif step.action != actions.DELIVER:
             tell(self.now, "event", host.name, name=step.action, text=text)
         self.lines.append(f"{self.now / 1e6:.6f} s: {host.name} {text}")
@@ -57,6 +74,9 @@ class TracedWalk(Walk):
     def _boot(self, host: WalkHost) -> None:
         self._trace.tell(self.now, "boot", host.name, life=host.life + 1)
         self._shown.pop(host.name, None)
+        self._roles.pop(host.name, None)
+        for hook in self._observers.recovered:
+            hook(host, host.disk)
         super()._boot(host)
 
     def _carry_out(self, host: WalkHost) -> None:
@@ -66,6 +86,8 @@ class TracedWalk(Walk):
         if self._shown.get(host.name) != (state := _state(view)):
             self._shown[host.name] = state
             effects.append(state)
+        if self._roles.get(host.name) != (role := (view.role, view.term, view.leader)):
+            self._roles[host.name] = role
             self._trace.tell(self.now, "role", host.name, role=view.role, term=view.term, leader=view.leader)
         applied = host.index + len(out.committed)
         self._trace.tell_log(self.now, host.name, (view.last_index, view.durable_index, view.commit_index, applied))
@@ -83,7 +105,15 @@ class TracedWalk(Walk):
         effects += [f"answers a read with index {index}" for _, index in out.reads]
         if effects:
             self.lines.append(f"    {host.name} {'; '.join(effects)}")
+        self._call_hooks(host)
         super()._carry_out(host)
+
+    def _call_hooks(self, host: WalkHost) -> None:
+        for hook in self._observers.recorded:
+            hook(host, host.out.records)
+        for entry in host.out.committed:
+            for hook in self._observers.entered:
+                hook(host, entry)
 
     def _post(self, host: WalkHost, messages: list[tuple[str, Any]]) -> None:
         super()._post(host, messages)

@@ -121,7 +121,7 @@ class Walk:
         if step.action == actions.DELIVER:
             if letter := self._letter_of(step):
                 self.deliver(letter, step.at)
-        elif self._is_possible(host, step.action):
+        elif self.is_possible(step):
             self._begin_step(step)
             _ACTIONS[step.action](self, host, step)
 
@@ -135,8 +135,12 @@ class Walk:
             return letters[-1]
         return None
 
-    def _is_possible(self, host: WalkHost, action: str) -> bool:
-        match action:
+    def is_possible(self, step: Step) -> bool:
+        """Whether `repeat` would take this step now."""
+        host = self.hosts[step.node]
+        match step.action:
+            case actions.DELIVER:
+                return self._letter_of(step) is not None
             case actions.SYNC:
                 return bool(host.writes)
             case actions.TIMEOUT:
@@ -151,12 +155,17 @@ class Walk:
                 return host.abilities.member_changes is not None
         return True
 
+    def time_of(self, step: Step) -> int:
+        """Returns when a step happens if it is the next one."""
+        earliest = max(self.now + STEP_US, step.at)
+        if step.action == actions.TIMEOUT:
+            return max(earliest, math.ceil(self.hosts[step.node].up.deadline))
+        return earliest
+
     def _begin_step(self, step: Step) -> None:
         self.steps.append(step)
         self._at = step.at
-        self.now = max(self.now + STEP_US, step.at)
-        if step.action == actions.TIMEOUT:
-            self.now = max(self.now, math.ceil(self.hosts[step.node].up.deadline))
+        self.now = self.time_of(step)
 
     # ---------------------------------------------------------------------------------------------------------- actions
 

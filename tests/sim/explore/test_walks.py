@@ -17,11 +17,9 @@ from sim.faults.fault import ScheduleError
 from sim.virtual import plan as plans
 from sim.virtual.plan import Plan
 from sim.virtual.step import RESTART
-from sim.virtual.subjects import SubjectError
 from sim.virtual.walks.rules import Broken
 from sim.virtual.walks.run import run_walk
 from sim.virtual.walks.walk import Walk
-from sim.virtual.world import observed
 
 pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
@@ -178,11 +176,6 @@ def test_a_wrong_step_is_refused_with_its_place(key, value):
 
     with pytest.raises(ScheduleError, match=rf"walk\[0\]\.{key}"):
         plans.loads(json.dumps({"format": 1, "seed": 0, "walk": [step]}))
-
-
-def test_a_world_refuses_a_walk_instead_of_passing_without_it():
-    with pytest.raises(SubjectError, match="partition replay"):
-        observed(Plan(0, walk=()))
 
 
 @pytest.mark.parametrize("choice", [{"kinds": ("partition",)}, {"without": ("duplicate",)}])
