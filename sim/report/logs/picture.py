@@ -28,6 +28,11 @@ BOX_CHARS: Final = 12
 """Of a longer command, a box has only the beginning. The lines below the logs then have all of it."""
 COLOURS: Final = ("#c9e7b8", "#ffe9a3", "#b9d7f5", "#f8c5b5", "#d9c8f0", "#b5e6e0")
 """Terms get them in turn."""
+LEGENDS: Final = {
+    "term": {"committed": "committed", "": "on disk", "unsynced": "not on disk yet"},
+    "round": {"committed": "committed", "unsynced": "not committed yet"},  # such a core does not say what else is on its disk
+}
+"""By the word for a term: the class of a box -> what it means."""
 STYLE: Final = (
     ".logs text{font:12px sans-serif;fill:#1b1b1b}.logs .ground{fill:#fff}.logs .strong{font-weight:bold}"
     ".logs .faint{fill:#5c5c5c}.logs .fixed{font:11px monospace;white-space:pre}.logs .down{opacity:.55}"
@@ -117,7 +122,7 @@ def _progress(entry: Entry) -> str:
 
 def _legend(top: float, term_word: str) -> Iterator[str]:
     left: float = MARGIN
-    for classes, meaning in (("committed", "committed"), ("", "on disk"), ("unsynced", "not on disk yet")):
+    for classes, meaning in LEGENDS[term_word].items():
         yield svg.rect(left + 2, top + 2, 18, 13, f"entry {classes}".rstrip())
         yield svg.text(left + 26, top + 13, meaning, "faint")
         left += 36 + svg.text_width(meaning)

@@ -71,8 +71,9 @@ class ClusterView:
     def _legend(self, indexes: Sequence[int | None]) -> list[str]:
         if not indexes:
             return []
-        word = self._term_word
-        meanings = [f"[{word}] committed", f"{word} on disk", f"({word}) not on disk yet"]
+        meanings = ["[term] committed", "term on disk", "(term) not on disk yet"]
+        if self.by_rounds:
+            meanings = ["[round] committed", "(round) not committed yet"]
         used = {node.stand_in(index) for node in self.nodes.values() for index in indexes if index and not node.entry(index)}
         meanings += [f"{sign} {meaning}" for sign, meaning in STAND_INS.items() if sign in used]
         return [f"entries: {', '.join(meanings)}"]

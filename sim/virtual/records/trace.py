@@ -106,7 +106,7 @@ def note_of(message: Any) -> str:
         if type(value) is int:  # most fields
             words.append(f"{name}={value}")
         elif type(value) is list and not value:
-            words.append(f"{name}=[]" if shows_bytes else f"{name}[0]")
+            words.append(f"{name}=[]")
         elif shows_bytes or not _is_opaque(value):
             words.append(f"{name}={_cut(_shown(value, NOTE_DEPTH), FIELD_CHARS)}")
         elif type(value) is list:
