@@ -50,7 +50,7 @@ class Proposal:
 @register(21)
 @dataclass(slots=True)
 class Vote:
-    """The sender votes for the block with digest `block`. Sent to all members."""
+    """The sender votes for the block with digest `block`. Sent to all members, or only to the next leader."""
 
     epoch: int
     round: int

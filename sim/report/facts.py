@@ -134,7 +134,8 @@ def describe_moment(moment: Moment, message: Mapping[str, Any] | None = None) ->
         return " ".join(filter(None, (f"fault #{clean(data.get('number', '?'))} {verb}{where}", named, rest)))
     if moment.kind == "violation":
         place = f" ({at})" if at else ""
-        return f"VIOLATION {clean(data.get('oracle', '?'))}{place}: {clean(data.get('text', ''))}"
+        headline = str(data.get("text", "")).partition("\n")[0]
+        return f"VIOLATION {clean(data.get('oracle', '?'))}{place}: {clean(headline)}"
     if moment.kind in ("phase", "mark", "event"):
         named = clean(data.get("name", "?"))
         rest = details(data, ("name",)).removeprefix("text=").removeprefix("fields=")

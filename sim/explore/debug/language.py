@@ -236,7 +236,7 @@ CONDITIONS: Final = (
     "  leader, leader n3           a node becomes the leader",
     '  mark "a vote is refused"    a rarely taken branch of the code is taken; part of its name is enough',
     "  violation                   a check fails",
-    "  drop n2 AppendEntries       the trace shows an event of a kind, perhaps at a certain node, with a certain text. Kinds:",
+    "  drop n2 AppendEntries       the trace shows an event of a kind, perhaps with a certain node and a certain text. Kinds:",
     *textwrap.wrap(", ".join(KINDS), 130, initial_indent=" " * 30, subsequent_indent=" " * 30),
 )
 

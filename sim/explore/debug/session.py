@@ -8,6 +8,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from consensus import wire
 from node.wording import counted
 from sim.explore.coverage import mark_places
 from sim.explore.debug import language, views
@@ -270,7 +271,12 @@ class Trigger:
             return False
         if condition.kind == LEADER:
             return moment.kind == "role" and moment.data["role"] == "leader"
-        return moment.kind == condition.kind and condition.text in describe_moment(moment, sent_as(self._run, moment))
+        if moment.kind != condition.kind:
+            return False
+        text = describe_moment(moment, sent_as(self._run, moment))
+        if condition.text in wire.kinds().values():  # or RequestVote would also stop at a RequestVoteReply
+            return condition.text in text.split()
+        return condition.text in text
 
 
 def sent_as(run: PausedRun, moment: Moment) -> dict[str, object] | None:

@@ -12,14 +12,14 @@ from sim.explore.debug.language import FIELDS
 from sim.explore.debug.paused_run import PausedRun
 from sim.report.facts import seconds
 from sim.report.logs.commands import entry_in_words
-from sim.report.logs.messages import describe_message
+from sim.report.logs.messages import describe_message, fields_of
 from sim.report.logs.view import ClusterView
 from sim.report.logs.watch import LogWatch
 from sim.virtual.hosts.describe import describe_core, describe_host, leader_in
 from sim.virtual.hosts.disk_lanes import DiskLanes
 from sim.virtual.hosts.host import Host
 from sim.virtual.net.network import Link
-from sim.virtual.records.trace import Moment, note_of
+from sim.virtual.records.trace import Moment
 from sim.virtual.walks.traced import TracedWalk
 from sim.virtual.world import World
 
@@ -71,7 +71,7 @@ def lost(run: PausedRun) -> list[Transit]:
 
 def _transit(source: str, dest: str, message: Any, at: int | None) -> Transit:
     body = message[1] if type(message) is tuple else message  # messages of clients belong to a connection
-    return Transit(source, dest, type(body).__name__, note_of(body), at)
+    return Transit(source, dest, type(body).__name__, fields_of(body), at)
 
 
 def numbers(world: World, node: str) -> dict[str, int]:

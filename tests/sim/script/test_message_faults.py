@@ -158,6 +158,14 @@ def test_probes_are_held_like_any_message_but_printed_only_if_they_were_asked_fo
     assert f"{heartbeat.sender}->{heartbeat.receiver} AppendEntries term=1 prev_index=" in str(held)
 
 
+def test_a_bft_proposal_is_printed_with_its_round():
+    with VirtualCluster(protocol="bft", machine="kv") as cluster:
+        cluster.hold(when="Proposal")
+        cluster.wait_for(lambda _: cluster.held())
+
+        assert f"Proposal round={max(node.term for node in cluster.view().nodes.values())} " in str(cluster.held()[0])
+
+
 def test_the_name_of_a_message_of_the_other_protocol_is_refused():
     with VirtualCluster(protocol="bft", machine="kv") as bft, VirtualCluster(nodes=3, machine="kv") as raft:
         bft.hold(when="Vote")

@@ -78,6 +78,12 @@ def test_until_stops_at_the_event_that_makes_the_condition_true(session: Session
     assert "n2" in do(session, "events").lines[0]
 
 
+def test_the_name_of_a_message_does_not_match_a_longer_one(session: Session) -> None:
+    do(session, "until leader")
+
+    assert " RequestVote arrives" in do(session, "back until deliver RequestVote").data["shows"][0]
+
+
 def test_a_condition_that_is_true_already_is_refused(session: Session) -> None:
     do(session, "until commit > 2")
     with pytest.raises(CommandError, match="this is true already"):
