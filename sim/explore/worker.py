@@ -129,6 +129,8 @@ def run_seed(request: Request, seed: int) -> RunResult:
         return result
     walked = walk_seed(request, seed)
     result.notes.update(walked.notes)
+    for name, count in walked.marks.items():
+        result.marks[name] = result.marks.get(name, 0) + count
     if walked.failure is not None:
         for name in ("plan", "outcome", "oracle", "text", "nodes", "at", "exception", "trace_hash", "steps"):
             setattr(result, name, getattr(walked.failure, name))

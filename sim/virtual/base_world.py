@@ -11,7 +11,7 @@ from consensus.core import NEVER, Core
 from sim.faults.fault import Fault
 from sim.virtual.clients.client import Client
 from sim.virtual.context import ActiveFault, Course, RunContext
-from sim.virtual.hosts.describe import describe_core, describe_host
+from sim.virtual.hosts.describe import describe_host
 from sim.virtual.hosts.host import Host, leader_among
 from sim.virtual.net.network import Network
 from sim.virtual.walks.walk import Walk
@@ -159,5 +159,5 @@ class BaseWorld(RunContext):
     def explain(self) -> str:
         """Returns one line for each node and client: what it is doing and waiting for."""
         if self.walk is not None:
-            return "\n".join([describe_core(host.view, host.index) for host in self.walk.hosts.values() if host.life])
+            return self.walk.explain()
         return "\n".join([*map(describe_host, self.hosts.values()), *[client.explain() for client in self.any_clients()]])

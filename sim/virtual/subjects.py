@@ -9,7 +9,7 @@ from pkgutil import resolve_name
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
-from consensus.core import Core, NodeId
+from consensus.core import Core, CoreAbilities, NodeId
 from consensus.seat import OnSign
 from node.io.config import plugins
 from node.io.config.plugins import MachineDescription, PluginError, ProtocolDescription
@@ -104,7 +104,8 @@ class ProtocolSubject(ProtocolDescription):
     because the cluster makes progress even if a single node takes no part. None: not checked."""
 
     changes_members: bool = False
-    """Whether the members of a running cluster can change."""
+    """Whether the cores are Raft's, with its members, learners and witnesses, and with what it promises about old disks. Any core
+    that has `change_members` gets simple changes of its members without this (`abilities`)."""
 
     entry_record: int | None = None
     """The kind of the journal records that contain one log entry each (`consensus.core.encode_entry`). Such a record replaces the
@@ -224,7 +225,35 @@ def protocol(spec: str) -> ProtocolSubject:
     if found.byzantine:
         made: ProtocolSubject = resolve_name(_BYZANTINE_PLUGIN)(found)
         return made
-    return ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget)
+    return ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget, max_drift=found.max_drift)
+
+
+@dataclass(slots=True, frozen=True, kw_only=True)
+class Abilities:
+    """What the cores of a protocol can do, which decides what is tested. `has_leader` is False if every node takes writes."""
+
+    changes_members: bool = False
+    moves_leadership: bool = False
+    has_leader: bool = True
+
+
+@cache
+def abilities(spec: str) -> Abilities:
+    """Returns the abilities of a protocol that tolerates only crashes, from a core that is made for this. Raises SubjectError."""
+    subject = protocol(spec)
+    if subject.byzantine:
+        return Abilities()
+    plan = Plan(0, spec)
+    try:
+        core = subject.core(plan.node_names[0], plan.node_names, Random(0), plan)
+        core.recover([], None)
+        has_leader = core.observe().role != "replica"
+    except Exception:  # whoever runs the protocol reports that, unless it only needs another number of nodes
+        return Abilities()
+    offered = CoreAbilities(core)
+    return Abilities(
+        changes_members=offered.member_changes is not None, moves_leadership=offered.leadership is not None, has_leader=has_leader
+    )
 
 
 def machine(spec: str) -> MachineSubject:

@@ -15,10 +15,11 @@ from sim.report.logs.commands import entry_in_words
 from sim.report.logs.messages import describe_message, fields_of
 from sim.report.logs.view import ClusterView
 from sim.report.logs.watch import LogWatch
-from sim.virtual.hosts.describe import describe_core, describe_host, leader_in
+from sim.virtual.hosts.describe import describe_host
 from sim.virtual.hosts.disk_lanes import DiskLanes
 from sim.virtual.hosts.host import Host
 from sim.virtual.net.network import Link
+from sim.virtual.records.description import describe_core, leader_in
 from sim.virtual.records.trace import Moment
 from sim.virtual.walks.traced import TracedWalk
 from sim.virtual.world import World

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
+from consensus import marks
 from node.io.config.plugins import is_plugin
+from sim.explore.failure_kinds import GRAVEST_FIRST
 from sim.explore.request import Request
 from sim.explore.swarm import usual_nodes
 from sim.explore.time_limit import HANGS, Hung, limited
+from sim.explore.walks.coup import Leases
 from sim.explore.walks.shrinking import WalkShrinker
-from sim.explore.walks.walker import Walker
+from sim.explore.walks.walker import Walker, draw_odds
 from sim.virtual import subjects
 from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import Plan
-from sim.virtual.records.result import CRASH, VIOLATION, RunResult
+from sim.virtual.records.result import CRASH, LIVENESS, VIOLATION, RunResult
 from sim.virtual.walks.run import result_of, run_walk
 from sim.virtual.walks.walk import Walk
 
@@ -30,6 +33,8 @@ SHORT: Final = 80
 """It does not pay to look for a failure in walks of fewer steps."""
 SIZES: Final = (3, 3, 3, 5)
 """Nearly every mistake shows sooner with three nodes, but some need five. Many papers assume an odd number."""
+SIZES_WITH_CHANGES: Final = (3, 4, 4, 5)
+"""For walks that change the members. Two changes of one voter can leave quorums without a common node only from four on."""
 SHRINKING_STEPS: Final = 60_000
 """How many steps may be repeated to shrink a finding. `partition shrink` can go on from there."""
 LIMIT_S: Final = 30
@@ -40,6 +45,7 @@ STEPS: Final = "steps of walks"
 LEADERS: Final = "leaders in walks"
 COMMITS: Final = "commits in walks"
 BLACKOUTS: Final = "blackouts in walks"
+ENDINGS: Final = "calm endings of walks"
 """The counts that walks add to `RunResult.notes`."""
 
 
@@ -48,6 +54,7 @@ class Walked:
     """What the walks of a seed have done, and the gravest failure among them."""
 
     notes: Counter[str] = field(default_factory=Counter)
+    marks: dict[str, int] = field(default_factory=dict)
     failure: RunResult | None = None
 
 
@@ -68,13 +75,21 @@ def walk_seed(request: Request, seed: int) -> Walked:
     walked = Walked()
     if why_no_walks(request):
         return walked
-    protocol, sizes = request.options.protocol, _sizes(request)
-    rng = Streams(seed).fresh("walks")
+    protocol, rng, leases = request.options.protocol, Streams(seed).fresh("walks"), Leases()
+    subject, sizes = subjects.protocol(protocol), _sizes(request)
+    changes_members = subjects.abilities(protocol).changes_members
     length = STEPS_PER_NODE * max(sizes)
-    failures = []
+    failures: list[RunResult] = []
+    marks.clear()
     while walked.notes[STEPS] < STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN) and length > SHORT:
-        plan = Plan(seed, protocol, nodes=rng.choice(sizes), timing=_timing(protocol, rng))
-        failure = _walk(plan, min(length, STEPS_PER_NODE * plan.nodes), rng, walked.notes)
+        odds = draw_odds(rng)
+        if not changes_members:
+            odds = replace(odds, members=0.0)
+        nodes = rng.choice(SIZES_WITH_CHANGES if odds.members and sizes == list(SIZES) else sizes)
+        plan = Plan(seed, protocol, nodes=nodes, timing=_timing(protocol, rng), drift=subject.max_drift_ppm or 0)
+
+        # A stall takes long to show, so after the first one, the walks look only for graver failures.
+        failure = _walk(Walker(Walk(plan), odds, leases, rng), min(length, STEPS_PER_NODE * nodes), not failures, walked.notes)
         if failure is None:
             continue
         failures.append(failure)
@@ -83,8 +98,10 @@ def walk_seed(request: Request, seed: int) -> Walked:
         if failure.outcome == VIOLATION:
             # Each term builds on the one before, so a late failure shrinks badly. It is easier to find an earlier one.
             length = min(length, failure.turns) * 2 // 3
+
+    walked.marks = marks.reached()
     if failures:
-        best = min(failures, key=lambda failure: (failure.outcome != VIOLATION, failure.turns))
+        best = min(failures, key=lambda failure: (GRAVEST_FIRST.index(failure.outcome), failure.turns))
         walked.failure = best if best.oracle == HANGS else _shrunk(best)
     return walked
 
@@ -109,19 +126,21 @@ def _timing(protocol: str, rng: Random) -> dict[str, int]:
     return {"retain_bytes": rng.choice((0, 100))}
 
 
-def _walk(plan: Plan, length: int, rng: Random, notes: Counter[str]) -> RunResult | None:
+def _walk(walker: Walker, length: int, ends_calmly: bool, notes: Counter[str]) -> RunResult | None:
     """Take one walk, and count what it has done. Returns its result if it has failed."""
-    walker = Walker(Walk(plan), rng)
-    failure = None
+    trunk, failure = walker.walk, None
     try:
         with limited(LIMIT_S):
             walker.run(length)
+            if ends_calmly and walker.end_calmly():
+                notes[ENDINGS] += 1
     except Hung as limit:
         failure = result_of(walker.walk, None)
         failure.outcome, failure.oracle, failure.text = CRASH, HANGS, f"the walk was stopped after {limit}"
     except Exception as error:
         failure = result_of(walker.walk, error)
     chronicle = walker.walk.chronicle
+    notes.update(trunk.counts)
     notes[WALKS] += 1
     notes[STEPS] += max(len(walker.walk.steps), 1) + walker.branch_steps
     notes[LEADERS] += len(chronicle.leaders)
@@ -132,6 +151,7 @@ def _walk(plan: Plan, length: int, rng: Random, notes: Counter[str]) -> RunResul
 
 def _shrunk(failure: RunResult) -> RunResult:
     shrinker = WalkShrinker(failure)
+    most_steps = SHRINKING_STEPS // 2 if failure.outcome == LIVENESS else SHRINKING_STEPS  # other seeds may find worse
     try:
         with limited(LIMIT_S):
             # A branch knows less of the past than its replay, which may therefore find a breach earlier.
@@ -140,7 +160,7 @@ def _shrunk(failure: RunResult) -> RunResult:
                 failure.text += "\nThe same steps pass when they are repeated, so the core is not deterministic."
                 return failure
             shrinker.best = replayed
-            for _ in shrinker.shrink(lambda: shrinker.work >= SHRINKING_STEPS):
+            for _ in shrinker.shrink(lambda: shrinker.work >= most_steps):
                 pass
     except Hung:
         pass  # a candidate has met an endless loop, which takes nothing from the finding

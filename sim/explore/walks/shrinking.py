@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sim.explore.failure_kinds import signature
 from sim.virtual.records.result import RunResult
-from sim.virtual.step import ACTIONS, DELIVER, PROPOSE, Step
+from sim.virtual.step import ACTIONS, CALM, DELIVER, PROPOSE, Step
 from sim.virtual.walks.run import follow, result_of
 from sim.virtual.walks.walk import Walk
 
@@ -42,7 +42,7 @@ class WalkShrinker:
         walk = Walk(replace(self.best.plan, walk=steps))
         error = follow(walk)
         self.tried += 1
-        self.work += len(steps)
+        self.work += max(len(steps), len(walk.steps))
         if error is None:
             return False
         result = result_of(walk, error)
@@ -57,7 +57,7 @@ class WalkShrinker:
         for action in ACTIONS:
             yield tuple(step for step in self._steps if step.action != action)
         for node in self.best.plan.node_names:
-            yield tuple(step for step in self._steps if step.node != node)
+            yield tuple(step for step in self._steps if step.node != node or step.action == CALM)
         yield tuple(replace(step, number=1) if step.action == PROPOSE else step for step in self._steps)
         size = len(self._steps)
         while size > 1:

@@ -12,13 +12,15 @@ from random import Random
 from typing import Final
 
 from consensus.core import CoreView
+from sim.explore.walks.coup import MAX_TICKS, Coup, Leases
+from sim.explore.walks.secession import secede
 from sim.virtual.determinism.streams import below, pick
-from sim.virtual.step import INSTALL, MEMBERS, PROPOSE, READ, RESIGN, RESTART, SNAPSHOT, SYNC, TIMEOUT
+from sim.virtual.step import CALM, INSTALL, MEMBERS, MOVE, PROPOSE, READ, RESIGN, RESTART, SNAPSHOT, SYNC, TIMEOUT
 from sim.virtual.walks import survival
+from sim.virtual.walks.ending import LONGEST_WALK_US, ending
+from sim.virtual.walks.fair import FairRun
 from sim.virtual.walks.walk import Letter, Walk, WalkHost
 
-MAX_TICKS: Final = 30
-"""A core may count the ticks of a short timer until it suspects the leader. It gets up to this many in a row."""
 BURST: Final = 70
 """This many entries are more than most protocols put into one message."""
 AIMED_READS: Final = 0.6
@@ -31,6 +33,16 @@ SEVERAL_OLD: Final = 0.15
 """The probability that old messages of all classes arrive together, and not only one."""
 MAX_PENDING: Final = 60
 """Further messages are lost. A protocol that answers every repeated message would otherwise fill the walk with echoes."""
+SECESSIONS: Final = 0.5
+"""In a walk that changes the members: the share of the changes that meet a partition (`sim.explore.walks.secession`)."""
+MAX_VAIN_TIMERS: Final = 10
+"""If so many timers bring no leader, the partition heals. After a change of the members, the larger side may have no quorum."""
+ANY_VOTERS: Final = 0.2
+"""The share of the changes that ask for any voters. The others add or remove only one, as operators do."""
+AIMED_BLACKOUTS: Final = 0.7
+"""The probability of a blackout after a commit while the nodes count different members."""
+AIMED_SNAPSHOTS: Final = 0.7
+"""In a walk with snapshots: the probability of one that covers entries of which another node has other ones."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -77,6 +89,15 @@ class Odds:
     """That a snapshot on its way arrives now. If this is low, the log often overtakes it."""
     resign: float
     members: float
+    change_after_election: float
+    hasty_change: float
+    """That such a change comes before the leader has committed anything in its term."""
+    coup: float
+    """That a leader with nothing to do is replaced behind its back (`sim.explore.walks.coup`)."""
+    move: float
+    """That an operator asks a leader to hand over."""
+    restart_after_snapshot: float
+    """That a node restarts when it has taken or installed a snapshot."""
     blackout: float
     """That a risky moment is followed by the test of `sim.virtual.walks.survival`."""
 
@@ -108,6 +129,11 @@ def draw_odds(rng: Random) -> Odds:
         transfer=pick(rng, (0.03, 0.5)),
         resign=pick(rng, (0.0, 0.0, 0.0, 0.05)),
         members=pick(rng, (0.0, 0.3)),
+        change_after_election=pick(rng, (0.2, 0.8)),
+        hasty_change=pick(rng, (0.1, 0.9)),
+        coup=pick(rng, (0.0, 0.0, 0.5)),
+        move=pick(rng, (0.0, 0.0, 0.0, 0.2)),
+        restart_after_snapshot=pick(rng, (0.0, 0.2, 0.5)),
         blackout=pick(rng, (0.1, 0.4)),
     )
 
@@ -115,13 +141,14 @@ def draw_odds(rng: Random) -> Odds:
 class Walker:
     """Leads a walk. After an exception, `walk` is the walk or the branch of it that has failed."""
 
-    def __init__(self, walk: Walk, rng: Random) -> None:
+    def __init__(self, walk: Walk, odds: Odds, leases: Leases, rng: Random) -> None:
         self.walk = walk
         self.branch_steps = 0
         """How many steps the tests of survival have taken."""
         self.blackouts = 0
         self._rng = rng
-        self._odds = draw_odds(rng)
+        self._odds = odds
+        self._leases = leases
         self._hosts = list(walk.hosts.values())
         self._pending: list[Letter | WalkHost] = []
         """Messages on their way, and hosts that have work to finish, oldest first."""
@@ -134,6 +161,8 @@ class Walker:
         self._promising: set[str] = set()
         """The nodes that have changed their state, and have sent nothing since."""
         self._committed = 0
+        self._vain_timers = 0
+        """How many timers have expired since the larger side last had a leader."""
         self._ticks = 0
         """How many timeouts had no effect. They do not count towards the length of the walk."""
 
@@ -157,6 +186,19 @@ class Walker:
             else:
                 self._stir()
 
+    def end_calmly(self) -> bool:
+        """End all faults, and let the members catch up. Returns False if the walk has taken too long for that."""
+        walk = self.walk
+        if walk.now > LONGEST_WALK_US:
+            return False
+        if self._odds.snapshot and self._rng.random() < AIMED_SNAPSHOTS:
+            for host in self._hosts:  # so that whoever is behind needs one
+                walk.act(SNAPSHOT, host)
+        walk.act(CALM, self._hosts[0])
+        for step in ending(walk, walk.steps[-1]):
+            walk.repeat(step)
+        return True
+
     # ------------------------------------------------------------------------------------------------- ordinary steps
 
     def _next_event(self) -> None:
@@ -178,7 +220,7 @@ class Walker:
         if host is self._slow:
             return
         if host.fetched is not None and self._rng.random() < self._odds.transfer:
-            self._act(INSTALL, host)
+            self._snapshot(INSTALL, host)
         elif host.writes:
             self._act(SYNC, host, pick(self._rng, (1, len(host.writes), len(host.writes))))
             # A node that is catching up may have a disk that claims more than it holds.
@@ -190,26 +232,30 @@ class Walker:
         rng, odds = self._rng, self._odds
         host = pick(rng, self._hosts)
         leaders = [one for one in self._hosts if one.takes_writes]
+        if not self._pending and rng.random() < odds.coup:
+            self._coup()
+            return
         if not self._pending and self._leaders_in_reach() and rng.random() < odds.partition_when_idle:
             self._move_partition(host)
         if rng.random() < REQUESTS_IN_REACH:
             leaders = self._leaders_in_reach()
         if rng.random() < odds.snapshot:
-            self._act(SNAPSHOT, host)
+            self._snapshot(SNAPSHOT, host)
         if host.resigned or rng.random() < odds.resign:
             self._act(RESIGN, host)
         elif leaders and rng.random() < odds.read:
             self._act(READ, pick(rng, [host, *leaders]))
+        elif leaders and host.abilities.leadership is not None and rng.random() < odds.move:
+            self._act(MOVE, pick(rng, leaders), voters=(host.name,))
         elif leaders and rng.random() < odds.propose:
             self._propose(pick(rng, leaders))
         else:
             self._next_timer(host)
 
     def _propose(self, leader: WalkHost) -> None:
-        rng, names = self._rng, self.walk.names
-        if self.walk.protocol.changes_members and rng.random() < self._odds.members:
-            self.walk.act(MEMBERS, leader, voters=tuple(rng.sample(names, rng.randint(1, len(names)))))
-            self._react(leader)
+        rng = self._rng
+        if rng.random() < self._odds.members:
+            self._change_members(leader)
         elif rng.random() < self._odds.burst and leader.view.last_index < 3 * BURST:  # a long log only makes the walk slow
             self._act(PROPOSE, leader, BURST)
         else:
@@ -222,7 +268,11 @@ class Walker:
         """Let a timer expire, mostly on the larger side of the partition."""
         rng, odds = self._rng, self._odds
         larger_side = [host for host in self._hosts if host.name not in self._away]
+        larger_side = [host for host in larger_side if host.name in host.view.members] or larger_side
         leaders = self._leaders_in_reach()
+        self._vain_timers = 0 if leaders else self._vain_timers + 1
+        if self._vain_timers > MAX_VAIN_TIMERS:
+            self._vain_timers, self._away = 0, []
         if rng.random() < odds.suspicion:
             self._expire(anyone)
         elif self._away and rng.random() < odds.smaller_side:
@@ -237,7 +287,7 @@ class Walker:
     def _expire(self, *hosts: WalkHost) -> None:
         """Let time pass for these nodes, until one of them does something."""
         for _ in range(MAX_TICKS):
-            host = min(hosts, key=lambda host: host.up.deadline)
+            host = min(hosts, key=lambda host: host.due)
             if not self.walk.has_timer(host):
                 break
             ticket, held = host.out.ticket, len(host.gate)
@@ -247,8 +297,8 @@ class Walker:
             self._ticks += 1
         self._react(host)
 
-    def _act(self, action: str, host: WalkHost, number: int = 0) -> None:
-        self.walk.act(action, host, number)
+    def _act(self, action: str, host: WalkHost, number: int = 0, voters: tuple[str, ...] = ()) -> None:
+        self.walk.act(action, host, number, voters)
         self._react(host)
 
     # --------------------------------------------------------------------------------------------------------- faults
@@ -295,6 +345,8 @@ class Walker:
             others = [name for name in self.walk.names if name != leader.name]
             self._away = self._rng.sample(others, len(others) // 2)
         self._move_slow_disk(leader)
+        if odds.members and chance() < odds.change_after_election:
+            self._change_members(leader, at_once=chance() < odds.hasty_change)
         is_behind = leader.index < self._committed
         if chance() < (AIMED_READS if is_behind else odds.read):
             self._act(READ, leader)
@@ -308,13 +360,14 @@ class Walker:
     def _after_commit(self, committer: WalkHost) -> None:
         odds, chance = self._odds, self._rng.random
         is_outdated = any(host.view.role == "leader" and host.view.term > committer.view.term for host in self._hosts)
-        if is_outdated or chance() < odds.blackout:
+        has_other_members = any(host.view.members != committer.view.members for host in self._hosts)
+        if is_outdated or chance() < (AIMED_BLACKOUTS if has_other_members else odds.blackout):
             self._test_survival(committer)
-        if chance() < odds.snapshot:
-            self._act(SNAPSHOT, committer)
+        if odds.snapshot and chance() < (AIMED_SNAPSHOTS if self._has_rival_log(committer) else odds.snapshot):
+            self._snapshot(SNAPSHOT, committer)
         for host in self._hosts:
             if host.fetched is not None and host.view.last_index > host.fetched.index:
-                self._act(INSTALL, host)  # now it can do most harm, because the node has confirmed later entries
+                self._snapshot(INSTALL, host)  # now it can do most harm, because the node has confirmed later entries
             is_deposed = host.view.role == "leader" and host.view.term < committer.view.term
             if chance() < (AIMED_READS if is_deposed else odds.read):
                 self._act(READ, host)
@@ -323,12 +376,84 @@ class Walker:
         if is_outdated or chance() < odds.partition_after_commit:
             self._move_partition(committer)
 
+    def _has_rival_log(self, committer: WalkHost) -> bool:
+        """Whether a node of an earlier term has entries that it has not committed, and that are probably void."""
+        return any(host.view.term < committer.view.term and host.view.last_index > host.index for host in self._hosts)
+
+    def _snapshot(self, action: str, host: WalkHost) -> None:
+        """Take or install a snapshot. A restart after it finds the old journal, or the new one."""
+        before = host.snapshot
+        self._act(action, host)
+        if host.snapshot is not before and self._rng.random() < self._odds.restart_after_snapshot:
+            if self._rng.random() < 0.7:
+                self._act(SYNC, host, len(host.writes))
+            self._restart(host)
+
+    def _change_members(self, leader: WalkHost, at_once: bool = False) -> None:
+        rng, names = self._rng, self.walk.names
+        if not at_once and leader.index < leader.view.last_index:
+            self._establish(leader)
+        members = leader.view.members
+        if at_once or rng.random() < SECESSIONS:
+            self._secede(leader)
+            return
+        outsiders = [name for name in names if name not in members]
+        changed = pick(rng, (leader.name, pick(rng, names), pick(rng, self._away or names), pick(rng, outsiders or names)))
+        voters = tuple(name for name in names if (name in members) != (name == changed))
+        if not voters or rng.random() < ANY_VOTERS:
+            voters = tuple(rng.sample(names, rng.randint(1, len(names))))
+        self._act(MEMBERS, leader, voters=voters)
+
+    def _secede(self, leader: WalkHost) -> None:
+        """Leave a leader with at most half of the other nodes."""
+        rng = self._rng
+        others = [name for name in self.walk.names if name != leader.name]
+        side = [leader.name, *rng.sample(others, rng.randint(0, len(others) // 2))]
+        self._hand_on_letters(leader)
+        held = secede(self.walk, leader, side, rng)
+        self._go_on(side[: len(others) // 2], held)
+
+    def _establish(self, leader: WalkHost) -> None:
+        """Let a leader commit its log. Most protocols refuse a change until then, and a walk seldom leaves them the time."""
+        self._hand_on_letters(leader)
+        run = FairRun(self.walk, [host for host in self._hosts if host is leader or host.name not in self._away])
+        self.walk.act(PROPOSE, leader, 1)
+        run.take_steps(with_timers=False)
+        self._keep_as_old(run.held)
+
+    def _hand_on_letters(self, sender: WalkHost) -> None:
+        """Let the next `FairRun` deliver what a node has sent."""
+        letters = [event for event in self._pending if isinstance(event, Letter) and event.sender == sender.name]
+        self._pending = [event for event in self._pending if event not in letters]
+        self.walk.posted += letters
+
+    def _coup(self) -> None:
+        leaders = [host for host in self._leaders_in_reach() if host.view.role == "leader"]
+        if not leaders:
+            return
+        leader = max(leaders, key=lambda host: host.view.term)
+        coup = Coup(self.walk, leader, self._leases, self._rng)
+        is_replaced = coup.carry_out()
+        self._go_on([leader.name] if is_replaced else self._away, coup.held)
+
+    def _go_on(self, away: list[str], held: list[Letter]) -> None:
+        """Take over after steps that another module has chosen. `held`: the letters that have not arrived meanwhile."""
+        self._away = away
+        self._keep_as_old(held)
+        for host in sorted(self._hosts, key=lambda host: -host.index):  # a commit is credited to the first
+            self._react(host)
+
+    def _keep_as_old(self, letters: list[Letter]) -> None:
+        for letter in letters:
+            self._old[letter.receiver].setdefault(type(letter.message), []).append(letter)
+
     def _move_partition(self, host: WalkHost) -> None:
         """Cut off a minority with this node, or with its leader. Sometimes, heal the partition instead."""
         rng, names = self._rng, self.walk.names
         target = host.view.leader if host.view.leader in names and rng.random() < 0.5 else host.name
         others = rng.sample([name for name in names if name != target], len(names) - 1)
-        minority = (len(names) - 1) // 2
+        others.sort(key=lambda name: name not in host.view.members)
+        minority = max(len(host.view.members) - 1, 0) // 2
         self._away = [str(target), *others][: pick(rng, (minority, minority, minority, rng.randint(0, minority)))]
         self._move_slow_disk(pick(rng, self._hosts))
 
@@ -388,7 +513,20 @@ class Walker:
         hosts = self._rng.sample(self._hosts, len(self._hosts))
         hosts.sort(key=lambda host: (host not in vital, host is committer, host.view.durable_index >= self._committed))
         self.walk = survival.after_blackout(trunk)
+        if self._odds.members:
+            hosts = self._around_dissenter(hosts)
         survival.recover_with(self.walk, [host.name for host in hosts[: protocol.quorum(len(hosts))]])
         self.branch_steps += len(self.walk.steps) - len(trunk.steps)
         self.blackouts += 1
         self.walk = trunk
+
+    def _around_dissenter(self, hosts: list[WalkHost]) -> list[WalkHost]:
+        """Returns a node that has missed the last commit, and then the members that it knows. One comes first whose members are
+        others than those of the most advanced node."""
+        foremost = max(hosts, key=lambda host: host.index)
+        behind = [host for host in hosts if host.index < self._committed] or hosts
+        dissenters = [host for host in behind if host.view.members != foremost.view.members]
+        first = pick(self._rng, dissenters or behind[:1])
+        known = [host for host in hosts if host is not first and host.name in first.view.members]
+        known.sort(key=lambda host: host.view.members == foremost.view.members)
+        return [first, *known]

@@ -9,8 +9,9 @@ from typing import Any, Final
 from consensus.core import ENTRY_HEADER_SIZE, Core, CoreView, entry_position
 from sim.report.logs.commands import entry_in_words
 from sim.report.logs.nodes import DOWN, Entry, NodeView
-from sim.virtual.hosts.describe import leader_in, obstacles
+from sim.virtual.hosts.describe import obstacles
 from sim.virtual.hosts.host import Host
+from sim.virtual.records.description import leader_in
 from sim.virtual.world import World
 
 KNOWN_ENTRIES: Final = 200

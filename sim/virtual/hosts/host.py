@@ -24,7 +24,6 @@ from sim.virtual.determinism.timeline import Clock
 from sim.virtual.hosts.base import CLUSTER as CLUSTER
 from sim.virtual.hosts.base import TURN_US as TURN_US
 from sim.virtual.hosts.base import BaseHost, Input
-from sim.virtual.hosts.describe import leader_in
 from sim.virtual.hosts.disk.memory_disk import Image, MemoryDisk
 from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 from sim.virtual.hosts.disk_lanes import DiskLanes
@@ -33,6 +32,7 @@ from sim.virtual.hosts.recovery import RESERVE_BYTES, recover
 from sim.virtual.hosts.sender import WatchedSender
 from sim.virtual.hosts.turn_queue import FROM_CLIENT, FROM_PEER, JOB_DONE, PART_FROM_PEER, TurnQueue
 from sim.virtual.net.network import Network
+from sim.virtual.records.description import leader_in
 from sim.virtual.records.lineage import ChangeRequest
 from sim.virtual.records.observers import Forgotten
 from sim.virtual.records.result import describe_exception

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from consensus.core import CoreView, entry_payload, entry_position
 from sim.virtual.records.chronicle import Chronicle, Commit
+from sim.virtual.records.result import LIVENESS
 from sim.virtual.records.votes import KEPT_PROMISES, Votes
 
 COMMITTED_LOG: Final = "committed log"
@@ -32,6 +34,13 @@ class Fork(Broken):
         self.index = index
 
 
+class Stalled(Broken):
+    """The members have not caught up in the calm ending."""
+
+    def __init__(self, story: str, *nodes: str) -> None:
+        super().__init__(LIVENESS, story, *nodes)
+
+
 class Rules:
     """What a walk has seen so far. The methods raise Broken."""
 
@@ -46,6 +55,8 @@ class Rules:
         """Token of a read barrier -> the index that it must cover."""
         self._members: dict[int, CoreView] = {}
         """Index -> the first view of a node whose log was committed, and ended there."""
+        self._past_members: dict[int, tuple[str, list[str]]] = {}
+        """Index -> the first node that has named the members after this entry, and these."""
 
     def check_view(self, now: int, view: CoreView) -> None:
         node = view.node
@@ -69,6 +80,13 @@ class Rules:
                 f"{', '.join(first.membership)} for {first.node}"
             )
             raise Broken(LATEST_MEMBERS, text, view.node, first.node)
+
+    def check_past_members(self, node: str, index: int, members: Sequence[str]) -> None:
+        """All snapshots that end with the same entry must name the same members."""
+        first, expected = self._past_members.setdefault(index, (node, sorted(members)))
+        if sorted(members) != expected:
+            text = f"members_at({index}) is {', '.join(members)} for {node}, but was {', '.join(expected)} for {first}"
+            raise Broken(LATEST_MEMBERS, self.chronicle.with_events(text), node, first)
 
     def check_vote(self, vote: CoreView) -> None:
         if breach := self.votes.breach(vote):

@@ -26,7 +26,7 @@ def after_blackout(walk: Walk) -> Walk:
     branch.now, branch.steps = walk.now, walk.steps.copy()
     for host, original in zip(branch.hosts.values(), walk.hosts.values(), strict=True):
         host.disk, host.snapshot = original.disk.copy(), original.snapshot
-        host.life, host.view = original.life, original.view
+        host.life, host.view, host.clock = original.life, original.view, original.clock
     return branch
 
 
@@ -49,7 +49,7 @@ def recover_with(walk: Walk, survivors: Sequence[str]) -> None:
         elif not _finish_work(walk, hosts, asked):
             due = hosts[0]
             if asked or timeouts >= HEAD_START or not walk.has_timer(due):
-                due = min(hosts, key=lambda host: host.up.deadline)
+                due = min(hosts, key=lambda host: host.due)
             timeouts += 1
             walk.act(TIMEOUT, due)
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 
 from consensus.core import NEVER
 from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.records.result import RunResult
+from sim.virtual.step import Step
+from sim.virtual.walks.ending import steps_of
 from sim.virtual.walks.run import result_of
 from sim.virtual.walks.walk import Walk
 
@@ -19,7 +20,8 @@ class TimedWalk:
         self._walk = walk
         self._timeline = timeline
         self._after_step = after_step
-        self._steps = deque(walk.plan.walk or ())
+        self._steps = filter(walk.is_possible, steps_of(walk))
+        self._has_ended = False
 
     def begin(self) -> None:
         """Start the cores, and schedule the first step. This and each step may raise Broken, or any exception of a core."""
@@ -31,20 +33,21 @@ class TimedWalk:
         """Take all steps, or those up to a failure."""
         try:
             self.begin()
-            self._timeline.run_until(NEVER if self._steps else 0, lambda: not self._steps)
+            self._timeline.run_until(0 if self._has_ended else NEVER, lambda: self._has_ended)
         except Exception as error:
             return result_of(self._walk, error)
         return result_of(self._walk, None)
 
     def _schedule(self) -> None:
-        while self._steps and not self._walk.is_possible(self._steps[0]):
-            self._steps.popleft()
-        if self._steps:
-            self._timeline.at(self._walk.time_of(self._steps[0]), self._take)
+        step = next(self._steps, None)
+        if step is None:
+            self._has_ended = True
+        else:
+            self._timeline.at(self._walk.time_of(step), self._take, step)
 
-    def _take(self, _: None) -> None:
+    def _take(self, step: Step) -> None:
         try:
-            self._walk.repeat(self._steps.popleft())
+            self._walk.repeat(step)
         finally:
             self._after_step()
         self._schedule()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from consensus.core import CoreView, entry_position
 from node.wording import counted
@@ -12,6 +12,10 @@ from sim.virtual.records.observers import Observers
 from sim.virtual.records.trace import Trace, note_of
 from sim.virtual.step import Step
 from sim.virtual.walks.walk import Letter, Walk, WalkHost
+
+TOLD_OF_ENDING: Final = 60
+"""So many steps of a calm ending are told in `lines`. One that stalls repeats itself thousands of times."""
+_FURTHER_STEPS: Final = "(the debugger and the trace have the further steps)"
 
 
 class TracedWalk(Walk):
@@ -34,6 +38,9 @@ class TracedWalk(Walk):
     def under_way(self) -> list[tuple[Letter, int | None]]:
         """Returns each letter that a later step of the plan delivers, with the earliest time of that step, in their order. The
         letters that have never arrived, and never will, follow with None."""
+        if self.calm_from is not None:
+            began = self.steps[self.calm_from - 1].at
+            return [(one, self.now if one.sent > began else None) for one in self._sent if not one.deliveries]
         letters = {(one.sender, one.receiver, type(one.message).__name__, one.sent, one.number): one for one in self._sent}
         coming: list[tuple[Letter, int | None]] = []
         for step in self.plan.walk or ():
@@ -54,14 +61,26 @@ class TracedWalk(Walk):
     def _begin_step(self, step: Step) -> None:
         super()._begin_step(step)
         host, tell = self.hosts[step.node], self._trace.tell
-        text = self._tell_delivery(step) if step.action == actions.DELIVER else _describe(step, host)
+        text = self._tell_delivery(step) if step.action == actions.DELIVER else _describe(step, host, self.plan.drift)
         if step.action == actions.SYNC:
             tell(self.now, "sync", host.name, file="journal", took=0)
         elif step.action == actions.RESTART:
             tell(self.now, "down", host.name, why="power", unsynced=host.unsynced_bytes)
+        elif step.action == actions.CALM:
+            tell(self.now, "phase", name="healed", text=text)
         elif step.action != actions.DELIVER:
             tell(self.now, "event", host.name, name=step.action, text=text)
-        self.lines.append(f"{self.now / 1e6:.6f} s: {host.name} {text}")
+        if step.action == actions.CALM:
+            self._tell(f"{self.now / 1e6:.6f} s: {text}")
+        else:
+            self._tell(f"{self.now / 1e6:.6f} s: {host.name} {text}")
+
+    def _tell(self, line: str) -> None:
+        in_ending = 0 if self.calm_from is None else len(self.steps) - self.calm_from
+        if in_ending <= TOLD_OF_ENDING:
+            self.lines.append(line)
+        elif self.lines[-1] != _FURTHER_STEPS:
+            self.lines.append(_FURTHER_STEPS)
 
     def _tell_delivery(self, step: Step) -> str:
         letter = self._letter_of(step)
@@ -104,7 +123,7 @@ class TracedWalk(Walk):
             effects.append(f"COMMITS up to entry {index}, which is of term {term}")
         effects += [f"answers a read with index {index}" for _, index in out.reads]
         if effects:
-            self.lines.append(f"    {host.name} {'; '.join(effects)}")
+            self._tell(f"    {host.name} {'; '.join(effects)}")
         self._call_hooks(host)
         super()._carry_out(host)
 
@@ -116,15 +135,15 @@ class TracedWalk(Walk):
                 hook(host, entry)
 
     def _post(self, host: WalkHost, messages: list[tuple[str, Any]]) -> None:
+        earlier = len(self.posted)
         super()._post(host, messages)
-        for letter in self.posted:
+        for letter in self.posted[earlier:]:
             number = len(self._sent)
             self._sent[letter] = number, self.now
             self._trace.tell_sent(self.now, letter.sender, letter.receiver, number, letter.message)
-        self.posted.clear()
 
 
-def _describe(step: Step, host: WalkHost) -> str:
+def _describe(step: Step, host: WalkHost, drift: int) -> str:
     match step.action:
         case actions.TIMEOUT:
             return "reaches its deadline"
@@ -146,6 +165,14 @@ def _describe(step: Step, host: WalkHost) -> str:
             return "gets the snapshot that it has asked for"
         case actions.RESIGN:
             return "may lead again" if host.resigned else "is told to resign"
+        case actions.MOVE:
+            return f"is asked to hand over to {step.voters[0]}"
+        case actions.CLOCK if step.number in (actions.SLOW, actions.FAST):
+            return f"has a clock that now runs {drift / 10_000:g} % {'slow' if step.number == actions.SLOW else 'fast'}"
+        case actions.CLOCK:
+            return "has an exact clock again"
+        case actions.CALM:
+            return "all faults end, and the messages under way are lost"
     return f"is asked to make {', '.join(step.voters)} the members"
 
 

@@ -1,15 +1,15 @@
-"""Carries out the steps of a walk. Towards a core it behaves like a replica, with one clock for all nodes."""
+"""Carries out the steps of a walk. Towards a core it behaves like a replica."""
 
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from consensus.core import Core, CoreAbilities, CoreView, EntryKind, SnapshotMeta, entry_kind, entry_position
+from consensus.core import NEVER, Core, CoreAbilities, CoreView, EntryKind, SnapshotMeta, entry_kind, entry_position
 from consensus.raft.membership import read_texts
 from consensus.sendable import as_received
 from node.io.config.plugins import is_plugin
@@ -18,17 +18,27 @@ from sim.virtual import step as actions
 from sim.virtual import subjects
 from sim.virtual.cores import CoreHost
 from sim.virtual.determinism.streams import Streams
+from sim.virtual.determinism.timeline import Clock
 from sim.virtual.plan import Plan
 from sim.virtual.records.chronicle import Chronicle, Commit
+from sim.virtual.records.description import describe_core
 from sim.virtual.records.votes import casts_vote
 from sim.virtual.step import Step
 from sim.virtual.walks.rules import Rules
 
 STEP_US: Final = 200
-"""The time between two steps, unless the second one waits for a timer."""
+"""The time between two steps, unless the second one names another."""
 HORIZON_US: Final = 86_400_000_000
 """A deadline more than a day ahead never comes. Some cores have a large number of their own in place of `NEVER`."""
 _WITH_DIGEST: Final = (EntryKind.DIGEST, EntryKind.CHECKPOINT)
+
+SNAPSHOTS_TAKEN: Final = "snapshots in walks"
+SNAPSHOTS_INSTALLED: Final = "installed snapshots in walks"
+MEMBERS_CHANGED: Final = "changes of the members in walks"
+HANDOVERS: Final = "handovers in walks"
+READS_ANSWERED: Final = "reads in walks"
+READS_ALONE: Final = "reads without a message in walks"
+"""The keys of `Walk.counts`."""
 
 
 @dataclass(slots=True, eq=False)
@@ -42,16 +52,24 @@ class Letter:
     number: int
     deliveries: int = 0
 
+    def delivery(self, at: int) -> Step:
+        """Returns the step that delivers it."""
+        return Step(at, actions.DELIVER, self.receiver, self.number, self.sender, type(self.message).__name__, self.sent)
+
 
 class WalkHost(CoreHost[Core]):
     view: CoreView
     """The view after the latest input."""
     abilities: CoreAbilities
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, clock: Clock | None) -> None:
         super().__init__(name)
+        self.clock = clock
+        """None if all clocks show the time of the walk."""
         self.index = 0
         """The last entry that the core has handed out."""
+        self.members_checked = 0
+        """The last entry at which its members were compared with those of other nodes, since its start."""
         self.reads: set[int] = set()
         """The tokens of the read barriers in progress."""
         self.votes: list[tuple[int, CoreView]] = []
@@ -59,6 +77,18 @@ class WalkHost(CoreHost[Core]):
         self.fetched: SnapshotMeta | None = None
         """The snapshot that the core has asked for."""
         self.resigned = False
+        self.has_resigned = False
+        """Whether it has been told to resign since its start."""
+
+    def time(self, now: int) -> int:
+        """Returns what the node's clock shows."""
+        return now if self.clock is None else self.clock.read(now)
+
+    @property
+    def due(self) -> int:
+        """When the core's deadline passes, in the time of the walk."""
+        deadline = math.ceil(min(self.up.deadline, NEVER))
+        return deadline if self.clock is None else self.clock.when(deadline)
 
     @property
     def takes_writes(self) -> bool:
@@ -73,18 +103,27 @@ class Walk:
         self.plan = plan
         self.protocol = subjects.protocol(plan.protocol)
         self.names = plan.node_names
-        self.hosts = {name: WalkHost(name) for name in self.names}
+        self._streams = Streams(plan.seed)
+        self.hosts = {name: WalkHost(name, self._new_clock()) for name in self.names}
         self.chronicle = chronicle or Chronicle()
         self.rules = Rules(self.chronicle)
         self.now = 0
         self.steps: list[Step] = []
         self.posted: list[Letter] = []
         """New letters, until whoever chooses the steps takes them."""
+        self.calm_from: int | None = None
+        """Where the calm ending begins in `steps`, after the step `calm`."""
+        self.counts: Counter[str] = Counter()
+        """What has happened, for `RunResult.notes`."""
+        self._successor = ""
+        """The node to which a leader has agreed to hand over, until the next election."""
         self._at = 0
         self._letters: dict[tuple[str, str, str], list[Letter]] = defaultdict(list)
         """(sender, receiver, name of the class) -> all such letters, oldest first."""
-        self._streams = Streams(plan.seed)
         self._checks = {name: MessageCheck(name, self.names) for name in self.names if is_plugin(plan.protocol)}
+
+    def _new_clock(self) -> Clock | None:
+        return Clock(self._streams.of("clocks").randrange(10**9)) if self.plan.drift else None
 
     def begin(self) -> None:
         """Start all nodes with empty disks."""
@@ -92,15 +131,31 @@ class Walk:
             self._boot(host)
 
     def has_timer(self, host: WalkHost) -> bool:
-        return host.up.deadline < self.now + HORIZON_US
+        return host.due < self.now + HORIZON_US
+
+    @property
+    def reads_answered(self) -> int:
+        return self.counts[READS_ANSWERED]
+
+    def latest_letters(self, sender: str, receiver: str) -> list[Letter]:
+        """Returns the latest letter of each class on a link."""
+        return [alike[-1] for key, alike in self._letters.items() if alike and key[:2] == (sender, receiver)]
+
+    def explain(self) -> str:
+        """Returns a line for each node."""
+        return "\n".join([describe_core(host.view, host.index) for host in self.hosts.values() if host.life])
 
     # ----------------------------------------------------------------------------------------------------- taking steps
+
+    def wait_until(self, at: int) -> None:
+        """Let time pass before the next new step, as if all nodes were paused."""
+        self.now = max(self.now, at)
 
     def act(self, action: str, host: WalkHost, number: int = 0, voters: tuple[str, ...] = ()) -> None:
         """Take a new step, if it is possible now."""
         at = self.now + STEP_US
         if action == actions.TIMEOUT and self.has_timer(host):
-            at = max(at, math.ceil(host.up.deadline))
+            at = max(at, host.due)
         self.repeat(Step(at, action, host.name, number, voters=voters))
 
     def deliver(self, letter: Letter, at: int | None = None) -> None:
@@ -108,11 +163,11 @@ class Walk:
         if at is None:
             at = self.now + STEP_US
         message, host = letter.message, self.hosts[letter.receiver]
-        self._begin_step(Step(at, actions.DELIVER, host.name, letter.number, letter.sender, type(message).__name__, letter.sent))
+        self._begin_step(letter.delivery(at))
         letter.deliveries += 1
         if self._checks:
             message = as_received(message)  # the core may keep a list of it and change that, before the letter arrives again
-        host.up.receive(letter.sender, message, self.now, host.out)
+        host.up.receive(letter.sender, message, host.time(self.now), host.out)
         self._carry_out(host)
 
     def repeat(self, step: Step) -> None:
@@ -153,13 +208,17 @@ class Walk:
                 return host.fetched is not None
             case actions.MEMBERS:
                 return host.abilities.member_changes is not None
+            case actions.MOVE:
+                return host.abilities.leadership is not None and bool(step.voters)
+            case actions.CLOCK:
+                return host.clock is not None
         return True
 
     def time_of(self, step: Step) -> int:
         """Returns when a step happens if it is the next one."""
-        earliest = max(self.now + STEP_US, step.at)
+        earliest = step.at if step.at > self.now else self.now + STEP_US
         if step.action == actions.TIMEOUT:
-            return max(earliest, math.ceil(self.hosts[step.node].up.deadline))
+            return max(earliest, self.hosts[step.node].due)
         return earliest
 
     def _begin_step(self, step: Step) -> None:
@@ -170,14 +229,14 @@ class Walk:
     # ---------------------------------------------------------------------------------------------------------- actions
 
     def _timeout(self, host: WalkHost, step: Step) -> None:
-        host.up.timeout(self.now, host.out)
+        host.up.timeout(host.time(self.now), host.out)
         self._carry_out(host)
 
     def _sync(self, host: WalkHost, step: Step) -> None:
         before = host.synced
         self._post(host, host.sync(host.writes[min(step.number, len(host.writes)) - 1]))
         if host.synced > before:  # a write that only replaces the journal has no ticket of its own
-            host.up.persisted(host.synced, self.now, host.out)
+            host.up.persisted(host.synced, host.time(self.now), host.out)
             self._carry_out(host)
 
     def _restart(self, host: WalkHost, step: Step) -> None:
@@ -185,20 +244,26 @@ class Walk:
         self._boot(host)
 
     def _propose(self, host: WalkHost, step: Step) -> None:
-        payloads = [self._payload(host, f"{step.at}.{place}") for place in range(max(step.number, 1))]
-        if host.up.propose(payloads.copy(), self.now, host.out) is not None:
+        payloads = self.payloads_of(step)
+        if host.up.propose(payloads.copy(), host.time(self.now), host.out) is not None:
             self.rules.refused.update(payload for _, payload in payloads)
         self._carry_out(host)
 
-    def _payload(self, host: WalkHost, name: str) -> tuple[int, bytes]:
+    def payloads_of(self, step: Step) -> list[tuple[int, bytes]]:
+        """Returns what a step `propose` proposes."""
+        return [self._payload(step.node, f"{step.at}.{place}") for place in range(max(step.number, 1))]
+
+    def _payload(self, node: str, name: str) -> tuple[int, bytes]:
         if self.protocol.new_request is not None:
             return self.protocol.new_request(self.names, self.plan, self._streams.fresh(name))
-        return int(EntryKind.BLOCK), f"write {name} at {host.name}".encode()
+        return int(EntryKind.BLOCK), f"write {name} at {node}".encode()
 
     def _read(self, host: WalkHost, step: Step) -> None:
         token = self.rules.begin_read()
         host.reads.add(token)
-        host.up.read(token, self.now, host.out, False)
+        host.up.read(token, host.time(self.now), host.out, False)
+        if len(host.view.members) > 1 and any(answered == token for answered, _ in host.out.reads):
+            self.counts[READS_ALONE] += 1
         self._carry_out(host)
 
     def _snapshot(self, host: WalkHost, step: Step) -> None:
@@ -207,14 +272,16 @@ class Walk:
         term = entry_position(self.chronicle.commits[host.index - 1].entry)[1]
         digest = _digest(host.index)
         host.snapshot = SnapshotMeta(host.index, term, digest, tuple(members), digest, size=1)
-        host.up.snapshot_taken(host.snapshot, self.now, host.out)
+        self.counts[SNAPSHOTS_TAKEN] += 1
+        host.up.snapshot_taken(host.snapshot, host.time(self.now), host.out)
         self._replace_journal(host)
 
     def _install(self, host: WalkHost, step: Step) -> None:
         meta, host.fetched = host.fetched, None
         if meta is not None and meta.index > host.index:
             host.snapshot, host.index = meta, meta.index
-            host.up.snapshot_installed(meta, self.now, host.out)
+            self.counts[SNAPSHOTS_INSTALLED] += 1
+            host.up.snapshot_installed(meta, host.time(self.now), host.out)
             self._replace_journal(host)
 
     def _replace_journal(self, host: WalkHost) -> None:
@@ -225,16 +292,34 @@ class Walk:
         """Resign, or undo that."""
         host.resigned = not host.resigned
         if host.resigned:
-            host.up.resign(self.now, host.out)
+            host.has_resigned = True
+            host.up.resign(host.time(self.now), host.out)
         else:
-            host.up.rejoin(self.now, host.out)
+            host.up.rejoin(host.time(self.now), host.out)
         self._carry_out(host)
 
     def _members(self, host: WalkHost, step: Step) -> None:
         assert host.abilities.member_changes is not None
         with suppress(ValueError):  # by the contract, this is how a core rejects a change
-            host.abilities.member_changes.change_members(read_texts(step.voters), self.now, host.out)
+            host.abilities.member_changes.change_members(read_texts(step.voters), host.time(self.now), host.out)
         self._carry_out(host)
+
+    def _move(self, host: WalkHost, step: Step) -> None:
+        assert host.abilities.leadership is not None
+        with suppress(ValueError):  # by the contract, this is how a core rejects a successor
+            if host.abilities.leadership.move_leadership(step.voters[0], host.time(self.now)) is None:
+                self._successor = step.voters[0]
+        self._carry_out(host)
+
+    def _clock(self, host: WalkHost, step: Step) -> None:
+        assert host.clock is not None
+        drifts = {actions.SLOW: -self.plan.drift, actions.FAST: self.plan.drift}
+        host.clock.set_drift(drifts.get(step.number, 0), self.now)
+
+    def _calm(self, host: WalkHost, step: Step) -> None:
+        """What is under way is lost, because a replay could not tell it from what was lost long ago."""
+        self.calm_from = len(self.steps)
+        self.posted.clear()
 
     def _boot(self, host: WalkHost) -> None:
         rng = self._streams.fresh(f"walk/{host.name}/{host.life}")
@@ -246,11 +331,12 @@ class Walk:
         host.boot(core)
         host.view, host.abilities = view, CoreAbilities(core)
         host.index = host.snapshot.index if host.snapshot else 0
-        host.reads, host.votes = set(), []
-        host.fetched, host.resigned = None, False
+        host.reads, host.votes, host.members_checked = set(), [], 0
+        host.fetched = None
+        host.resigned = host.has_resigned = False
         if host.abilities.priority is not None:
             host.abilities.priority.set_priority(1)
-        core.start(self.now, host.out)
+        core.start(host.time(self.now), host.out)
         host.view = core.observe()  # a vote that is there from the start is no new one
         self._carry_out(host)
 
@@ -264,6 +350,9 @@ class Walk:
         if view.last_index < before.last_index:
             self.chronicle.note_truncation(self.now, before, view)
         self.rules.check_view(self.now, view)
+        if self._successor and view.role == "leader" and before.role != "leader":
+            self.counts[HANDOVERS] += self._successor == host.name
+            self._successor = ""
         if casts_vote(before, view):
             self.rules.check_vote(view)
             # A sole member asks nobody for a vote, so whatever it sends is about something else.
@@ -284,18 +373,29 @@ class Walk:
         elif out.lender is not None:
             host.fetched = self.hosts[out.lender].snapshot
         digests = self._apply(host) if out.committed else ()
-        if self.protocol.changes_members and host.index == view.last_index:
-            self.rules.check_members(view)
+        if host.abilities.member_changes is not None:
+            self._check_members(host, before)
         for token, index in out.reads:
             if token in host.reads:  # a replica ignores any other
                 host.reads.remove(token)
+                self.counts[READS_ANSWERED] += 1
                 self.rules.check_read(host.name, token, max(index, host.index))
         for token, _ in out.refused_reads:
             host.reads.discard(token)
         out.clear()
         for index in digests:
-            host.up.applied(index, _digest(index), self.now, out)
+            host.up.applied(index, _digest(index), host.time(self.now), out)
             self._carry_out(host)
+
+    def _check_members(self, host: WalkHost, before: CoreView) -> None:
+        view, past = host.view, host.abilities.past_members
+        if view.role == "leader" and view.members != before.members:
+            self.counts[MEMBERS_CHANGED] += 1
+        if host.index == view.last_index:
+            self.rules.check_members(view)
+        if past is not None and host.index > host.members_checked:
+            host.members_checked = host.index
+            self.rules.check_past_members(host.name, host.index, past.members_at(host.index))
 
     def _apply(self, host: WalkHost) -> list[int]:
         """Check the entries that a core hands out. Returns the indexes of those that ask for a digest."""
@@ -333,4 +433,7 @@ _ACTIONS: Final[dict[str, Callable[[Walk, WalkHost, Step], None]]] = {
     actions.INSTALL: Walk._install,
     actions.RESIGN: Walk._resign,
     actions.MEMBERS: Walk._members,
+    actions.MOVE: Walk._move,
+    actions.CLOCK: Walk._clock,
+    actions.CALM: Walk._calm,
 }
