@@ -360,6 +360,7 @@ class Core(Protocol):
 
 # ------------------------------------------------------------------------------------------------ optional abilities
 # A core may implement any of the following protocols. It only needs the member; it does not have to inherit from them.
+# The name of a new member must begin with `ridethrough_`, or an attribute in somebody's existing core could be taken for it.
 
 
 class RecordsPromises(Protocol):
@@ -502,7 +503,7 @@ class FindsSlowMembers(Protocol):
 class HearsLongMessages(Protocol):
     """With this, a core can tell a narrow link from a silent peer. Otherwise it learns only of complete messages."""
 
-    def receiving(self, sender: NodeId, now: int, out: Out, /) -> None:
+    def ridethrough_receiving(self, sender: NodeId, now: int, out: Out, /) -> None:
         """Called every `RECEIVING_US` or so while data from `sender` arrives, on any connection, but is slow to complete a
         message. Its heartbeats and replies may be waiting behind that data. Also called when `sender` asks for a piece of a
         snapshot."""
@@ -540,7 +541,7 @@ class CoreAbilities:
         self.offers: ChecksOffers | None = offering(core, "snapshot_offered")
         self.attendance: TakesAttendance | None = offering(core, "absent_members")
         self.slowness: FindsSlowMembers | None = offering(core, "slow_members")
-        self.long_messages: HearsLongMessages | None = offering(core, "receiving")
+        self.long_messages: HearsLongMessages | None = offering(core, "ridethrough_receiving")
         checkpoints: SnapshotsAtCheckpoints | None = offering(core, "snapshots_at_marks")
         self.snapshots_at_checkpoints = checkpoints is not None and bool(checkpoints.snapshots_at_marks)
         """Whether snapshots are taken only at entries of kind CHECKPOINT."""

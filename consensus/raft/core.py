@@ -617,7 +617,7 @@ class RaftCore:
     def set_load(self, busy: int, pace: int) -> None:
         self.slowness.busy, self.slowness.pace = busy, pace
 
-    def receiving(self, sender: NodeId, now: int, out: Out) -> None:
+    def ridethrough_receiving(self, sender: NodeId, now: int, out: Out) -> None:
         """Take a part of a long message as a heartbeat or as the reply to one, because these are stuck behind it."""
         if self.leading is not None:
             self.signs_of_life.on_data_from_follower(self.leading, sender, now)

@@ -315,7 +315,7 @@ class Replica:
         if self._compaction.fetched_pieces:  # the first piece, the manifest, is short
             self._compaction.receiving(sender, now)
         if self.abilities.long_messages is not None:
-            self.abilities.long_messages.receiving(sender, now, self._out)
+            self.abilities.long_messages.ridethrough_receiving(sender, now, self._out)
             self._carry_out(now)
 
     def shares_tunnels_with(self, peer: NodeId) -> bool:
@@ -360,6 +360,7 @@ class Replica:
                 answer: Status | MembersAnswer = Status(message.request, dict(self.status(now)))
             elif kind is MoveLeadership:
                 answer = self._move_leadership(message, owner, now)
+                self._carry_out(now)  # the core may have moved its deadline
             else:
                 answer = self._change_members(message, owner, now)
                 self._carry_out(now)
@@ -399,7 +400,7 @@ class Replica:
             reason = "only the operator may move the leadership; `operator` in the node's configuration names the certificate"
             return MembersAnswer(number, Code.BAD_COMMAND, reason, None)
         if self.abilities.leadership is None:
-            return MembersAnswer(number, Code.BAD_COMMAND, "only the leader of a Raft cluster can be chosen", None)
+            return MembersAnswer(number, Code.BAD_COMMAND, "the protocol has no method `move_leadership`", None)
         try:
             refusal = self.abilities.leadership.move_leadership(message.successor, now)
         except ValueError as error:

@@ -29,6 +29,7 @@ from sim.explore.worker import run_plan
 from sim.faults.byzantine.committee import committee, notary
 from sim.virtual import subjects
 from sim.virtual.plan import Plan
+from sim.virtual.records.result import LIVENESS
 from sim.virtual.records.trace import Trace
 from sim.virtual.subjects import ProtocolSubject
 from sim.virtual.world import observed
@@ -195,7 +196,7 @@ def test_a_leader_that_is_cut_off_passes_no_read_barrier_that_misses_its_success
 def test_random_walks_break_no_rule_of_safety(seed: int, spec: str) -> None:
     request = Request(Options(protocol=spec, nodes=usual_nodes(spec))).with_machine(None)
     failure = walk_seed(request, seed).failure
-    if failure is not None:
+    if failure is not None and failure.outcome != LIVENESS:
         pytest.fail("\n".join(verdict_lines(run_plan(request, failure.plan, Trace())[0])), pytrace=False)
 
 

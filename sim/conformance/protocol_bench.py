@@ -51,10 +51,12 @@ def check_formats(out: Out, what: str) -> None:
 
 def durable_state(view: CoreView) -> tuple[Any, ...]:
     """Returns the state that a node must not lose after it has sent a message that depends on it."""
-    if view.role == LEADERLESS:
+    if "voted_round" in view.facts:
         # After a restart, a node can learn its round and the log from messages that others have signed. It cannot learn from them
         # what it has signed itself.
         return tuple(view.facts[name] for name in ("voted_round", "timeout_round", "proposed_round"))
+    if view.role == LEADERLESS:
+        return ()  # its promises are about single entries, which a view does not show, and its log may have gaps
     return view.term, view.voted_for, view.last_index
 
 

@@ -173,8 +173,8 @@ def check(request: Request) -> None:
     if options.nodes < 0 or options.clients < 1:
         raise FaultError("a run needs at least one node and one client")
     is_bft = options.protocol == "bft"
-    if options.members and (options.themes or not (is_bft or subjects.protocol(options.protocol).changes_members)):
-        raise FaultError("--members: impossible with this protocol, or with --theme")
+    if options.members and (options.themes or not (is_bft or subjects.abilities(options.protocol).changes_members)):
+        raise FaultError("--members needs a protocol that has `change_members`, and is impossible with --theme")
     if options.members and is_bft and options.over_budget:
         raise FaultError("--members: with the protocol bft, every committee stays within its tolerance; leave out --over-budget")
     check_plan(request, request.plan(0))

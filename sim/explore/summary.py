@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from sim.explore import dangers
@@ -21,6 +21,7 @@ from sim.explore.coverage import (
 )
 from sim.explore.failure_kinds import GRAVEST_FIRST, Signature, by_kind, signature
 from sim.explore.machines import family
+from sim.explore.reach import Reach, left_out
 from sim.explore.request import Request
 from sim.explore.statistics import until_first, wilson
 from sim.explore.worker import Batch
@@ -180,7 +181,7 @@ class Summary:
         if not self.seeds:
             return ["no seed was run"]
         reasons = []
-        if not self.notes["leaders"] and not self.byzantine:
+        if not self.notes["leaders"] and not self.byzantine and subjects.abilities(self.request.options.protocol).has_leader:
             reasons.append("no leader was ever elected")
         if not self.acknowledged:
             reasons.append("no operation was ever acknowledged")
@@ -210,6 +211,13 @@ class Summary:
             reasons += [f"fault {name!r} never had an effect" for name in self.without_effect()]
             reasons += [f"mark {name!r} was never reached" for name in self.unreached()]
         return reasons
+
+    def reach(self) -> Reach:
+        return Reach.of(self.notes, self.details)
+
+    def left_out(self) -> dict[str, str]:
+        """Returns the parts of the protocol that were never tested, as code -> sentence."""
+        return left_out(self.request.options.protocol, self.reach(), self.notes)
 
     def exit_code(self) -> int:
         """Returns the exit code. Failures take precedence over an interruption, and an interruption over a void campaign."""
@@ -297,6 +305,8 @@ class Summary:
             "mark_places": self.places(),
             "marks_never_reached": self.unreached(),
             "notes": dict(sorted(self.notes.items())),
+            "reach": asdict(self.reach()),
+            "left_out": self.left_out(),
             "seeds_with_conflicts": self.seeds_with_conflicts,
             "near_danger": dangers.as_json(self.dangers) if self.byzantine else None,
             "nodes_lost": self.lost,

@@ -44,6 +44,8 @@ LONELY_HUB_SHARE: Final = 0.04
 entries."""
 MEMBERS_SHARE: Final = 0.08
 """Share of the runs in which the members of the cluster change, besides the other faults."""
+OPERATOR_SHARE: Final = 0.25
+"""Share of a plugin's runs in which its members change, if they can, and likewise in which its leadership is moved."""
 COMMITTEE_SHARE: Final = 0.1
 """The same for a BFT committee. Such a run takes about twice as long as others."""
 SPARE_NODES: Final = (1, 2, 4, 4)
@@ -133,7 +135,7 @@ def draw(
     plan = _draw(seed, options, mixed_share, committee_share)
     if _may_have_pulses(options, plan.nodes):
         plan = _with_pulses(plan, pulses_share)
-    return with_machine(plan)
+    return with_machine(_within_declared_drift(plan))
 
 
 def _draw(seed: int, options: Options, mixed_share: float, committee_share: float) -> Plan:
@@ -202,7 +204,7 @@ def _draw(seed: int, options: Options, mixed_share: float, committee_share: floa
     if plan.changes_committee:
         return _with_changes_of_committee(plan, topology, options)
     if not subject.changes_members:
-        return plan
+        return _with_operator(plan, options, all_faults)
     if not all_faults:
         return _with_changes_of_members(plan, always=options.members, sometimes=False)
     plan = _with_older_disk(_with_lonely_hub(plan), topology)
@@ -228,7 +230,9 @@ def drawable(options: Options) -> list[str]:
     if options.protocol == "bft" and (options.members or _may_change_committee(options, nodes)):
         found += [COMMITTEE, USURPER, twins.KIND] if subject.liars(nodes) and _all_faults(options, nodes) else [COMMITTEE]
     if not subject.changes_members:
-        return list(dict.fromkeys(found))
+        if _all_faults(options, nodes):
+            found += _operations(options.protocol)
+        return list(dict.fromkeys([*found, MEMBERS] if options.members and not subject.byzantine else found))
     if _all_faults(options, nodes):
         found.append(OUT_OF_REACH)
     if options.members:
@@ -446,6 +450,44 @@ def _with_changes_of_members(plan: Plan, *, always: bool, sometimes: bool = True
     return replace(plan, founders=rng.choice(founders or [plan.nodes]), schedule=_in_order(*others, changes))
 
 
+def _operations(protocol: str) -> list[str]:
+    """Returns the faults in which an operator asks for something that the cores of this protocol can do."""
+    abilities = subjects.abilities(protocol)
+    return [kind for kind, can in ((MEMBERS, abilities.changes_members), (MOVE_LEADER, abilities.moves_leadership)) if can]
+
+
+def _with_operator(plan: Plan, options: Options, all_faults: bool) -> Plan:
+    """In a share of a plugin's runs, let an operator change the members or move the leadership all the time."""
+    rng = Streams(plan.seed).fresh("operator")
+    kinds = [kind for kind in _operations(options.protocol) if rng.random() < OPERATOR_SHARE and all_faults]
+    if options.members and MEMBERS not in kinds:
+        kinds.append(MEMBERS)
+    topology = Topology(plan.node_names, (), ())
+    faults = [
+        Fault(number, kind, CALM_US, plan.duration, KINDS[kind].draw(rng, topology))
+        for number, kind in enumerate(kinds, _unused_number(plan))
+    ]
+    schedule = _in_order(*plan.schedule, *faults)
+    if any(fault.kind == MEMBERS for fault in schedule):
+        # We do not know through which members a plugin gets to those that were asked for, so it might come to need any node.
+        schedule = tuple(fault for fault in schedule if not KINDS[fault.kind].damages)
+    return replace(plan, schedule=schedule)
+
+
+def _within_declared_drift(plan: Plan) -> Plan:
+    """If the protocol has declared a limit, each clock that drifts does so by exactly that much."""
+    most = subjects.protocol(plan.protocol).max_drift_ppm
+    if most is None:
+        return plan
+    schedule = [
+        replace(fault, params={"ppm": [most if ppm > 0 else -most for ppm in fault.params["ppm"]]})
+        if fault.kind == "drift"
+        else fault
+        for fault in plan.schedule
+    ]
+    return replace(plan, schedule=tuple(schedule), drift=min(plan.drift, most))
+
+
 def _may_change_committee(options: Options, nodes: int) -> bool:
     """Whether some seeds change the committee although the user has not asked for it. They need more nodes than others."""
     return _all_faults(options, nodes) and not (options.nodes or options.over_budget or options.themes)
@@ -502,15 +544,24 @@ def _allowed(topology: Topology, options: Options) -> list[str]:
     """Returns the kinds of faults that the options and the protocol allow in the schedule of a plan."""
     known = [name for name in (options.bare_kinds or KINDS) if name not in options.without]
     if not (options.kinds and subjects.protocol(options.protocol).changes_members):
-        known = [name for name in known if name not in plan_kinds("raft only")]
+        possible = _operations(options.protocol) if options.kinds else []
+        known = [name for name in known if name not in plan_kinds("raft only") or name in possible]
     known = [name for name in known if name not in plan_kinds("changes the committee")]
     if not options.kinds:
         known = [name for name in known if name not in (*plan_kinds("on request"), *subjects.protocol(options.protocol).left_out)]
+        known = [name for name in known if name not in _beyond_declared_drift(options.protocol)]
     if not topology.liars:
         known = [name for name in known if not KINDS[name].lies]
     if not topology.damageable:
         known = [name for name in known if not KINDS[name].damages]
     return known
+
+
+def _beyond_declared_drift(protocol: str) -> tuple[str, ...]:
+    most = subjects.protocol(protocol).max_drift
+    if most is None:
+        return ()
+    return ("jump",) if most else ("jump", "drift")
 
 
 def _schedule(rng: Random, topology: Topology, enabled: list[str]) -> list[Fault]:

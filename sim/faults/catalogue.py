@@ -384,6 +384,7 @@ ENTRIES: Final = (
     Entry(
         "drift", "clocks run too fast or too slow",
         params={"ppm": required(RATES_OF_CLOCKS, "a list with the error of each node's clock, in parts per million")},
+        note="Campaigns draw errors of up to 0.02, 2 or 30 %, or the [declared limit](plugins.md#clocks-and-leases)",
     ),
     Entry(
         "jump", "a clock jumps ahead, once or repeatedly",
@@ -392,6 +393,7 @@ ENTRIES: Final = (
             "ahead": required(WAIT, "by how much"),
             "every": required(PACE_OR_ZERO, "interval between jumps, 0 for a single one"),
         },
+        note="Campaigns draw 5, 100 or 900 ms, once or every 50 or 300 ms, unless the protocol declares a limit of drift",
     ),
     # ------------------------------------------------------------------------------------------------------------ clients
     Entry(
@@ -452,7 +454,7 @@ ENTRIES: Final = (
         variants=tuple(STRATEGIES), lies=True, note="The protocol must tolerate Byzantine nodes",
     ),
     Entry(
-        "members", "the members of the cluster change (Raft only)",
+        "members", "the members of the cluster change (Raft, and a core with `change_members`)",
         params={
             "pace": required(PACE, "time between two requests of an operator"),
             "damaged": required(plain(texts), "nodes that other faults may damage, which are kept in the minority"),
@@ -465,7 +467,8 @@ ENTRIES: Final = (
             drawn=NotDrawn("a run is void unless the change is committed in time, which the other faults may prevent"),
             why_no_effect="change_unfinished",
         ),
-        note="At most half of the voters become witnesses. Campaigns add this fault to 14 % of their runs",
+        note="At most half of the voters become witnesses. Campaigns add this fault to 14 % of Raft's runs. In a "
+        "quarter of a plugin's runs, it adds and removes one voter at a time",
     ),
     Entry(
         COMMITTEE, "operators change the committee again and again (BFT only)",
@@ -511,8 +514,9 @@ ENTRIES: Final = (
         traits=("on request",),
     ),
     Entry(
-        "move leader", "an operator moves the leadership to random nodes (Raft only)",
-        params={"pace": required(PACE, "time between two requests")}, note="Campaigns add this fault to 5 % of their runs",
+        "move leader", "an operator moves the leadership to random nodes (Raft, and a core with `move_leadership`)",
+        params={"pace": required(PACE, "time between two requests")},
+        note="Campaigns add this fault to 5 % of Raft's runs, and to a quarter of a plugin's",
         traits=("raft only", "on request"),
     ),
     Entry(

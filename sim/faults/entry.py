@@ -22,7 +22,7 @@ Trait = Literal[
 - `leaves late messages`: a message may arrive up to the parameter `high` after the fault has ended.
 - `simulated clients only`: a run with the project's own client cannot have it. Either it is written for simulated clients, or it
   affects single messages, whereas a connection of that client delivers every message once and in order, or breaks.
-- `raft only`: it needs a protocol whose members can change.
+- `raft only`: it needs Raft, or for an operator's request a core that has the method.
 - `changes the committee`: it needs a plan of the BFT log with `founders`.
 - `on request`: it is drawn among the other faults of a schedule only if the user names it. Campaigns add it by rules of its own.
 """

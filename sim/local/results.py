@@ -410,6 +410,14 @@ class ClusterStatus(JsonResult):
     model: ModelUsage | None = None
     """None with another machine than the ranking model, or if only nodes of earlier releases answer."""
 
+    @property
+    def needs_no_leader(self) -> bool:
+        """Whether every node takes writes, and they do not even lead in turn, as with BFT."""
+        answers = [node.status for node in self.nodes.values() if node.status is not None]
+        facts = [one.fields.get("facts") for one in answers]
+        lead_in_turn = any(isinstance(told, dict) and "leader" in told for told in facts)
+        return bool(answers) and all(one.role == "replica" for one in answers) and not lead_in_turn
+
     def usable_domains(self) -> dict[str, bool]:
         """Return domain -> whether it has power and network."""
         return {name: domain.power == "lit" and not domain.silenced for name, domain in self.domains.items()}
@@ -418,7 +426,7 @@ class ClusterStatus(JsonResult):
         return {key: value for key, value in super().as_json().items() if key != "links" or value is not None}
 
     def __str__(self) -> str:
-        lines = [f"leader: {self.leader or 'none'}"]
+        lines = [f"leader: {self.leader or ('not needed' if self.needs_no_leader else 'none')}"]
         lines += [f"{name} (domain {node.domain}): {node}" for name, node in self.nodes.items()]
         lines += [f"domain {name} is silenced" for name, domain in self.domains.items() if domain.silenced]
         lines += [f"{fault.kind}: {', '.join(f'{a}>{b}' for a, b in fault.pairs)}" for fault in self.faults.values()]

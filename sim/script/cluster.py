@@ -235,9 +235,13 @@ class ScriptedCluster(ABC):
     def leader(self, *, timeout: float = WAIT_SECONDS) -> str:
         """Return the leader, after waiting for one if necessary. With Raft, a leader counts only if a majority follows it and is
         not partitioned from it. With BFT, this is the leader of the current round, which changes with every block."""
-        found = self.wait_for(lambda status: status.leader, timeout=timeout, what="a leader").leader
-        assert found is not None
+        found = self._wait_until_led(timeout).leader
+        if found is None:
+            raise ClusterError("this protocol has no leader, because every node takes writes; name any node instead")
         return found
+
+    def _wait_until_led(self, timeout: float) -> ClusterStatus:
+        return self.wait_for(lambda status: status.leader or status.needs_no_leader, timeout=timeout, what="a leader")
 
     def wait_caught_up(self, *, timeout: float = WAIT_SECONDS) -> ClusterStatus:
         """Wait until there is a leader, and every honest member that runs has applied all that was committed before. A BFT
@@ -248,7 +252,7 @@ class ScriptedCluster(ABC):
             nonlocal target
             running = [node.status for node in _members_in(status) if node.pid is not None and not node.lies]
             answers = [answer for answer in running if answer is not None]
-            if status.leader is None or not answers or len(answers) < len(running):
+            if not (status.leader or status.needs_no_leader) or not answers or len(answers) < len(running):
                 return False
             if target is None:
                 # A new Raft leader has all committed entries, but does not know yet that they are committed.

@@ -201,7 +201,7 @@ class VirtualCluster(ScriptedCluster):
 
         self._act(start)
         if wait:
-            self.leader(timeout=wait)
+            self._wait_until_led(wait)
         if wait and is_new:
             self.wait_for(lambda _: self._world.has_model(), timeout=wait, what="the first command of the log")
         return results.ClusterStarted(
@@ -662,7 +662,7 @@ class VirtualCluster(ScriptedCluster):
         return results.MemberReplaced(**self._act(lambda _: change.replace(node, domain, new_key)))
 
     def move_leader(self, node: str, *, wait: float = leadership.WAIT_SECONDS) -> results.LeaderMoved:
-        """Make a node the leader of a Raft cluster."""
+        """Make a node the leader, with Raft or a core that has `move_leadership`."""
         require_seconds("wait", wait)
         return self._act(lambda world: leadership.move(world.open_operator(), world.shape.protocol, str(node), wait))
 

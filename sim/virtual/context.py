@@ -65,6 +65,7 @@ class RunContext:
         self.bulk_until = 0
         """Virtual time at which the last piece of a snapshot that is in transit will have been transferred."""
         self.names = plan.node_names
+        self._kept = self.names
         self.founders = self.names[: plan.founders or plan.nodes]
         """The members of the cluster at the beginning."""
         self.first_members = [f"{self.names[0]} voter*{plan.votes}", *self.founders[1:]] if plan.votes > 1 else self.founders
@@ -119,8 +120,13 @@ class RunContext:
 
     @property
     def members(self) -> list[str]:
-        """The members of the newest BFT committee if that can change, else all nodes."""
-        return self.names if self.lineage is None else list(self.lineage.newest.names)
+        """The members of the newest BFT committee if that can change, else all nodes, or those of `keep_members`."""
+        return self._kept if self.lineage is None else list(self.lineage.newest.names)
+
+    def keep_members(self, names: list[str]) -> None:
+        """Note that these are the members for the rest of the run."""
+        self._kept = names
+        self.quorum, self.budget = self.protocol.quorum(len(names)), self.protocol.budget(len(names))
 
     def hand_over(self, handover: bytes, roster: Roster) -> None:
         """Note that the first node has entered the epoch of `roster`."""

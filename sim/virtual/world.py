@@ -292,7 +292,7 @@ def oracles_of(plan: Plan) -> list[type[Observer]]:
     # The final checks need an oracle that records the committed log.
     if not any(hasattr(kind, "log") for kind in found):
         found.append(CommittedLog)
-    if is_plugin(plan.protocol) and not (protocol.byzantine or protocol.changes_members):
+    if is_plugin(plan.protocol) and not protocol.byzantine:
         found += [DurableCommits, KeptPromises]
     return across_epochs(found) if plan.changes_committee else found
 

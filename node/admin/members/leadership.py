@@ -1,4 +1,4 @@
-"""Moves the leadership of a Raft cluster. The steps are the same for local, deployed and virtual clusters."""
+"""Moves the leadership of a cluster. The steps are the same for local, deployed and virtual clusters."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from node.admin.results import LeaderMoved
 from node.io.client.client import Client
 from node.io.client.types import BadCommand, ClientError
 from node.io.config.abilities import abilities_of
+from node.io.config.plugins import is_plugin
 
 WAIT_SECONDS: Final = 15.0
 """The default time limit. After failed attempts, a leader waits for up to 10 s before it makes the next."""
@@ -21,8 +22,8 @@ _RELEASES_WITHOUT: Final = (None, "0.4.0", "0.5.0")
 
 async def move(connection: Connection, protocol: str, node: str, wait: float) -> LeaderMoved:
     """Make `node` the leader, and return when it is. Raises ClusterError."""
-    if not abilities_of(protocol).moves_leadership:
-        raise ClusterError(f"only the leader of a Raft cluster can be chosen; the protocol here is {protocol}")
+    if not (abilities_of(protocol).moves_leadership or is_plugin(protocol)):  # a plugin's node says whether it can
+        raise ClusterError(f"only the leader of a Raft cluster, or of your own protocol, can be chosen; this one runs {protocol}")
     obstacle = "no leader has answered"
     async with connection as client:
         with trio.move_on_after(wait):

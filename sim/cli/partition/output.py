@@ -144,7 +144,7 @@ def window(result: RunResult, around_ms: float, at_s: float | None) -> str:
 def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
     """Returns the results of a campaign as lines of text. `replays`: failing seed -> the command that replays it."""
     paragraphs = (
-        [*_activity(summary), *_walks(summary), *_conflicts(summary), *_faults(summary), *_marks(summary), *_limits(summary)],
+        [line for part in (_activity, _walks, _reach, _conflicts, _faults, _marks, _limits) for line in part(summary)],
         _failures(summary, replays),
         [*_kinds(summary), *_failing(summary), *_stalls(summary), *_verdict(summary)],
     )
@@ -154,13 +154,12 @@ def ending(summary: Summary, replays: Mapping[int, str]) -> list[str]:
 def _activity(summary: Summary) -> list[str]:
     """Returns what the simulated clusters did, so that a reader can see that the runs were not idle."""
     rates, operations, notes = summary.rates(), summary.operations or [0], summary.notes
-    elections = f"The nodes elected a leader {notes['leaders']:,} times. " if notes["leaders"] else ""
     lines = [
         f"Ran {counted(summary.seeds, 'seed')} in {summary.wall_s:.1f} s ({rates['seeds_per_second']:.1f} a second), which "
         f"simulated {summary.virtual_us / 1e6:,.0f} s. The hash of all their traces is {summary.digest()}.",
         f"Clients started {sum(operations):,} operations (at least {min(operations):,} in every run), and "
         f"{summary.acknowledged:,} were acknowledged.",
-        f"{elections}The network dropped {summary.dropped:,} of {summary.messages:,} messages.",
+        f"The network dropped {summary.dropped:,} of {summary.messages:,} messages.",
     ]
     if ranking := summary.machines["ranking"]:
         lines.append(f"The ranking model ran in {ranking:,} of the seeds, and {notes[ANSWERS_JUDGED]:,} answers were checked.")
@@ -187,15 +186,27 @@ def _walks(summary: Summary) -> list[str]:
     """Returns what the walks over bare cores did. The author of a crash-tolerant protocol must know if there were none."""
     notes = summary.notes
     if notes[walks.WALKS]:
-        leaders = f"elected {counted(notes[walks.LEADERS], 'leader')}, " if notes[walks.LEADERS] else ""
         return [
-            f"In {counted(notes[walks.WALKS], 'walk')}, bare cores {leaders}made {counted(notes[walks.COMMITS], 'commit')}, and "
-            f"went through {counted(notes[walks.BLACKOUTS], 'blackout')}."
+            f"In {counted(notes[walks.WALKS], 'walk')}, bare cores made {counted(notes[walks.COMMITS], 'commit')}, went through "
+            f"{counted(notes[walks.BLACKOUTS], 'blackout')}, and caught up in {counted(notes[walks.ENDINGS], 'calm ending')}."
         ]
     why = "the campaign is guided" if summary.guided else walks.why_no_walks(summary.request)
     if why and is_plugin(summary.request.options.protocol) and not summary.byzantine:
         return [f"There were no walks over bare cores, because {why}. They find most mistakes in changes of the leader."]
     return []
+
+
+def _reach(summary: Summary) -> list[str]:
+    reach = summary.reach()
+    counts = {
+        "election": reach.elections,
+        "handover": reach.handovers,
+        "membership change": reach.changes_of_members,
+        "installed snapshot": reach.installed_snapshots,
+    }
+    happened = [counted(count, what) for what, count in counts.items() if count]
+    runs = "The full runs and the walks" if summary.notes[walks.WALKS] else "The runs"
+    return [f"{runs} had {', '.join(happened)}."] if happened else []
 
 
 def _stalls(summary: Summary) -> list[str]:
@@ -338,4 +349,6 @@ def _verdict(summary: Summary) -> list[str]:
         return [*lines, "VOID: nothing failed, but the campaign proves nothing, because", *(f"  {reason}" for reason in void)]
     if summary.byzantine:
         lines += dangers.warning(summary.dangers)
+    if left_out := summary.left_out():
+        lines += ["This campaign has left something out:", *(f"  {sentence}." for sentence in left_out.values())]
     return [*lines, f"PASSED: all {summary.seeds:,} seeds passed every check{loss_clause(summary.notes)}"]

@@ -1,4 +1,4 @@
-"""The fault in which an operator moves the leadership of a Raft cluster again and again."""
+"""The fault in which an operator moves the leadership again and again."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fault that changes the members of a Raft cluster again and again."""
+"""The fault that changes the members of a cluster again and again."""
 
 from __future__ import annotations
 
@@ -75,6 +75,8 @@ def _members(world: BaseWorld, running: ActiveFault) -> Course:
     """Every `pace` microseconds, an operator asks a node that considers itself the leader to replace the members by a random
     selection of nodes. `damaged`: the nodes that other faults may damage permanently. They are a minority in each selection.
     `learners`: share of the other nodes that become or stay learners."""
+    if not world.protocol.changes_members:
+        yield from _one_voter_at_a_time(world, running)
     rng, params = running.rng, running.fault.params
     while True:
         leaders = [host for host in world.hosts.values() if host.view is not None and host.view.role == "leader"]
@@ -87,6 +89,19 @@ def _members(world: BaseWorld, running: ActiveFault) -> Course:
                 share = params.get("learners")
                 Operator(leader, running).ask(with_learners(leader, wanted, share, rng) if share else wanted)
         yield params["pace"]
+
+
+def _one_voter_at_a_time(world: BaseWorld, running: ActiveFault) -> Course:
+    """For a plugin, which may know no other change: the operator adds or removes a random node."""
+    while True:
+        leaders = [host for host in world.hosts.values() if host.view is not None and host.view.role in ("leader", "replica")]
+        if leaders:
+            leader, changed = running.rng.choice(leaders), running.rng.choice(world.names)
+            assert leader.replica is not None
+            members = leader.replica.core.observe().members
+            if wanted := [name for name in world.names if (name in members) != (name == changed)]:
+                Operator(leader, running).ask(wanted)
+        yield running.fault.params["pace"]
 
 
 def _draw(rng: Random, topology: Topology) -> Params:

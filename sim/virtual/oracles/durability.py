@@ -107,7 +107,8 @@ class DurableCommits(JournalOracle):
         if not payload:
             return  # no client is told of it
         holders = self._apparent_holders(index, payload)
-        if len(holders) >= self.needed:
+        members = _view(host).members
+        if len(holders) >= self._needed_of(len(members)):
             return
         # A disk that a fault has damaged may have had the entry when the leader counted it.
         if self.world.damage.excused or self._inquiries == MAX_INQUIRIES:
@@ -115,6 +116,13 @@ class DurableCommits(JournalOracle):
         else:
             self._inquiries += 1
             self._inquire(host, index, holders)
+
+    def _needed_of(self, members: int) -> int:
+        """Like `needed`, for the present number of members."""
+        protocol = self.world.protocol
+        if members in (0, len(self.world.names)):
+            return self.needed
+        return min(protocol.budget(members), members - protocol.quorum(members)) + 1
 
     def _apparent_holders(self, index: int, payload: bytes) -> list[str]:
         """Returns the nodes that have synced the payload. If a protocol encodes its payloads, their log's length must do."""

@@ -11,6 +11,7 @@ from typing import Final
 
 from consensus.bft.roster import Roster
 from consensus.bft.storage.mempool import IGNORED_US
+from consensus.core import CoreView
 from consensus.raft import RaftCore
 from consensus.raft import Timing as RaftTiming
 from node.io.config.plugins import is_plugin
@@ -104,11 +105,14 @@ class Healing:
 
     def make_all_members(self) -> None:
         """Repair everything, and make every node a member, except lost ones. The later checks rely on that. A BFT cluster
-        gets one more committee instead."""
+        gets one more committee instead, and a plugin keeps the members that it has."""
         world = self._world
         self.heal()
         if world.lineage is not None:
             self._change_committee(world.lineage)
+            return
+        if not world.protocol.changes_members:
+            self._dismiss_outsiders()
             return
         wanted = [name for name in world.names if not world.hosts[name].lost]
         world.enter_phase("members", f"everything is repaired, and {', '.join(wanted)} become members")
@@ -133,6 +137,42 @@ class Healing:
             raise self._stuck(
                 f"{', '.join(wanted)} have not become the members within {self._limit}, although everything is repaired"
             )
+
+    def _dismiss_outsiders(self) -> None:
+        """Wait until the members have settled, and then switch off the other nodes, as an operator would. Not every protocol can
+        take a node back, or go on beside one that it has removed."""
+        world = self._world
+        world.enter_phase("members", "everything is repaired, and the nodes that are no members are switched off")
+        if not self._wait_for_transfer(self._members_agree):
+            self._switch_off_outsiders()  # they may be the obstacle
+            if not self._wait_for_transfer(self._members_agree):
+                raise self._stuck(f"the nodes have not agreed on their members {self._limit} after everything was repaired")
+        for name in self._switch_off_outsiders():
+            world.hosts[name].lost = "it was removed"
+        world.keep_members([name for name in world.names if not world.hosts[name].lost])
+
+    def _foremost_view(self) -> CoreView | None:
+        views = [core.observe() for name in self._world.names if (core := self._world.core(name)) is not None]
+        return max(views, key=lambda view: (view.commit_index, view.term), default=None)
+
+    def _members_agree(self) -> bool:
+        """Whether all members count the same members, and their leader has committed its whole log, so that no change is
+        pending."""
+        foremost = self._foremost_view()
+        if foremost is None or not foremost.members_settled:
+            return False
+        cores = [self._world.core(name) for name in foremost.members]
+        views = [core.observe() for core in cores if core is not None]
+        leaders = [view for view in views if view.role in ("leader", "replica") and view.commit_index == view.last_index]
+        agree = all({*view.members} == {*foremost.members} for view in views)
+        return agree and bool(leaders) and len(views) == len(cores)
+
+    def _switch_off_outsiders(self) -> list[str]:
+        foremost = self._foremost_view()
+        outsiders = [name for name in self._world.names if foremost is not None and name not in foremost.members]
+        for name in outsiders:
+            self._world.hosts[name].kill()
+        return outsiders
 
     def _change_committee(self, lineage: LineageRecord) -> None:
         """Check that a possible change completes if all operators ask for it: all clients learn of it, and all members get the

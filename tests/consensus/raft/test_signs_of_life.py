@@ -23,7 +23,7 @@ def follower_that_has_written_for(duration):
 def receive_long_message(solo, sender, duration):
     for _ in range(duration // RECEIVING_US):
         solo.later(RECEIVING_US)
-        solo.core.receiving(sender, solo.clock, solo.out)
+        solo.core.ridethrough_receiving(sender, solo.clock, solo.out)
         solo.take()
 
 

@@ -33,7 +33,7 @@ class Listener:
         self.times: list[int] = []
         self._world = world
 
-    def receiving(self, sender: str, now: int, out: Any) -> None:
+    def ridethrough_receiving(self, sender: str, now: int, out: Any) -> None:
         if sender == "n1":
             self.times.append(self._world.timeline.now)
 
