@@ -661,6 +661,10 @@ MOVED: Final = {
     "consensus.raft.timeouts": "consensus.raft.extensions.adaptive_timeouts",
     "consensus.raft.timeouts:Timeouts": "consensus.raft.timing:Timeouts",
     "consensus.raft.window": "consensus.raft.extensions.flow_control",
+    # 0b81966b
+    "sim.drill.systems.plan:subject_of": "sim.drill.real_worlds:subject_of",
+    "sim.drill.view:ObserverView": "sim.drill.system_drill:ObserverView",
+    "sim.local.operate:leader_in": "sim.local.conclusions:leader_in",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If
 something moves again, change the right side. A path that still exists cannot have a line of its own: list the names that have

@@ -4,7 +4,6 @@ it may be read-only, and pip would leave such files behind."""
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import stat
@@ -12,6 +11,8 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
+
+from node import system
 
 VARIABLE: Final = "RIDETHROUGH_CACHE"
 """The environment variable that names the cache folder."""
@@ -48,8 +49,11 @@ def writable_folder() -> Path | None:
 
 
 def _temporary_folder() -> Path:
-    """Return the last resort, for users without a writable home folder, as in many containers."""
-    return Path(tempfile.gettempdir()) / f"ridethrough.cache.{os.geteuid()}"
+    """Return the last resort, for users without a writable home folder, as in many containers. Raises OSError."""
+    ids = system.user_and_group()
+    if ids is None:
+        raise PermissionError("this system cannot tell who owns a temporary folder")
+    return Path(tempfile.gettempdir()) / f"ridethrough.cache.{ids[0]}"
 
 
 def _is_private(folder: Path) -> bool:
@@ -68,7 +72,8 @@ def read(name: str) -> bytes | None:
         checksum, data = stored[:_CHECKSUM_BYTES], stored[_CHECKSUM_BYTES:]
         if checksum == hashlib.sha256(data).digest():
             with contextlib.suppress(OSError):
-                os.utime(folder / name, follow_symlinks=False)  # `write` removes the files that were not used for longest
+                # `write` removes the files that were not used for longest.
+                os.utime(folder / name, follow_symlinks=os.utime not in os.supports_follow_symlinks)
             return data
     return None
 
@@ -82,14 +87,18 @@ def write(folder: Path, name: str, data: bytes) -> None:
         try:
             file.write(hashlib.sha256(data).digest() + data)
             file.flush()
-            os.fchmod(file.fileno(), 0o644)  # root may fill the cache of a service
+            # Root may fill the cache of a service.
+            os.chmod(file.fileno() if os.chmod in os.supports_fd else file.name, 0o644)
             os.fsync(file.fileno())
+            file.close()  # Windows neither renames nor deletes an open file
             os.replace(file.name, folder / name)
         except BaseException:
+            with contextlib.suppress(OSError):
+                file.close()
             os.unlink(file.name)
             raise
-    with contextlib.suppress(OSError), _opened(folder) as descriptor:  # not every file system can sync a folder
-        os.fsync(descriptor)
+    with contextlib.suppress(OSError):  # not every file system can sync a folder
+        system.sync_folder(folder)
     with contextlib.suppress(OSError):  # another process may be removing the same files
         kind, _, _ = name.partition(".")
         by_use = sorted(folder.glob(f"{kind}.*"), key=lambda path: path.lstat().st_mtime)
@@ -123,20 +132,9 @@ def _locked(folder: Path, waiting: Callable[[], None]) -> Iterator[None]:
     """Hold the lock of a folder. The kernel releases it if the process is killed."""
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):  # without locks, each process does the work itself
-            descriptor = stack.enter_context(_opened(folder))
             try:
-                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                stack.enter_context(system.locked(folder, wait=False))
             except BlockingIOError:
                 waiting()
-                fcntl.flock(descriptor, fcntl.LOCK_EX)
-            stack.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)  # closing is not enough if another thread has forked
+                stack.enter_context(system.locked(folder))
         yield
-
-
-@contextlib.contextmanager
-def _opened(folder: Path) -> Iterator[int]:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

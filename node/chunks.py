@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import mmap
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
+
+from node import system
 
 Element = TypeVar("Element")
 
@@ -52,7 +53,7 @@ class ChunkBuffer:
     of single chunks, and the state that is restored from them would come on top."""
 
     def __init__(self, size: int) -> None:
-        self._memory = mmap.mmap(-1, max(1, size), flags=mmap.MAP_PRIVATE)
+        self._memory = system.zeroed_memory(max(1, size))
         self._starts = [0]
 
     def append(self, chunk: bytes) -> None:

@@ -118,7 +118,9 @@ def make_local_cluster(
     after the test. If it fails, their folders and logs are kept."""
     with _importing():
         from ridethrough import LocalCluster
+        from sim.linux import require_linux
 
+    require_linux("a local cluster", lambda text: pytest.fail.Exception(text, pytrace=False))
     folders = request.node.stash.setdefault(_FOLDERS, _Folders())
     with contextlib.ExitStack() as running:
 

@@ -12,7 +12,7 @@ import re
 import shlex
 import shutil
 import sys
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -50,7 +50,7 @@ def command(tool: str) -> str:
     """Returns the beginning of a shell command that runs a tool."""
     called = Path(sys.argv[0])
     if tool in SCRIPTS and by_script():
-        return f"{python()} {shlex.quote(_relative(called.with_name(SCRIPTS[tool])))}"
+        return f"{python()} {quote(_relative(called.with_name(SCRIPTS[tool])))}"
     if by_script() or called.parts[-2:] == (PROGRAM, "__main__.py"):
         return f"{python()} -m {PROGRAM} {tool}"
     if called.parts[-3:] == ("sim", "cli", "__main__.py"):
@@ -60,7 +60,19 @@ def command(tool: str) -> str:
 
 def line(tool: str, *words: object) -> str:
     """Returns a shell command that runs a tool with these arguments."""
-    return f"{command(tool)} {shlex.join(map(str, words))}"
+    return f"{command(tool)} {join(map(str, words))}"
+
+
+def quote(word: str) -> str:
+    """Returns a word as the user's shell needs it. The shells of Windows agree only on double quotes."""
+    if os.name == "nt":
+        return word if re.fullmatch(r"[\w+=:./\\~-]+", word) else '"' + word.replace('"', '\\"') + '"'
+    return shlex.quote(word)
+
+
+def join(words: Iterable[str]) -> str:
+    """Returns these words as a part of a shell command."""
+    return " ".join(map(quote, words))
 
 
 def python() -> str:
@@ -87,7 +99,7 @@ def runnable(
         tool, word, rest = found.groups()
         if word is None:  # a quoted value
             return found[0]
-        more = f" {shlex.join(options)}" if options and options[0] not in rest.split() else ""
+        more = f" {join(options)}" if options and options[0] not in rest.split() else ""
         if tool in (None, "cluster") and word in cluster_commands:
             return f"`{command('cluster')} {word}{rest}{more}`"
         if tool in (None, "cluster", "model") and word in model_commands:
@@ -101,9 +113,9 @@ def _program(path: Path) -> str:
     # Links are not followed: the Python of a virtual environment is a link to one that lacks its packages.
     on_path = shutil.which(path.name)
     if on_path is not None and os.path.abspath(on_path) == os.path.abspath(path):
-        return shlex.quote(path.name)
+        return quote(path.name)
     shown = _relative(path)
-    return shlex.quote(shown if os.sep in shown else os.path.join(os.curdir, shown))
+    return quote(shown if os.sep in shown else os.path.join(os.curdir, shown))
 
 
 def _relative(path: Path) -> str:

@@ -97,6 +97,21 @@ def plugin_folders(names: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(folders))
 
 
+def can_be_imported_again(modules: Iterable[str]) -> bool:
+    """Whether a spawned process gets the user's code as this one has it. Such a process imports the main script and `modules`."""
+    if any(module == THIS_PROCESS or module.startswith(_RENAMED) for module in modules):
+        return False
+    main = sys.modules["__main__"]
+    if main.__spec__ is not None and main.__spec__.name.rpartition(".")[2] == "__main__":
+        return True  # a tool, such as ours or pytest
+    path = Path(getattr(main, "__file__", ""))
+    try:
+        _check_import_is_safe(main, path, title="")
+    except PluginError:  # also in a notebook, which has no file
+        return False
+    return True
+
+
 def refuse_during_import(error: type[Exception]) -> None:
     """Raise `error` while a plugin is imported. If that started a cluster, every node would start one more."""
     if any(frame.f_code is import_module.__code__ for frame, _ in traceback.walk_stack(sys._getframe())):
@@ -117,7 +132,7 @@ def _importable_name(value: object) -> str:
     if getattr(module, title, None) is not value:
         raise PluginError("it is not at the top level of a module; define it there, outside any function or class")
     path = Path(file).absolute()
-    if path.suffix == ".so":
+    if path.suffix in (".so", ".pyd"):
         return f"{module.__name__}:{title}"
     _check_import_is_safe(module, path, title)
     if module.__name__ != "__main__" and _root(module.__name__, path) is not None and not _is_hidden(module.__name__, path):

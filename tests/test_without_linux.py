@@ -66,3 +66,35 @@ def test_simulations_of_the_key_value_store_need_neither_linux_nor_a_compiler(tm
     )
 
     assert done.returncode == 0, done.stderr
+
+
+IMPORTS = """
+import builtins, importlib, sys
+
+def importing(name, known=None, *more, real=builtins.__import__, **named):
+    importer = (known or {}).get("__name__", "")
+    if name in ("fcntl", "grp", "pwd", "resource", "termios", "tty") and importer.startswith(("node.", "sim.")):
+        assert importer == "node.system", f"{importer} imports {name}"
+    return real(name, known, *more, **named)
+
+builtins.__import__ = importing
+
+import ridethrough, ridethrough.pytest_plugin, sim.conformance.disk
+from sim.cli import groups
+from sim.cli.launch import SECTIONS, ridethrough as main
+
+for name in set(ridethrough.__all__) - {"CrashResult", "LocalCluster", "run_crash_test"}:  # Windows has stand-ins for these
+    getattr(ridethrough, name)
+for tool in groups.entries(SECTIONS).values():
+    if tool.module.endswith(".command") or not tool.module.startswith(groups.POSIX_MODULES):
+        for command in groups.entries(getattr(main.get_command(None, tool.name), "sections", {})).values():
+            if not command.module.startswith(groups.POSIX_MODULES):
+                importlib.import_module(command.module)
+"""
+
+
+@pytest.mark.process
+def test_commands_and_public_names_for_virtual_time_import_no_module_that_windows_lacks() -> None:
+    done = subprocess.run([sys.executable, "-c", IMPORTS], capture_output=True, text=True, timeout=120, check=False)
+
+    assert done.returncode == 0, done.stderr

@@ -22,7 +22,6 @@ from node.io import documents
 from node.io.config import file as config_file
 from node.io.config.config import RAFT, ConfigError, Member
 from node.io.disk.durability_marks import overwrite
-from node.io.disk.file_disk import FileDisk
 from node.io.durable_file import is_vacant, replace
 from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
@@ -112,6 +111,8 @@ class ClusterFolder:
         """Write the first file of a node's journal. A node without this file does not start: its data may have been wiped.
         `durability_record`: the folder that records which data is durable, if there is one. `home`: where the node's folder is
         being made, if not in its final place. Raises ClusterError."""
+        from node.io.disk.file_disk import FileDisk  # simulations use the rest of this module on every system
+
         home = home or self.node_folder(name)
         try:
             with contextlib.closing(FileDisk(home / "data", durability_record)) as disk:

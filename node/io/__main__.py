@@ -7,7 +7,10 @@ import sys
 
 if __name__ == "__main__":
     if not sys.platform.startswith("linux"):
-        sys.exit(f"a node needs Linux, and this system is {sys.platform}; use a Linux machine or container")
+        sys.exit(
+            f"a node needs Linux, and this system is {sys.platform}; use virtual time (VirtualCluster), or Linux in WSL, a "
+            "container or a virtual machine"
+        )
     # Imports create some hundred thousand objects and no garbage. Collecting garbage meanwhile would take an eighth of the
     # start-up time. `node.io.server.command.settle` enables it again.
     gc.disable()

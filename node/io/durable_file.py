@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import shutil
 import stat
@@ -16,7 +15,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from node import system
 from node.io import fork
+from node.system import sync_folder as sync_folder
 
 NEW: Final = ".new"
 """Suffix of a new file that is about to replace the file without the suffix."""
@@ -60,11 +61,12 @@ def prepare(path: Path, data: bytes, mode: int = 0o666, owner_of: Path | None = 
     fresh = path.with_name(path.name + NEW)
     fresh.unlink(missing_ok=True)
     owned_file = owner_of or path
+    ids = system.user_and_group()
     # The mode is set before any data is written, which may be a key.
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            if os.geteuid() == 0 and owned_file.exists():
+            if ids is not None and ids[0] == 0 and owned_file.exists():
                 os.fchown(descriptor, owned_file.stat().st_uid, owned_file.stat().st_gid)
             file.write(data)
             file.flush()
@@ -82,8 +84,7 @@ def exclusive(folder: Path) -> Iterator[None]:
     if folder.name.endswith(UNFINISHED):  # the caller's `new_folder` holds the lock already
         yield
         return
-    with fork.private_descriptor(folder, os.O_RDONLY) as descriptor:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    with system.locked(folder, opener=fork.private_descriptor):
         yield
 
 
@@ -91,11 +92,6 @@ def move(source: Path, target: Path) -> None:
     """Rename a file or folder within its parent, and make the new name durable. Raises OSError."""
     os.replace(source, target)
     sync_folder(target.parent)
-
-
-def sync_folder(folder: Path) -> None:
-    """Make the names in a folder durable. Syncing a file does not include its name."""
-    _sync(folder)
 
 
 def sync_path(folder: Path) -> None:
@@ -120,16 +116,8 @@ def sync_tree(folder: Path) -> None:
         if path.is_dir():
             sync_tree(path)
         elif path.is_file():
-            _sync(path)
+            system.sync_file(path)
     sync_folder(folder)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 # New folders
@@ -225,7 +213,8 @@ def _can_be_replaced(folder: Path) -> bool:
         folder != folder.parent
         and not folder.name.endswith(UNFINISHED)  # an enclosing `new_folder` has locked it
         and not os.path.samestat(status, os.stat("."))  # the user's shell would be left in a deleted folder
-        and (status.st_uid, status.st_gid) == (os.geteuid(), os.getegid())
+        # This is never true on Windows, which renames no folder over another.
+        and (status.st_uid, status.st_gid) == system.user_and_group()
         and os.access(folder.parent, os.R_OK | os.W_OK)
         and not any(map(belongs_to_volume, folder.iterdir()))
         and _mount_of(folder) == _mount_of(folder.parent)
@@ -247,11 +236,11 @@ def _mount_of(folder: Path) -> list[str]:
 @contextlib.contextmanager
 def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
     """Lock an unfinished folder. The lock ends with its process, which tells remains from work in progress."""
-    with fork.private_descriptor(unfinished, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW) as descriptor:
+    with contextlib.ExitStack() as stack:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            # Its owner may have renamed it between our open and our lock.
-            ours = os.path.samestat(os.fstat(descriptor), unfinished.lstat())
+            locked = stack.enter_context(system.locked(unfinished, wait=False, opener=fork.private_descriptor))
+            # Its owner may have renamed it between our open and our lock. A link in its place is not ours either.
+            ours = os.path.samestat(locked, unfinished.lstat())
         except (BlockingIOError, FileNotFoundError):
             ours = False
         if not ours:

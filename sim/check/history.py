@@ -223,7 +223,7 @@ class HistoryWriter:
 
     def __init__(self, path: Path, bundle: int = 1024) -> None:
         """Create `path` or replace its content. `bundle`: number of operations that are written together. Raises OSError."""
-        self._file = path.open("w", encoding="ascii")
+        self._file = path.open("w", encoding="ascii", newline="\n")
         self._bundle = bundle
         self._buffer: list[Operation] = []
         self.count = 0

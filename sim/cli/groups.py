@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 import importlib
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import click
 from click.shell_completion import CompletionItem
 
-from sim.linux import require_linux
+from sim.linux import refusal, require_linux
 
 SELF_CHECKS: Final = "Check Ridethrough itself"
 """The title of the section with the project's self-checks. It comes last."""
+POSIX_MODULES: Final = (
+    "sim.cli.bench.",
+    "sim.cli.cluster.",
+    "sim.cli.crash_test",
+    "sim.cli.model.import_export",
+    "sim.cli.model.manage",
+    "sim.cli.model.rank",
+    "sim.cli.partition.disk",
+    "sim.cli.partition.sweep",
+)
+"""How the modules of the commands for real processes begin. Windows cannot import them."""
 
 
 class Entry(NamedTuple):
@@ -38,6 +50,20 @@ class _WrongSystem(click.ClickException):
     exit_code = 2
 
 
+def stand_in(entry: Entry) -> click.Command | None:
+    """Return a command that only says that it needs Linux, or None if this system can import the real one."""
+    system: str = sys.platform
+    lists_commands = entry.module.endswith(".command")  # such a module imports none of them
+    if system != "win32" or lists_commands or not entry.module.startswith(POSIX_MODULES):
+        return None
+
+    def refuse() -> None:
+        raise _WrongSystem(refusal(click.get_current_context().command_path))
+
+    any_arguments = {"ignore_unknown_options": True, "allow_extra_args": True}
+    return click.Command(entry.name, any_arguments, refuse, help=f"{entry.summary}\n\n{refusal('This command')}.")
+
+
 class TaskGroup(click.Group):
     """A group whose commands are given by a table."""
 
@@ -60,6 +86,8 @@ class TaskGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in self._accepted:
             return None
+        if refusing := stand_in(self._accepted[cmd_name]):
+            return refusing
         found = vars(importlib.import_module(self._accepted[cmd_name].module)).values()
         return next(one for one in found if isinstance(one, click.Command) and one.name == cmd_name)
 

@@ -19,7 +19,7 @@ from node.io.terminal import echo, tolerate_any_text
 from node.version import VERSION
 from sim import invocation
 from sim.cli import command_line
-from sim.cli.groups import Entry, TaskGroup, entries
+from sim.cli.groups import Entry, TaskGroup, entries, stand_in
 
 SECTIONS: Final = {
     "Run a replicated model": (
@@ -104,6 +104,8 @@ def main() -> None:
 def launch(tool: str) -> None:
     """Run a tool with the arguments in `sys.argv[1:]`, and exit."""
     tolerate_any_text()
+    if refusing := stand_in(TOOLS[tool]):
+        command_line.start(refusing, invocation.name(tool))
     module = _load(tool, sys.argv[1:])
     if hasattr(module, "start"):
         module.start()

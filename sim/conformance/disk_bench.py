@@ -13,13 +13,18 @@ from typing import Any
 import pytest
 
 from node.disk import Disk
-from node.io.disk.file_disk import FileDisk
-from sim.local.power_loss import cut_power
 from sim.virtual.hosts.disk.faults import FullDisk
 from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 from sim.virtual.hosts.disk.unsynced_bytes import PowerLoss
 
-BUILT_IN = {"memory": MemoryDisk, "files": FileDisk, "platter": FileDisk}
+
+def _file_disk(folder: Path, marks_folder: Path | None = None) -> Disk:
+    from node.io.disk.file_disk import FileDisk  # it needs Linux, and a user's disk is tested on every system
+
+    return FileDisk(folder, marks_folder)
+
+
+BUILT_IN: dict[str, Any] = {"memory": MemoryDisk, "files": _file_disk, "platter": _file_disk}
 """`platter`: real files, with a record of what is durable, so that a power cut can be simulated."""
 
 
@@ -39,7 +44,7 @@ class Bench:
 
     def open(self) -> Disk:
         if self.marks_folder is not None:
-            return FileDisk(self.home / "data", self.marks_folder)
+            return _file_disk(self.home / "data", self.marks_folder)
         takes = inspect.signature(self.made_by).parameters.values()
         wants = any(parameter.default is parameter.empty for parameter in takes)
         made: Disk = self.made_by(self.home / "data") if wants else self.made_by()
@@ -63,6 +68,8 @@ class Bench:
         if self.marks_folder is None:
             loss: PowerLoss = self.disk.cut(rng)
             return loss
+        from sim.local.power_loss import cut_power
+
         self.disk.close()
         loss = cut_power(self.home / "data", self.marks_folder, rng)
         self.disk = self.open()

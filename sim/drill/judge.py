@@ -18,7 +18,7 @@ from node.io.config.abilities import abilities_of
 from node.io.config.config import EPOCH
 from node.io.config.plugins import ProtocolDescription
 from node.io.security import keys
-from node.io.server.recovery import make_machine
+from node.io.server.machines import make_machine
 from node.limits import DEFAULT, Limits
 from sim.check.audit import bft_promises
 from sim.check.audit.bft_leaders import check_leaders

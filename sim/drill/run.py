@@ -6,7 +6,6 @@ import contextlib
 import math
 import multiprocessing
 import secrets
-import shlex
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -31,17 +30,11 @@ from sim.drill.live import Live, Watcher
 from sim.drill.program import AnyWorld, Drill, DrillOrder
 from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.settings import check_settings
-from sim.drill.system_drill import SystemDrill
-from sim.drill.systems.judge import judge as judge_system
-from sim.drill.systems.plan import Subject, fit, subject_of
-from sim.drill.systems.world import SystemDrillWorld
+from sim.drill.systems.plan import Subject, fit
 from sim.exception_groups import leaves
-from sim.foreign.isolation import in_isolation
 from sim.linux import require_linux
-from sim.local.drill_world import attached, started
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
 from sim.local.folder.layout import load as load_cluster
-from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.report.html import render
 from sim.report.service import of_worst_period
@@ -110,18 +103,21 @@ def run(
         # No drill removes items, so only a large catalogue needs more than the basic loops.
         ranking.warm(groups=OF_NEW_CLUSTERS if len(stream.catalogue) >= SKETCHED_ITEMS else [Group.BASIC])
     order = DrillOrder(scenario=scenario, stream=stream, folder=folder, seed=seed, command=command, watcher=watcher)
-    if subject is not None:
-        run_program(SystemDrill, SystemDrillWorld(subject, scenario, folder), order)
-        return judge_system(folder, scenario, say)
-    if world == VIRTUAL:
+    if world == VIRTUAL and subject is None:
         made = VirtualDrillWorld(scenario, seed, folder, trace_messages=stream is None)
         run_program(RidethroughDrill, made, order)
         draw(made, scenario, seed, command, folder)
         return judge(folder, scenario, stream, say, made.signatures)
+
+    from sim.drill import real_worlds
+
+    if subject is not None:
+        run_program(real_worlds.SystemDrill, real_worlds.SystemDrillWorld(subject, scenario, folder), order)
+        return real_worlds.judge_system(folder, scenario, say)
     if against is None:
-        run_program(RidethroughDrill, started(scenario, folder, links, before), order)
+        run_program(RidethroughDrill, real_worlds.started(scenario, folder, links, before), order)
     else:
-        run_program(RidethroughDrill, attached(against, folder), replace(order, keeps_data=not train))
+        run_program(RidethroughDrill, real_worlds.attached(against, folder), replace(order, keeps_data=not train))
     return judge(folder, scenario, stream, say)
 
 
@@ -323,6 +319,9 @@ def carry_out(
 
 def _in_fork(drill: Callable[[Callable[[str], None]], DrillResult], progress: Callable[[str], None]) -> DrillResult:
     """The drill of a system changes the namespaces of its process, which the caller must be spared. `progress` is called here."""
+    require_linux("testing another program")
+    from sim.drill import real_worlds
+
     lines, sender = multiprocessing.Pipe(duplex=False)
 
     def pass_on() -> None:
@@ -333,7 +332,7 @@ def _in_fork(drill: Callable[[Callable[[str], None]], DrillResult], progress: Ca
     listener = threading.Thread(target=pass_on, daemon=True)
     listener.start()
     try:
-        return in_isolation(lambda _: drill(sender.send))
+        return real_worlds.in_isolation(lambda _: drill(sender.send))
     finally:
         with sender, contextlib.suppress(OSError):
             sender.send(None)
@@ -376,7 +375,9 @@ def prepare(name: str | dict[str, Any] | None, options: DrillOptions, seed: int 
     warnings: list[str] = []
     subject = None
     if options.system is not None:
-        subject = subject_of(options.system, scenario, file or SCENARIO_FILE, options.kill_only)
+        from sim.drill import real_worlds
+
+        subject = real_worlds.subject_of(options.system, scenario, file or SCENARIO_FILE, options.kill_only)
         subject = replace(subject, allow_stale_reads=options.allow_stale_reads)
         options = replace(options, system=subject.name)
         scenario, warnings = fit(scenario, subject)
@@ -397,7 +398,7 @@ def prepare(name: str | dict[str, Any] | None, options: DrillOptions, seed: int 
     label = scenario.name if subject is None else scenarios.name_of(f"{scenario.name}-{subject.name}")
     folder = make_folder(out, f"{label}-{seed}", {SCENARIO_FILE: text})
     file = file or str(folder / SCENARIO_FILE)
-    command = f"{invocation.command('drill')} {shlex.join(['run', file, '--seed', str(seed), *options.arguments()])}"
+    command = invocation.line("drill", "run", file, "--seed", str(seed), *options.arguments())
     return PreparedDrill(
         scenario=scenario,
         options=options,
@@ -499,7 +500,9 @@ def _check_world(scenario: Scenario, world: str, links: str) -> None:
                 raise ScenarioError(
                     f"[[faults]] number {place}: {fault.kind} is not possible with --links namespaces; use --links relay"
                 )
-        namespaces.check()
+        from sim.drill import real_worlds
+
+        real_worlds.namespaces.check()
 
 
 def _events_for(scenario: Scenario) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 
 import trio
 
@@ -17,8 +17,31 @@ from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.observer import Observer
 from sim.drill.systems.plan import knows_leader
 from sim.drill.systems.world import SystemDrillWorld
-from sim.drill.view import NodeView, ObserverView
+from sim.drill.view import NodeView
 from sim.drill.world import DrillNode
+
+
+class ObserverView(NodeView):
+    """The nodes of another program, as its adapter reports them."""
+
+    recovers_slowly = True
+
+    def __init__(self, observer: Observer) -> None:
+        self.observer = observer
+        self.recovery_s = observer.recovery_s
+
+    @property
+    def leader(self) -> str | None:
+        """The node that the adapter calls the leader."""
+        return self.observer.leader
+
+    async def leader_for_record(self) -> str | None:
+        """Another program may have no leader at all, and to wait for one would delay the cut or fault."""
+        return self.leader
+
+    async def recovered(self, nodes: Sequence[str]) -> bool:
+        """The observer judges all nodes at once."""
+        return self.observer.recovered and self.observer.takes_writes
 
 
 class SystemDrill(Drill[SystemDrillWorld]):

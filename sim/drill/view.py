@@ -12,7 +12,6 @@ import trio
 from node.io.client.bft_writes import BftWrites
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
-from sim.drill.systems.observer import Observer
 from sim.scenario.scenario import ScenarioError
 
 LEADER_WAIT_S: Final = 0.05
@@ -101,26 +100,3 @@ class ClientView(NodeView):
                 if leader is not None:
                     return leader
         return None
-
-
-class ObserverView(NodeView):
-    """The nodes of another program, as its adapter reports them."""
-
-    recovers_slowly = True
-
-    def __init__(self, observer: Observer) -> None:
-        self.observer = observer
-        self.recovery_s = observer.recovery_s
-
-    @property
-    def leader(self) -> str | None:
-        """The node that the adapter calls the leader."""
-        return self.observer.leader
-
-    async def leader_for_record(self) -> str | None:
-        """Another program may have no leader at all, and to wait for one would delay the cut or fault."""
-        return self.leader
-
-    async def recovered(self, nodes: Sequence[str]) -> bool:
-        """The observer judges all nodes at once."""
-        return self.observer.recovered and self.observer.takes_writes

@@ -11,13 +11,15 @@ import multiprocessing
 import os
 import pickle
 import signal
+import sys
 import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from node.system import cores as cores
 from sim import native
 
 if TYPE_CHECKING:
@@ -25,6 +27,10 @@ if TYPE_CHECKING:
 
 MAX_JOBS: Final = 1024
 """The most local worker processes that a caller may ask for."""
+FORKS: Final = sys.platform == "linux"
+"""Windows cannot fork, and the system's libraries of macOS may crash in a forked process."""
+MAX_SPAWNED: Final = 61
+"""Python refuses a larger pool on Windows."""
 
 
 @dataclass(slots=True)
@@ -53,9 +59,16 @@ def why_died(error: BrokenProcessPool) -> str:
     )
 
 
-def cores() -> int:
-    """Returns how many CPU cores this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+class _ThisProcess(Executor):
+    """Runs each task when it is submitted."""
+
+    def submit(self, task: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        try:
+            future.set_result(task(*arguments, **named))
+        except Exception as error:
+            future.set_exception(error)
+        return future
 
 
 def nothing() -> None:
@@ -63,7 +76,9 @@ def nothing() -> None:
 
 
 @contextlib.contextmanager
-def processes(jobs: int, begin: Callable[[], None] = nothing, method: str = "", graceful: bool = False) -> Iterator[Engine]:
+def processes(
+    jobs: int, begin: Callable[[], None] = nothing, method: str = "", graceful: bool = False, modules: Sequence[str] = ()
+) -> Iterator[Engine]:
     """Start `jobs` processes that run the same code as this one: compiled or not, and with its mutants. Each calls `begin` first.
 
     They ignore Ctrl-C, which reaches the whole process group. The caller handles it: when the block ends, no other task begins.
@@ -71,14 +86,25 @@ def processes(jobs: int, begin: Callable[[], None] = nothing, method: str = "", 
     ask `stopping`.
 
     `method`: by default, processes are forked, so that they need not import plugins again. That is only safe before threads are
-    started; afterwards, give `spawn`."""
-    can_fork = "fork" in multiprocessing.get_all_start_methods()
-    # Only a forked process inherits the import hook of a mutant.
-    if not method or native.sources_changed():
-        method = "fork" if can_fork else "spawn"
+    started; afterwards, give `spawn`.
+
+    Without `FORKS`, processes are always spawned, and import the main script and the user's `modules` again. If they could not,
+    as in a notebook, this process runs the tasks itself, and does not call `begin`."""
+    from sim.values import can_be_imported_again
+
+    hooks = []
+    if FORKS:
+        if not method or native.sources_changed():
+            method = "fork"
+    elif can_be_imported_again(modules):
+        method, jobs = "spawn", min(jobs, MAX_SPAWNED)
+        hooks = [finder for finder in sys.meta_path if getattr(finder, "changes_sources", False)]
+    else:
+        yield Engine(_ThisProcess(), 1, "", nothing, "1 process")
+        return
     context: Any = multiprocessing.get_context(method)
     stop, others = context.Event(), set(multiprocessing.active_children())
-    executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), pickle.dumps(begin)))
+    executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), hooks, pickle.dumps(begin)))
     kill = not graceful
     try:
         with _interrupts_ignored():
@@ -123,14 +149,27 @@ def _interrupts_ignored() -> Iterator[None]:
 _stop: Event | None = None
 
 
-def _begin(stop: Event, compiled: bool, begin: bytes) -> None:
+def _begin(stop: Event, compiled: bool, hooks: list[Any], begin: bytes) -> None:
+    """`hooks`: the import hooks of the caller's mutants, unless this process has inherited them."""
     global _stop
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # instead of the main process's handler
     _stop = stop
+    if not FORKS:
+        threading.Thread(target=_end_with_parent, daemon=True).start()
+    for hook in hooks:
+        hook.install()
     if compiled:
         native.use()
     pickle.loads(begin)()
+
+
+def _end_with_parent() -> None:
+    """On Windows, a killed parent gets no chance to end its workers, and `os.getppid` does not show that it is gone."""
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    parent.join()
+    os._exit(1)
 
 
 def stopping() -> bool:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -86,7 +85,7 @@ def replay_line(request: Request, seed: int) -> str:
     if as_mutants and "--protocol" not in words:
         # With --mutant alone, a seed stands for the plan that the command `mutants` draws.
         words = ["--protocol", request.options.protocol, *words]
-    return f"{invocation.command('partition')} {shlex.join(['replay', str(seed), *words, *as_mutants])}"
+    return invocation.line("partition", "replay", str(seed), *words, *as_mutants)
 
 
 def as_command(line: str, command: str) -> str:
@@ -103,7 +102,7 @@ def plan_line(request: Request, path: Path) -> str:
         what = path.stem.removeprefix("seed-")
         if request.on_crash == "stop":  # with a seed and a mutant, this is not the default
             words += ["--on-crash", "stop"]
-    return f"{invocation.command('partition')} {shlex.join(['replay', what, *words, *as_mutants])}"
+    return invocation.line("partition", "replay", what, *words, *as_mutants)
 
 
 def replay(request: Request, plan: Plan, command: str) -> TracedRun:
@@ -127,9 +126,9 @@ def write(folder: Path, run: TracedRun, more: Sequence[str] = ()) -> Path:
         return folder / "plan.json"
     facts = run.facts()
     history = run.world.history if run.world else []
-    with (folder / "history.jsonl").open("w", encoding="utf-8") as file:
+    with (folder / "history.jsonl").open("w", encoding="utf-8", newline="\n") as file:
         file.writelines(encode_operation(operation) + "\n" for operation in history)
-    with (folder / "trace.txt").open("w", encoding="utf-8") as file:
+    with (folder / "trace.txt").open("w", encoding="utf-8", newline="\n") as file:
         file.writelines(line + "\n" for line in terminal.lines(run.trace, facts))
     perfetto.write(folder / "trace.json.gz", run.trace, history, facts, plan.schedule)
     return lanes.render(folder / "report.html", run.trace, history, plan.schedule, facts)

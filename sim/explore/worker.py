@@ -60,7 +60,7 @@ def processes(jobs: int, request: Request, method: str = "") -> AbstractContextM
     """Start local worker processes. At the end of the `with` block, they finish their current seed and end. `method`: see
     `sim.engine.processes`."""
     machines.preload(request.options.machine)  # here, so that only one process compiles and says so
-    return engine.processes(jobs, partial(begin, request), method, graceful=True)
+    return engine.processes(jobs, partial(begin, request), method, graceful=True, modules=request.modules())
 
 
 def cluster(address: str, request: Request) -> AbstractContextManager[Engine]:

@@ -18,9 +18,9 @@ from node.io.documents import parse_toml
 from sim.drill.run import SCENARIO_FILE as SCENARIO_FILE
 from sim.drill.run import DrillOptions, PreparedDrill, prepare
 from sim.drill.systems.plan import TIME_LIMITS
-from sim.foreign.isolation import in_isolation
 from sim.grid.axes import PLACEMENT, REPEATED, Axis, is_required, label_of, text_of
 from sim.grid.effects import OF_VERDICT, why_ignored, why_without_effect
+from sim.linux import require_linux
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ClusterShape, Scenario, ScenarioError
 from sim.scenario.writing import to_toml, values_of
@@ -165,6 +165,9 @@ def check(cells: Sequence[Cell], options: DrillOptions) -> Checked:
     """Make sure that a drill accepts the scenario of each cell. Raises what `prepare` raises."""
     if options.system is None:
         return _check(cells, options)
+    require_linux("testing another program")
+    from sim.drill.real_worlds import in_isolation
+
     return in_isolation(lambda _: _check(cells, options))  # preparing the drill of a system changes the process's namespaces
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shlex
 import tempfile
 import zipfile
 from dataclasses import dataclass, replace
@@ -18,7 +17,6 @@ from sim.check.reasons import in_words
 from sim.check.run.decision import decision_of
 from sim.drill.run import DrillOptions, prepare
 from sim.drill.untested import made_in, untested_in
-from sim.foreign.isolation import in_isolation
 from sim.grid.cells import SCENARIO_FILE, Cell
 from sim.grid.limits import describe_missed, limits_of
 from sim.grid.phases import DURING, LOAD, Phase, read_phases
@@ -55,7 +53,7 @@ def task_of(cell: Cell, seed: int, options: DrillOptions, grid: Path, system_nam
     """Returns the run of a cell in the grid whose folder is `grid`."""
     folder = grid / cell.folder_name / f"seed-{seed}"
     words = ["run", str(folder / SCENARIO_FILE), "--seed", str(seed), *replace(options, system=system_name).arguments()]
-    command = f"{invocation.command('drill')} {shlex.join(words)}"
+    command = invocation.line("drill", *words)
     return Task(cell=cell, seed=seed, options=options, folder=folder, command=command)
 
 
@@ -65,6 +63,8 @@ def carry_out(task: Task) -> str:
         if task.options.system is None:
             _drill(task)
         else:
+            from sim.drill.real_worlds import in_isolation
+
             in_isolation(lambda _: _drill(task))
     except RUN_ERRORS as error:
         return str(error) or type(error).__name__

@@ -158,7 +158,8 @@ class PreparedGrid:
         else:
             if self.checked.needs_model:
                 ranking.warm()  # here, so that only one process compiles it
-            workers, work = engines.processes(min(self.jobs or engines.cores(), len(tasks))), one_run.carry_out_here
+            jobs = min(self.jobs or engines.cores(), len(tasks))
+            workers, work = engines.processes(jobs, modules=self.checked.modules), one_run.carry_out_here
         with workers as engine:
             futures = {engine.executor.submit(work, task): task for task in tasks}
             for future in as_completed(futures):

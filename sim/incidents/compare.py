@@ -6,7 +6,6 @@ from __future__ import annotations
 import dataclasses
 import json
 import math
-import shlex
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -140,7 +139,7 @@ def run_one(
     scenario = scenario_of(incident, configuration, after_s, off)
     folder.mkdir(parents=True, exist_ok=True)
     stream = training_data(incident, seed, after_s)
-    command = f"{invocation.command('drill')} incidents {shlex.quote(incident.asked)} --seed {seed} --world {world}"
+    command = f"{invocation.command('drill')} incidents {invocation.quote(incident.asked)} --seed {seed} --world {world}"
     verdict = drills.run(scenario, seed, folder, world=world, stream=stream, command=command, watcher=watcher)
     facts = read_facts(folder)
     begin = facts["load_begin_us"]

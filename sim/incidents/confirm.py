@@ -8,6 +8,7 @@ import dataclasses
 import functools
 import json
 import tempfile
+import tomllib
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Final
@@ -77,10 +78,7 @@ def try_out(nodes: int, dark: Iterable[int]) -> Trial:
 
 
 def _plan(nodes: int) -> Scenario:
-    with tempfile.NamedTemporaryFile("w", suffix=".toml", encoding="utf-8") as file:
-        file.write(_PLAN)
-        file.flush()
-        plan = scenario.load(file.name)
+    plan = scenario.load(tomllib.loads(_PLAN))
     return dataclasses.replace(plan, cluster=dataclasses.replace(plan.cluster, nodes=nodes, domains=nodes))
 
 

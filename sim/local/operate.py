@@ -19,25 +19,24 @@ from node.admin import blocking, connection, proofs
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.known_committees import folders_of_others
-from node.admin.results import ModelUsage
-from node.admin.statuses import ask_statuses, lags, leader_among
+from node.admin.statuses import ask_statuses
 from node.formats import NewerFormat
 from node.io.client.client import Client
 from node.io.client.file import ClusterAddress
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import plugins
 from node.io.disk.frozen_disk import FrozenDisk
-from node.io.monitoring.alarms import raised_by
 from node.protocol import Consistency
 from node.ranking import queries
 from node.ranking.compiling.groups import OF_NEW_CLUSTERS
 from node.replica.finality import ProofResult
-from node.replica.status import StatusFields, is_follower
+from node.replica.status import StatusFields
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
-from sim.faults.catalogue import cuts_links
 from sim.local import access
+from sim.local.conclusions import with_conclusions
 from sim.local.folder import layout
+from sim.local.folder.layout import UP_SECONDS as UP_SECONDS
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.network.links import OUTSIDE
 from sim.local.results import ClusterStatus, NodeStatus, ReplicaStatus
@@ -48,8 +47,6 @@ from sim.local.supervisor.supervisor import Supervisor
 if TYPE_CHECKING:
     from sim.check.audit.audit import ArchivedLog, AuditReport
 
-UP_SECONDS: Final = 30.0
-"""How long `up` waits for a leader by default."""
 STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
 _FIRST_COMMAND_SECONDS: Final = 2.0
@@ -219,19 +216,6 @@ def status(folder: Path, links: bool = False) -> ClusterStatus:
     return with_conclusions(state, cluster.protocol, cluster.stop, in_turn=cluster.has_committee)
 
 
-def with_conclusions(status: ClusterStatus, protocol: str, stop: int, *, in_turn: bool) -> ClusterStatus:
-    """Add what follows from the nodes' answers: their lags, the leader (`leader_in`), the alarms and the model's usage."""
-    answers = {name: node.reported for name, node in status.nodes.items()}
-    lag = lags({name: answer for name, answer in answers.items() if answer is not None})
-    return replace(
-        status,
-        nodes={name: replace(node, lag=lag.get(name)) for name, node in status.nodes.items()},
-        leader=leader_in(status, protocol, stop, in_turn=in_turn),
-        alarms=raised_by(answers),
-        model=ModelUsage.newest(answers),
-    )
-
-
 def around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClusterFolder:
     """Return the cluster with direct addresses for the nodes whose links to clients have a fault. Whoever has caused the fault
     wants to see what those nodes do meanwhile. A silenced domain stays out of reach."""
@@ -240,22 +224,6 @@ def around_faults(cluster: LocalClusterFolder, state: ClusterStatus) -> LocalClu
     direct = disturbed - silenced
     places = (replace(place, client_port=place.listen) if place.id in direct else place for place in cluster.nodes)
     return replace(cluster, nodes=tuple(places))
-
-
-def leader_in(status: ClusterStatus, protocol: str, stop: int = 0, *, in_turn: bool = False) -> str | None:
-    """Return the leader according to a result of `status`, or None. If members lead `in_turn`, it must reach all but `stop`
-    nodes."""
-    nodes = status.nodes
-    followers = [name for name, node in nodes.items() if node.reported is not None and is_follower(node.reported)]
-    partitions = [fault for fault in status.faults.values() if cuts_links(fault.kind)]
-    return leader_among(
-        {name: node.reported for name, node in nodes.items() if node.reported is not None and name not in followers},
-        protocol,
-        in_turn=in_turn,
-        needed=len(nodes) - len(followers) - stop,
-        blocked={frozenset(pair) for fault in partitions for pair in fault.pairs},
-        byzantine=[name for name, node in nodes.items() if node.lies],
-    )
 
 
 # Logs and verification

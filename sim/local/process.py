@@ -16,12 +16,12 @@ from typing import Any, Final, TypedDict
 
 import trio
 
+from node import system
 from sim.json_lines import NewLines
 
 _PR_SET_PDEATHSIG: Final = 1
 _SYS_PIDFD_OPEN: Final = 434
 """The number of this system call on every architecture but Alpha and MIPS."""
-_libc: Final = ctypes.CDLL(None, use_errno=True)
 _POLL_SECONDS: Final = 0.01
 TAIL_LINES: Final = 5
 
@@ -37,7 +37,7 @@ def die_with(parent: int) -> None:
     For the kernel, the parent is the thread that forked. So a child must be started from a thread that lives as long as
     the process: the main thread, never a worker of `trio.to_thread`.
     """
-    if _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0 or os.getppid() != parent:
+    if system.c_library().prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0 or os.getppid() != parent:
         os._exit(111)
 
 
@@ -54,7 +54,7 @@ def _end_descriptor(pid: int) -> Iterator[int | None]:
 
     `os.pidfd_open` is missing from a Python that was built with old kernel headers, as conda-forge's are.
     """
-    descriptor = _libc.syscall(ctypes.c_long(_SYS_PIDFD_OPEN), ctypes.c_long(pid), ctypes.c_long(0))
+    descriptor = system.c_library().syscall(ctypes.c_long(_SYS_PIDFD_OPEN), ctypes.c_long(pid), ctypes.c_long(0))
     if descriptor < 0:
         yield None
         return

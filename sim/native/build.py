@@ -41,6 +41,8 @@ class CompileError(Exception):
 
 def missing() -> str:
     """Returns what this machine lacks for compiling, or an empty string."""
+    if os.name == "nt":
+        return "the modules cannot be compiled on Windows"
     for name in ("mypyc", "setuptools"):
         if importlib.util.find_spec(name) is None:
             return f"no {name}; `{'make native' if IS_CHECKOUT else 'pip install mypy setuptools'}` installs it"

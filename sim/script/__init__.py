@@ -3,6 +3,7 @@
 Both have the same methods, and act on the worlds in which drills run. `cluster.py` has what they share.
 """
 
+import sys
 from typing import TYPE_CHECKING
 
 from consensus.lazy_exports import export_lazily
@@ -17,3 +18,8 @@ if TYPE_CHECKING:
 __all__ = ["InvariantViolated", "LocalCluster", "Verification", "VirtualCluster", "WaitTimeout"]
 
 export_lazily(__name__)
+
+if sys.platform == "win32":
+    from sim.linux import stand_in
+
+    LocalCluster = stand_in("LocalCluster")

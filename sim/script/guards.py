@@ -12,7 +12,9 @@ import sys
 import time
 import traceback
 from collections import Counter, defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from types import FrameType
 from typing import Final
 
@@ -68,13 +70,13 @@ class LoopGuard:
         self._began_s = 0.0
         self._interrupts = 0
         self._thread = 0
-        self._cpu_clock = time.CLOCK_PROCESS_CPUTIME_ID  # macOS has no clock of another thread
+        self._cpu_s: Callable[[], float] = time.process_time  # macOS and Windows have no clock of another thread
 
     def watch(self, thread: int) -> None:
         """Name the simulation's thread, which must be alive."""
         self._thread = thread
         if hasattr(time, "pthread_getcpuclockid"):
-            self._cpu_clock = time.pthread_getcpuclockid(thread)
+            self._cpu_s = partial(time.clock_gettime, time.pthread_getcpuclockid(thread))
 
     def look(self) -> None:
         """Raise EndlessLoop in the thread if one call of a core has taken too long. If that does not help, raise it here."""
@@ -85,7 +87,7 @@ class LoopGuard:
             self._call = None
             return
         try:
-            cpu_s = time.clock_gettime(self._cpu_clock)
+            cpu_s = self._cpu_s()
         except OSError:  # the thread has just ended
             return
         if call is not self._call:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from node.admin.errors import ClusterError
 from node.io.config import config, plugins
 from node.io.config.abilities import abilities_of
-from node.io.server.recovery import make_machine
+from node.io.server.machines import make_machine
 from node.settings import Settings
 from node.storage import first_state
 from sim.check.audit.audit import ArchivedLog, AuditReport

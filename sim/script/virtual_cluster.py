@@ -26,8 +26,8 @@ from sim.check.history import HistoryWriter
 from sim.check.verdict import Check
 from sim.drill.drawing import draw_messages
 from sim.faults.shapes import Pair
-from sim.local import operate, results
-from sim.local.folder.layout import CLUSTER_FILE
+from sim.local import results
+from sim.local.folder.layout import CLUSTER_FILE, UP_SECONDS
 from sim.local.results import ClusterStatus, DomainStatus
 from sim.scenario.tables import ALL, OUTSIDE
 from sim.script import groups, verification, virtual_members
@@ -168,7 +168,7 @@ class VirtualCluster(ScriptedCluster):
         self.close()
 
     def up(
-        self, *, wait: float = operate.UP_SECONDS, detach: bool = False, parent: int | None = None,
+        self, *, wait: float = UP_SECONDS, detach: bool = False, parent: int | None = None,
         node_command: Sequence[str] | None = None,
     ) -> results.ClusterStarted:  # fmt: skip
         """Start all nodes, and wait up to `wait` seconds until there is a leader; 0: do not wait. After `down`, the nodes keep

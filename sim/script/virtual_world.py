@@ -30,7 +30,7 @@ from sim.check.verdict import Requirements
 from sim.faults.effects import CutEffects
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.node_faults import in_order
-from sim.local import operate
+from sim.local.conclusions import with_conclusions
 from sim.local.results import ClusterStatus, DomainStatus, LinkFault, NodeStatus, Phase, ProcessExit, ReplicaStatus
 from sim.scenario.scenario import read_as
 from sim.scenario.tables import ALL, ByzantineNode, ClusterShape, Ranking, Scenario, ScenarioError, Workload, WriteLoad
@@ -359,9 +359,7 @@ class VirtualScriptWorld(VirtualDrillWorld):
         state = dataclasses.replace(
             state, nodes={node.id: self._node_report(node, state) for node in self.nodes}, folder=self._folder
         )
-        return operate.with_conclusions(
-            state, self.shape.protocol, self.simulation.budget, in_turn=self.simulation.protocol.byzantine
-        )
+        return with_conclusions(state, self.shape.protocol, self.simulation.budget, in_turn=self.simulation.protocol.byzantine)
 
     def _node_report(self, node: VirtualNode, state: ClusterStatus) -> NodeStatus:
         host, process = self.simulation.hosts[node.id], state.nodes[node.id]

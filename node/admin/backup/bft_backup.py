@@ -32,7 +32,7 @@ from node.formats import NewerFormat
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.disk.read_only_disk import ReadOnlyDisk
-from node.io.server.recovery import make_machine
+from node.io.server.machines import make_machine
 from node.limits import Limits
 from node.state.state import ReplicatedState
 from node.storage import first_state, snapshot

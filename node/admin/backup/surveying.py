@@ -28,7 +28,7 @@ from node.io.config.config import BFT
 from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.documents import read_toml
 from node.io.schema import shown
-from node.io.server.recovery import make_machine
+from node.io.server.machines import make_machine
 from node.machine import ApplyFailed, NewerCommand
 from node.replica import salvage
 from node.state.state import ReplicatedState

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import fcntl
 import hashlib
 import ipaddress
 import os
@@ -172,6 +171,8 @@ def check_host(source: Path) -> None:
 
 def lock_out_others() -> None:
     """Take a lock that lasts until this process ends."""
+    import fcntl  # only here, because `files.py` imports this module on every system
+
     try:
         fcntl.flock(os.open(VERSIONS, os.O_RDONLY), fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:

@@ -4,8 +4,6 @@ unfinished commands (`joining.py`), and the steps that need a client (`member_ch
 from __future__ import annotations
 
 import contextlib
-import fcntl
-import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -13,6 +11,7 @@ from typing import Any, Final
 import trio
 
 from consensus.raft.membership import LEAVING, OLD, VOTER, Member, read_texts
+from node import system
 from node.admin import blocking, connection, joining
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
@@ -33,9 +32,9 @@ def alone(folder: Path) -> Iterator[None]:
     """Make sure that no other command changes the members at the same time. Raises ClusterError."""
     if not folder.is_dir():
         raise ClusterError(f"{folder}: there is no such folder")
-    with fork.private_descriptor(folder, os.O_RDONLY) as descriptor:
+    with contextlib.ExitStack() as stack:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            stack.enter_context(system.locked(folder, wait=False, opener=fork.private_descriptor))
         except BlockingIOError:
             raise ClusterError(f"{folder}: another command is changing the members; wait until it has ended", FAILED) from None
         yield

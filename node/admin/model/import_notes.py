@@ -17,7 +17,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
-from node import cache
+from node import cache, system
 from node.admin.tables.table import Format
 
 FILE_NAME: Final = "imports.jsonl"
@@ -102,8 +102,4 @@ def _append(path: Path, note: ImportNote) -> None:
         file.write("\n" + json.dumps(fields))  # the line end comes first, because the last line may be torn
         file.flush()
         os.fsync(file.fileno())
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    system.sync_folder(path.parent)

@@ -18,8 +18,9 @@ from node.io.config.config import ConfigError, NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
+from node.io.server.machines import make_machine
 from node.io.server.protocols import make_core
-from node.machine import ApplyFailed, Machine, MachineMistake
+from node.machine import ApplyFailed, MachineMistake
 from node.replica.output_check import ProtocolError, RealMessageCheck
 from node.replica.replica import Replica, Settings
 from node.state.state import ReplicatedState, WatchedState
@@ -55,25 +56,6 @@ def explain(error: Exception) -> str:
             " restart"
         )
     return f"the disk failed: {str(error) or type(error).__name__}. Nothing more is acknowledged; the node stops"
-
-
-def make_machine(name: str) -> Machine:
-    """Create the state machine that the configuration names. Imports only its modules, because those of the ranking model load
-    slowly. Raises PluginError if it is a plugin that cannot be used."""
-    if name == "ranking":
-        from node import ranking
-        from node.ranking.compiling import compiler
-        from node.ranking.compiling.groups import OF_NEW_CLUSTERS, Group
-
-        # Whoever has compiled the basic loops has also decided which others are needed. A drill, for example, removes no items.
-        groups = [Group.BASIC] if compiler.is_at_hand(Group.BASIC) else OF_NEW_CLUSTERS
-        ranking.warm(lambda message: log.warning("compiling", note=message), groups)
-        return ranking.RankingMachine()
-    if plugins.is_plugin(name):
-        return plugins.machine(name).make()
-    from node.kv import KvMachine
-
-    return KvMachine()
 
 
 def staggered(interval: int, config: NodeConfig) -> int:

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 import llvmlite.binding as llvm
 import numpy as np
 
+from node import system
 from node.ranking.compiling.groups import Group, group_of
 
 Loop = Callable[..., int]
@@ -143,10 +144,10 @@ def _check_passing_of_arrays() -> None:
 
 def _check_external_names(module: Any) -> None:
     """Raise BrokenAssumption if the code needs something that only a process with numba has."""
-    process = ctypes.CDLL(None)
+    libraries = (system.c_library(), ctypes.pythonapi)
     for declared in (*module.functions, *module.global_variables):
         name = declared.name
-        is_provided = name.startswith("llvm.") or name in _NEVER_CALLED or hasattr(process, name)
+        is_provided = name.startswith("llvm.") or name in _NEVER_CALLED or any(hasattr(library, name) for library in libraries)
         if declared.is_declaration and not is_provided:
             raise BrokenAssumption(f"compiled code needs numba's function {name}")
 
@@ -250,7 +251,7 @@ def link(files: Sequence[ObjectFile], keep_lock: Collection[str] = ()) -> dict[s
     llvm.initialize_native_asmprinter()
     target = llvm.Target.from_default_triple().create_target_machine(jit=True)
     engine = llvm.create_mcjit_compiler(llvm.parse_assembly(""), target)
-    abort = ctypes.cast(ctypes.CDLL(None).abort, ctypes.c_void_p).value
+    abort = ctypes.cast(system.c_library().abort, ctypes.c_void_p).value
     for name in _NEVER_CALLED:
         if llvm.address_of_symbol(name) is None:  # a process with numba has the real one, and other code may need it
             llvm.add_symbol(name, abort)

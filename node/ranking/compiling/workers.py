@@ -16,6 +16,7 @@ from typing import Final
 
 import msgpack
 
+from node import system
 from node.ranking.compiling import object_code, sources
 from node.ranking.compiling.groups import Group
 from node.ranking.compiling.object_code import ObjectFile
@@ -29,7 +30,6 @@ _MODULE: Final = "node.ranking.compiling.workers"
 
 def make(group: Group, processor: str) -> list[ObjectFile] | None:
     """Return the same as `object_code.make`, or None if the workers have failed."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     command = [sys.executable, "-P", "-m", _MODULE, group, processor, sources.checksum()]
     search_path = os.pathsep.join(os.path.abspath(folder) for folder in sys.path)
     environment = {**os.environ, "PYTHONPATH": search_path, "NUMBA_OPT": "0", "OPENBLAS_NUM_THREADS": "1"}
@@ -40,7 +40,7 @@ def make(group: Group, processor: str) -> list[ObjectFile] | None:
         with open(writer, "wb") as pipe:
             pipe.write(_TICKETS)
         workers = []
-        for _ in range(min(cores, MOST_WORKERS)):
+        for _ in range(min(system.cores(), MOST_WORKERS)):
             try:
                 worker = subprocess.Popen(
                     command, env=environment, stdin=tickets, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import contextlib
 import mmap
-import resource
 import sys
 import weakref
 from math import prod
@@ -26,6 +25,7 @@ import numpy as np
 import numpy.typing as npt
 
 from consensus.marks import sometimes
+from node import system
 from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import MARK_SHIFT, Bytes, Int64s
 from node.ranking.compiling import compiled
@@ -44,7 +44,6 @@ MAX_DEPTH: Final = 4
 _LITTLE_ENDIAN: Final = "<|=" if sys.byteorder == "little" else "<|"
 """The values of `dtype.byteorder` that mean little-endian on this machine."""
 _NO_FLAGS: Final = np.zeros(0, np.uint8)
-_NO_RESERVE: Final = getattr(mmap, "MAP_NORESERVE", 0x4000 if sys.platform == "linux" else 0)
 
 
 def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
@@ -52,7 +51,7 @@ def zeros(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
     size = prod(shape) * np.dtype(kind).itemsize
     if size < LARGE_BYTES:
         return np.zeros(shape, kind)
-    memory = mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | _NO_RESERVE)
+    memory = system.zeroed_memory(size, sparse=True)
     # The first write to a huge page takes milliseconds, and one log entry could write to all pages of a column.
     with contextlib.suppress(AttributeError, OSError):
         memory.madvise(mmap.MADV_NOHUGEPAGE)
@@ -64,7 +63,7 @@ def with_room(shape: tuple[int, ...], kind: npt.DTypeLike) -> Array:
     rows, *row = shape
     large = 2 * prod(shape) * np.dtype(kind).itemsize >= LARGE_BYTES
     # Where addresses are scarce, columns grow by doubling.
-    if large and resource.getrlimit(resource.RLIMIT_AS)[0] == resource.RLIM_INFINITY:
+    if large and system.has_spare_addresses():
         with contextlib.suppress(OSError, OverflowError):
             return zeros((max(2 * rows, RESERVED_ROWS), *row), kind)
     return zeros((max(2 * rows, 256), *row), kind)

@@ -26,11 +26,10 @@ from sim.drill.load import Load, OperationRecorder
 from sim.drill.program import UNDER_LOAD, AnyWorld, Drill, DrillOrder
 from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.run import VIRTUAL, DrillOptions, PreparedDrill, prepare, run_program
-from sim.drill.system_drill import SystemDrill
+from sim.drill.system_drill import ObserverView, SystemDrill
 from sim.drill.systems.connection import NodeConnection
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.world import SystemDrillWorld
-from sim.drill.view import ObserverView
 from sim.drill.world import RidethroughWorld
 from sim.foreign.isolation import Isolation, in_isolation
 from sim.local.drill_world import started

@@ -35,14 +35,12 @@ raised.
 
 from __future__ import annotations
 
-import resource
-import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, Final
 
+from node.system import resident_bytes as resident_bytes
 from sim.check.general.cells import DEAD, FOREVER, IS_APPEND, IS_CAS, IS_MISMATCH, IS_READ, IS_WRITE, Cell, Step
 
 WIDTHS: Final = (400, 8_000, 120_000, 600_000)
@@ -95,14 +93,6 @@ class Budget:
         if resident > self.memory:
             return f"the memory limit is exceeded: {resident / 1e9:.1f} GB are in use, {self.memory / 1e9:.1f} GB are allowed"
         return ""
-
-
-def resident_bytes() -> int:
-    """Return the resident memory of this process. A system without /proc reports only the peak so far."""
-    try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * 4096
-    except (OSError, IndexError, ValueError):
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def search(cell: Cell, budget: Budget) -> SearchResult:

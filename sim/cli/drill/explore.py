@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -16,6 +15,7 @@ from rich.text import Text
 from node.admin.errors import ClusterError
 from node.io.terminal import echo
 from node.wording import counted, plural
+from sim import invocation
 from sim.check.history import HistoryError
 from sim.check.verdict import PASSED
 from sim.cli import command_line
@@ -139,7 +139,9 @@ def explore(
 
 
 def _how_to_resume(campaign: Campaign | None) -> str:
-    return "" if campaign is None else f"; to resume, repeat the command with --out {shlex.quote(str(campaign.result.folder))}"
+    if campaign is None:
+        return ""
+    return f"; to resume, repeat the command with --out {invocation.quote(str(campaign.result.folder))}"
 
 
 class _Display:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shlex
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures.process import BrokenProcessPool
@@ -16,6 +15,7 @@ import click
 from node.admin.errors import ClusterError
 from node.admin.tables.table_files import CSV, TableError
 from node.io.terminal import echo
+from sim import invocation
 from sim.cli import command_line, tables
 from sim.cli.drill.output import console, fail
 from sim.cli.system_option import system_option
@@ -136,7 +136,7 @@ def grid(
     result = prepared.result
     code = result.exit_code
     if stopped:
-        stopped += f"; to continue, repeat the command with --out {shlex.quote(str(result.folder))}"
+        stopped += f"; to continue, repeat the command with --out {invocation.quote(str(result.folder))}"
         code = 1 if code == 1 else 3
     if as_json:
         echo(json.dumps(_as_json(result, code) | ({"error": stopped} if stopped else {})))

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import codecs
 import re
-import shlex
 import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 import click
 
@@ -25,6 +24,7 @@ from node.admin.tables.delimited import SPACES
 from node.admin.tables.readers import Format
 from node.admin.tables.source import STANDARD_INPUT, UnreadableTable
 from node.ranking.commands import MAX_VALUE
+from sim import invocation
 from sim.cli.command_line import Finite
 
 _SEPARATORS: Final = {"tab": "\t", "\\t": "\t", "space": SPACES}
@@ -194,7 +194,7 @@ def given_options() -> str:
             words += [flag, ",".join(types)]
         else:
             words += [flag, str(value)]
-    return shlex.join(words)
+    return invocation.join(words)
 
 
 def rereadable(file: Path, stack: ExitStack) -> Path:
@@ -207,12 +207,23 @@ def rereadable(file: Path, stack: ExitStack) -> Path:
                 stream = opened.enter_context(file.open("rb"))
             else:
                 return file
-            copy = stack.enter_context(tempfile.TemporaryFile())
+            copy, path = _temporary_file(stack)
             shutil.copyfileobj(stream, copy)
             copy.flush()
     except OSError as error:
         raise no_room(file, error) from None
-    return Path(f"/proc/self/fd/{copy.fileno()}")  # a file with a name would be left behind by a kill
+    return path
+
+
+def _temporary_file(stack: ExitStack) -> tuple[IO[bytes], Path]:
+    """Return a file that ends with `stack`, and a path by which it can be opened again."""
+    descriptors = Path("/proc/self/fd")
+    if descriptors.is_dir():
+        # A file with a name would be left behind by a kill.
+        file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        return file, descriptors / str(file.fileno())
+    path = Path(stack.enter_context(tempfile.TemporaryDirectory()), "input")
+    return stack.enter_context(path.open("wb")), path
 
 
 def read(file: Path, reading: ReadOptions, stack: ExitStack, copy: Path | None = None) -> Survey:

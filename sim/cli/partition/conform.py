@@ -86,6 +86,7 @@ def _run(specs: dict[str, str], arguments: tuple[str, ...], outcomes: _Outcomes)
     code = pytest.main(
         [
             *("-q", "--tb=short", "-c", os.devnull, f"--rootdir={folder}", "--noconftest", "--import-mode=importlib"),
+            f"--confcutdir={folder}",  # or pytest would search the whole drive on Windows, where `os.devnull` is in no folder
             *("-p", "no:cacheprovider", "-p", "sim.conformance.options", "-o", "markers=simulation\nslow\nprocess"),
             *(word for suite, spec in specs.items() for word in (str(folder / f"{suite}.py"), f"--{suite}={spec}")),
             *arguments,

@@ -206,7 +206,7 @@ def write_results(
     if folder is not None:
         folder.mkdir(parents=True, exist_ok=True)
         rows = "".join(f"{seed} {trace_hash}\n" for seed, trace_hash in summary.hashes)
-        (folder / "hashes.txt").write_text(rows, encoding="utf-8")
+        (folder / "hashes.txt").write_text(rows, encoding="utf-8", newline="\n")
         (folder / "summary.json").write_text(json.dumps({"format": 1, **found}, indent=1) + "\n", encoding="utf-8")
         say([f"All results are in {folder}"], as_json)
     return found

@@ -27,6 +27,7 @@ from sim.engine import cores
 from sim.explore.replay import SEEDS_FOLDER
 from sim.explore.summary import EXIT_BAD_INPUT
 from sim.installation import module_command
+from sim.linux import require_linux
 from sim.selfcheck.mutants import comparison, findings, random_changes
 from sim.selfcheck.mutants.catalogue import EXPLORE, LOCAL, TABLES, MutantError, focus_of, instrument_of, load, pick, show
 from sim.selfcheck.mutants.findings import Control, Finding, Table, Terms
@@ -161,6 +162,8 @@ def mutants(
             list_mutants(protocol, as_json)
             return
         local = protocol == LOCAL
+        if local:
+            require_linux("--protocol local", MutantError)
         # Probes measure times, so by default they run one at a time.
         count = jobs or (1 if local else cores())
         if guided:
@@ -273,7 +276,10 @@ def run_script(names: Sequence[str], argv: Sequence[str]) -> int:
     process: a mutant must be applied before the code that it changes is imported. Returns the exit code. Raises MutantError for
     an unknown mutant."""
     chosen = pick(names)
-    script = [os.path.abspath(argv[0]), *([] if Path(argv[0]).name == invocation.SCRIPTS["partition"] else ["partition"])]
+    program = Path(os.path.abspath(argv[0]))
+    if program.with_suffix(".exe").is_file():  # on Windows, the command `ridethrough` is no script
+        program = installation.ROOT / invocation.PROGRAM / "__main__.py"
+    script = [str(program), *([] if program.name == invocation.SCRIPTS["partition"] else ["partition"])]
     words = [",".join(mutant.name for mutant in chosen), *script, *without_mutants(argv[1:])]
     # Ctrl-C reaches both processes. The new one handles it; this one only waits.
     before = signal.signal(signal.SIGINT, lambda *_: None)

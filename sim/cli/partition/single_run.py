@@ -334,13 +334,14 @@ def _run_script(session: Session, lines: Iterable[str], as_json: bool) -> None:
 
 def _run_interactively(session: Session, as_json: bool) -> None:
     """Read commands from a terminal, with a history and completion by the Tab key."""
-    import readline
+    if sys.platform != "win32":  # Python has no readline there, and the console keeps a history itself
+        import readline
 
-    readline.set_completer(
-        lambda text, number: dict(enumerate(language.completions(readline.get_line_buffer(), session.names))).get(number)
-    )
-    readline.set_completer_delims(" ;")
-    readline.parse_and_bind("tab: complete")
+        readline.set_completer(
+            lambda text, number: dict(enumerate(language.completions(readline.get_line_buffer(), session.names))).get(number)
+        )
+        readline.set_completer_delims(" ;")
+        readline.parse_and_bind("tab: complete")
     echo("`help` lists all commands.", err=as_json)
     last = ""
     while not session.ended:

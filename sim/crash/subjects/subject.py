@@ -11,6 +11,7 @@ from random import Random
 from typing import Final, Protocol
 
 from sim import system_calls as calls
+from sim.crash.errors import CrashTestError as CrashTestError
 from sim.crash.recording.recorded_run import RecordedRun
 from sim.crash.recording.trace import Printed
 from sim.foreign import sandbox
@@ -27,10 +28,6 @@ _MAX_NOISE_BYTES: Final = 1 << 16
 MAX_LOG_BYTES: Final = 1 << 30
 """The load ends early when the disk's log, which is in memory, has this size."""
 POLL_S: Final = 0.002
-
-
-class CrashTestError(Exception):
-    """The test cannot be made: its input or set-up is wrong, or this machine lacks something. The text says what to do."""
 
 
 class Kind(StrEnum):

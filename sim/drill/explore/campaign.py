@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import shlex
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -22,7 +21,7 @@ from sim.drill.explore.shrinking import shrink
 from sim.drill.explore.subjects import draw_scenarios, kinds_to_draw
 from sim.drill.run import MAX_SEED, DrillOptions
 from sim.drill.systems.plan import knows_leader
-from sim.foreign.isolation import in_isolation
+from sim.linux import require_linux
 from sim.scenario.scenario import ScenarioError
 from sim.scenario.writing import to_toml
 from sim.systems import lookup
@@ -65,6 +64,9 @@ class Campaign:
         if options.system is None:
             self._scenarios = draw_scenarios(name, options, chosen, seeds)
         else:
+            require_linux("testing another program")
+            from sim.drill.real_worlds import in_isolation
+
             self._scenarios = in_isolation(lambda _: draw_scenarios(name, options, chosen, seeds))
             system = lookup.named(options.system)[1]
             replicas = [f"n{number}" for number in range(1, system.nodes + 1)] if system.nodes > 1 else []
@@ -139,7 +141,7 @@ class Campaign:
         file = self._runs.save(Path(finding.check), values | {"title": f"faults of seed {seed} that have failed {finding.check}"})
         finding.scenario, finding.faults = str(file), [str(event) for event in events_of(values)]
         words = ["run", str(file), "--seed", str(seed), *self._options.arguments()]
-        finding.command = f"{invocation.command('drill')} {shlex.join(words)}"
+        finding.command = invocation.line("drill", *words)
         self._show.found(finding)
 
     def _shows(self, finding: Finding, what: str, values: Values, suffix: str) -> bool:

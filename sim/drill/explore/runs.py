@@ -129,7 +129,8 @@ class Runs:
     def _remember(self, outcome: Outcome) -> None:
         self._known[outcome.name] = outcome
         with open(self.folder / RUNS, "a+b") as rows:
-            is_torn = rows.tell() and os.pread(rows.fileno(), 1, rows.tell() - 1) != b"\n"
+            rows.seek(max(0, rows.tell() - 1))
+            is_torn = rows.read(1) not in (b"", b"\n")
             rows.write((b"\n" if is_torn else b"") + json.dumps(asdict(outcome)).encode() + b"\n")
             rows.flush()
             os.fsync(rows.fileno())

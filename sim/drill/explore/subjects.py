@@ -12,7 +12,7 @@ from node.io.schema import shown, suggest
 from sim.drill.explore.schedules import DRAWN, Drawer, Values
 from sim.drill.run import VIRTUAL, DrillOptions, check_options, for_own_nodes
 from sim.drill.settings import check_settings
-from sim.drill.systems.plan import Subject, fit, subject_of
+from sim.drill.systems.plan import Subject, fit
 from sim.faults.byzantine.naming import strategies_of
 from sim.faults.catalogue import ALL_IN_SCENARIOS
 from sim.faults.entry import NotDrawn
@@ -59,6 +59,8 @@ def draw_scenarios(name: str | None, options: DrillOptions, kinds: Sequence[str]
     where = Path(name or "explore")
     subject: Subject | None = None
     if options.system is not None:
+        from sim.drill.real_worlds import subject_of
+
         # The machine is asked whether it can let a disk hang only if a scenario does that.
         hanging = {"faults": [{"at_s": 1, "for_s": 1, "kind": "hang", "node": "any"}]}
         subject = subject_of(options.system, scenarios.from_values(hanging, where), str(where.with_suffix(".toml")), False)

@@ -8,11 +8,8 @@ from typing import Final
 
 from node.wording import counted
 from sim.faults.catalogue import IN_SCENARIOS
-from sim.foreign.cut_disk import no_slow_disks
-from sim.foreign.isolation import isolate
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ALL, MAX_NODES, Scenario, ScenarioError, ScenarioFault
-from sim.systems import lookup
 from sim.systems.system import System, offers
 
 TIME_LIMITS: Final = ("max_outage_ms", "max_progress_ms")
@@ -34,21 +31,6 @@ class Subject:
     time_limits: Collection[str] = ()
     """Those of `TIME_LIMITS` that are checked."""
     allow_stale_reads: bool = False
-
-
-def subject_of(system: str | System | type[System], scenario: Scenario, name_or_path: str, kill_only: bool) -> Subject:
-    """Find a system, and what this machine can do to it in a scenario. Moves the process to other namespaces (`isolate`).
-    Raises SystemUnavailable or ScenarioError."""
-    machine = isolate()
-    no_loss = "--kill-only was given" if kill_only else machine.no_disks
-    no_disks = machine.no_disks or (no_slow_disks() if any(fault.entry.holds_up_syncs for fault in scenario.faults) else "")
-    return Subject(*lookup.named(system), no_loss, no_disks, machine.no_network, _stated_limits(scenario, name_or_path))
-
-
-def _stated_limits(scenario: Scenario, name_or_path: str) -> tuple[str, ...]:
-    """Return those of `TIME_LIMITS` that a scenario of the user's states."""
-    shipped = scenarios.path_of(name_or_path).parent == scenarios.FOLDER
-    return tuple(key for key in TIME_LIMITS if key in scenario.stated and not shipped)
 
 
 def fit(scenario: Scenario, subject: Subject) -> tuple[Scenario, list[str]]:

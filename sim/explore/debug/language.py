@@ -3,6 +3,7 @@ command may contain (`Names`)."""
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import textwrap
@@ -104,6 +105,8 @@ def parse(line: str, names: Names) -> list[Command]:
     lexer = shlex.shlex(line, posix=True, punctuation_chars=";")
     lexer.whitespace_split = True
     lexer.commenters = "#"
+    if os.sep == "\\":
+        lexer.escape = ""  # a backslash is a part of a path
     parts: list[list[str]] = [[]]
     try:
         for word in lexer:

@@ -70,8 +70,7 @@ from sim.faults.byzantine import naming
 from sim.faults.byzantine.naming import ByzantineSetupError
 from sim.local.folder import ports
 from sim.local.folder.ports import HOST, LAST_PORT, NoPorts
-from sim.local.network import namespaces
-from sim.local.network.links import OUTSIDE
+from sim.local.network.links import OUTSIDE, address
 from sim.local.network.relay import Link
 from sim.local.process import is_alive
 from sim.scenario.scenario import MAX_NODES, deal
@@ -84,6 +83,8 @@ RELAY, NAMESPACES = "relay", "namespaces"
 NETWORKS: Final = (RELAY, NAMESPACES)
 """Implementations of the links between nodes: the supervisor forwards bytes (`sim.local.network.relay`), or each node has its own
 network namespace."""
+UP_SECONDS: Final = 30.0
+"""How long `up` waits for a leader by default."""
 LEAST_PORT: Final = 1024
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -207,7 +208,7 @@ class LocalClusterFolder(ClusterFolder):
         """Return the address on which a node accepts peers and clients."""
         if self.network == RELAY:
             return HOST
-        return namespaces.address(self.nodes.index(self.node(node)) + 1)
+        return address(self.nodes.index(self.node(node)) + 1)
 
     def committee(self) -> Committee:
         """Return the committee of a BFT cluster: its members, and how many of them may fail or be Byzantine. Raises ClusterError

@@ -22,6 +22,11 @@ Pair = tuple[str, str]
 """A direction: (sender, receiver), each a node or `OUTSIDE`."""
 
 
+def address(number: int) -> str:
+    """Return the address of node `number` of its cluster, counted from 1, in its network namespace."""
+    return f"10.77.{number}.2"
+
+
 @dataclass(slots=True)
 class LinkFaultCounters:
     """Effects of one fault on one direction. Some counts stay 0: a relay cannot count packets, and a packet filter cannot count

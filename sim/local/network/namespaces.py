@@ -30,6 +30,7 @@ from node.wording import plural
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.shaping import check_loss
 from sim.local.network.links import OUTSIDE, LinkFaultCounters, LinksError, Pair, total
+from sim.local.network.links import address as address
 from sim.local.process import now_us, stat_fields
 from sim.system_calls import enter
 
@@ -45,11 +46,6 @@ which fit. So even a very low limit does not stop TCP."""
 
 _NAME: Final = re.compile(r"ridethrough-(\d+)-(\d+)-([a-z0-9]+)")
 _TABLE: Final = "ip ridethrough"
-
-
-def address(number: int) -> str:
-    """Return the address of node `number` of its cluster, counted from 1."""
-    return f"10.77.{number}.2"
 
 
 # Names

@@ -100,7 +100,7 @@ def save_plans(folder: Path, found: Sequence[MutantEfforts]) -> Iterator[str]:
     for comparison in found:
         if comparison.guided.plan:
             folder.mkdir(parents=True, exist_ok=True)
-            path = folder / f"{comparison.mutant.name}.json"
+            path = folder / f"{comparison.mutant.name.rpartition(':')[2]}.json"  # the name of a user's mutant has a path
             path.write_text(comparison.guided.plan + "\n", encoding="utf-8")
             yield invocation.line("partition", "replay", path, "--on-crash", "go-on", "--mutant", comparison.mutant.name)
 

@@ -15,6 +15,7 @@ import runpy
 import sys
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from multiprocessing import parent_process
 from types import CodeType, ModuleType
 from typing import Any
 
@@ -68,6 +69,19 @@ class Finder(importlib.abc.MetaPathFinder):
         """The paths of the changed modules."""
         return [path for path, _ in self._texts.values()]
 
+    def install(self) -> None:
+        """Let this process import the changed modules. Raises MutantError if it has imported one of them already."""
+        # A spawned worker may have got the mutants from the script that it has imported.
+        if any(isinstance(other, Finder) and other._texts == self._texts for other in sys.meta_path) and parent_process():
+            return
+        for module in self.modules:
+            if module in sys.modules:
+                raise MutantError(
+                    f"{module} was imported before {', '.join(self.mutants)} could change it; a mutant needs a fresh process: "
+                    "python -m sim.selfcheck.mutants.import_hook NAME SCRIPT ARGUMENTS..."
+                )
+        sys.meta_path.insert(0, self)
+
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
@@ -89,13 +103,7 @@ def activate(*names: str) -> Finder | None:
     if not names:
         return None
     finder = Finder(pick(names))
-    for module in finder.modules:
-        if module in sys.modules:
-            raise MutantError(
-                f"{module} was imported before {', '.join(names)} could change it; a mutant needs a fresh process: "
-                "python -m sim.selfcheck.mutants.import_hook NAME SCRIPT ARGUMENTS..."
-            )
-    sys.meta_path.insert(0, finder)
+    finder.install()
     return finder
 
 
@@ -136,4 +144,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    # Spawned workers get the `Finder` by pickle, which needs the module under its own name.
+    importlib.import_module("sim.selfcheck.mutants.import_hook").main()

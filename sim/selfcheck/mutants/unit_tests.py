@@ -15,7 +15,6 @@ import contextlib
 import gc
 import os
 import pickle
-import resource
 import signal
 import sys
 import tempfile
@@ -30,6 +29,7 @@ from typing import IO, Any, Final, TypeVar
 
 import pytest
 
+from node import system
 from sim.installation import ROOT
 from sim.selfcheck.mutants import conditions
 from sim.selfcheck.mutants.catalogue import MutantError
@@ -278,8 +278,7 @@ def _fork(work: Callable[[], None]) -> int:
         return pid
     code = 1
     try:
-        with contextlib.suppress(ValueError):  # the user has set a lower limit
-            resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
+        system.limit_memory(MEMORY_BYTES)
         work()
         code = 0
     finally:
@@ -287,8 +286,7 @@ def _fork(work: Callable[[], None]) -> int:
 
 
 def main() -> None:
-    with contextlib.suppress(ValueError):  # the user has set a lower limit
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
+    system.limit_memory(MEMORY_BYTES)
     activate(*filter(None, sys.argv[1:2]))
     # This project brings a plugin, so pytest would load its modules by itself to rewrite their asserts, without the mutant.
     sys.exit(pytest.main(["--assert=plain", *sys.argv[2:]]))

@@ -10,11 +10,9 @@ only output is `{error}`.
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import json
 import queue
-import resource
 import signal
 import subprocess
 import sys
@@ -29,6 +27,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
 from zlib import crc32
 
+from node import system
 from sim.explore.time_limit import Hung, limited
 from sim.installation import ROOT
 from sim.selfcheck.mutants.catalogue import (
@@ -130,7 +129,8 @@ def run_order(order: Order) -> Iterator[Row]:
     """Carry out an order in a new process, and yield its results. Raises MutantError if a mutant cannot be applied or the process
     fails."""
     command = [sys.executable, "-m", "sim.selfcheck.mutants.worker"]
-    errors = tempfile.TemporaryFile("w+")  # noqa: SIM115 (a pipe that nobody reads could fill up and block the worker)
+    # A pipe that nobody reads could fill up and block the worker.
+    errors = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115
     worker = subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, text=True)
     assert worker.stdin is not None
     assert worker.stdout is not None
@@ -177,8 +177,7 @@ def _read_lines(stream: IO[str], lines: queue.SimpleQueue[str]) -> None:
 
 
 def main() -> None:
-    with contextlib.suppress(ValueError):  # the user has set a lower limit
-        resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, MEMORY_BYTES))
+    system.limit_memory(MEMORY_BYTES)
     try:
         order = Order(**json.loads(sys.stdin.readline()))
         finder = activate(*order.mutants)

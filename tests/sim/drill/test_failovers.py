@@ -21,10 +21,10 @@ from sim.drill.failovers import Failovers, OwnFailovers
 from sim.drill.faults import Faults
 from sim.drill.live import Live
 from sim.drill.outages import Outages
+from sim.drill.system_drill import ObserverView
 from sim.drill.systems.failover_check import check_failovers, served_without
 from sim.drill.systems.failovers import LeaderlessFailovers, SystemFailovers
 from sim.drill.timetable import Timetable
-from sim.drill.view import ObserverView
 from sim.faults.effects import CutEffects, LinkEffects
 from sim.scenario import scenario as scenarios
 from sim.scenario.scenario import ClusterShape, PowerCut, ScenarioError, ScenarioFault, deal

@@ -14,7 +14,7 @@ from node import kv
 from node.admin import blocking
 from node.admin.backup import bft_backup, bft_download, download
 from node.io.client import file as client_file
-from node.io.server.recovery import make_machine
+from node.io.server.machines import make_machine
 from node.state.state import ReplicatedState
 from sim.local import LocalCluster, disaster, operate
 

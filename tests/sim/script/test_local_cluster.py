@@ -22,7 +22,8 @@ from standin_cluster import SMALL, STANDIN
 
 from node import kv
 from node.admin import blocking
-from sim.local import ClusterError, LocalCluster, WaitTimeout, operate
+from sim.local import ClusterError, LocalCluster, WaitTimeout
+from sim.local.conclusions import leader_in
 from sim.local.drill_world import attached
 from sim.local.folder import layout
 from sim.local.folder.ports import HOST
@@ -98,7 +99,7 @@ def test_a_leader_counts_only_with_a_quorum_that_it_reaches():
 
         nodes = {name: SimpleNamespace(reported=view and own(name, *view), lies=None) for name, view in views.items()}
         status = SimpleNamespace(nodes=nodes, faults={"p": LinkFault("partition", blocked)})
-        return operate.leader_in(status, protocol, 1, in_turn=protocol == "bft")
+        return leader_in(status, protocol, 1, in_turn=protocol == "bft")
 
     agreed = dict.fromkeys(("n1", "n2", "n3"), (1, "n1"))
     for protocol in ("raft", "bft"):

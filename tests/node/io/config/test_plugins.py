@@ -13,8 +13,8 @@ from node.io import documents
 from node.io.config import config, plugins
 from node.io.config import file as config_file
 from node.io.config.plugins import PluginError
+from node.io.server.machines import make_machine
 from node.io.server.protocols import make_core
-from node.io.server.recovery import make_machine
 from sim.examples import fixed_leader
 from sim.examples.fixed_leader import FixedLeader
 
