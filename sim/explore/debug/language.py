@@ -3,7 +3,6 @@ command may contain (`Names`)."""
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
 import textwrap
@@ -105,8 +104,6 @@ def parse(line: str, names: Names) -> list[Command]:
     lexer = shlex.shlex(line, posix=True, punctuation_chars=";")
     lexer.whitespace_split = True
     lexer.commenters = "#"
-    if os.sep == "\\":
-        lexer.escape = ""  # a backslash is a part of a path
     parts: list[list[str]] = [[]]
     try:
         for word in lexer:
