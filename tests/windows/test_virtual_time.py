@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 from random import Random
 
 import pytest
+import raft_tutorial
 from installing import ROOT
 from wine import Windows
 
@@ -37,6 +39,15 @@ def test_the_virtual_example_of_the_readme_runs(windows: Windows, tmp_path: Path
     assert examples
     for example in examples:
         windows.script(tmp_path, example)
+
+
+@pytest.mark.parametrize("arguments", raft_tutorial.RUNS)
+def test_the_tutorial_on_raft_prints_what_its_page_shows(windows: Windows, tmp_path: Path, arguments: str) -> None:
+    raft_tutorial.save_files(tmp_path)
+
+    printed = windows.run(tmp_path, "python", *shlex.split(arguments))
+
+    assert raft_tutorial.is_as_shown(printed, raft_tutorial.RUNS[arguments]), printed
 
 
 def test_a_script_changes_the_members_of_both_protocols_and_trains_the_model(windows: Windows, tmp_path: Path) -> None:
