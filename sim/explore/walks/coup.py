@@ -58,7 +58,7 @@ class Coup:
         leases, chance = self._leases, self._rng.random
         view = self._leader.view
         rivals = [host for host in self._others if host.name in view.members and view.members_settled]
-        if not rivals:
+        if not rivals or view.role != "leader":
             return False
         self._set_clocks()
         self._renew(self._hosts)

@@ -15,7 +15,7 @@ from sim.explore.swarm import usual_nodes
 from sim.explore.time_limit import HANGS, Hung, limited
 from sim.explore.walks.coup import Leases
 from sim.explore.walks.shrinking import WalkShrinker
-from sim.explore.walks.walker import Walker, draw_odds
+from sim.explore.walks.walker import COUP, LOSSES, SECESSION, STRAGGLER, Odds, Walker, draw_odds
 from sim.virtual import subjects
 from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import Plan
@@ -29,6 +29,10 @@ STEPS_OF_OURS: Final = {"raft": 3_000, "bft": 400}
 """Our own protocols get fewer, because their full runs have oracles that know them, and test the rest of the node, too."""
 STEPS_PER_NODE: Final = 150
 """The length of a walk. It holds about eight changes of the leader."""
+SHORT_WALKS_SHARE: Final = 0.4
+"""The share of the steps that go to short walks, which aim at snapshots, leases or members from their start."""
+STEPS_AFTER_OPENINGS: Final = (0, 15, 30, 30)
+"""How many random steps such a walk has, for each node."""
 SHORT: Final = 80
 """It does not pay to look for a failure in walks of fewer steps."""
 SIZES: Final = (3, 3, 3, 5)
@@ -77,19 +81,22 @@ def walk_seed(request: Request, seed: int) -> Walked:
         return walked
     protocol, rng, leases = request.options.protocol, Streams(seed).fresh("walks"), Leases()
     subject, sizes = subjects.protocol(protocol), _sizes(request)
-    changes_members = subjects.abilities(protocol).changes_members
     length = STEPS_PER_NODE * max(sizes)
     failures: list[RunResult] = []
+    opening_steps = 0
     marks.clear()
-    while walked.notes[STEPS] < STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN) and length > SHORT:
-        odds = draw_odds(rng)
-        if not changes_members:
-            odds = replace(odds, members=0.0)
+    while (steps := walked.notes[STEPS]) < STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN) and length > SHORT:
+        is_short = opening_steps < SHORT_WALKS_SHARE * steps and not subject.byzantine
+        opening, odds = _draw_walk(protocol, is_short, leases, rng)
         nodes = rng.choice(SIZES_WITH_CHANGES if odds.members and sizes == list(SIZES) else sizes)
         plan = Plan(seed, protocol, nodes=nodes, timing=_timing(protocol, rng), drift=subject.max_drift_ppm or 0)
+        random_steps = nodes * (rng.choice(STEPS_AFTER_OPENINGS) if is_short else STEPS_PER_NODE)
 
         # A stall takes long to show, so after the first one, the walks look only for graver failures.
-        failure = _walk(Walker(Walk(plan), odds, leases, rng), min(length, STEPS_PER_NODE * nodes), not failures, walked.notes)
+        walker = Walker(Walk(plan), odds, leases, rng)
+        failure = _walk(walker, opening, min(length, random_steps), walked.notes, ends_calmly=not failures)
+        if is_short:
+            opening_steps += walked.notes[STEPS] - steps
         if failure is None:
             continue
         failures.append(failure)
@@ -104,6 +111,26 @@ def walk_seed(request: Request, seed: int) -> Walked:
         best = min(failures, key=lambda failure: (GRAVEST_FIRST.index(failure.outcome), failure.turns))
         walked.failure = best if best.oracle == HANGS else _shrunk(best)
     return walked
+
+
+def _draw_walk(protocol: str, is_short: bool, leases: Leases, rng: Random) -> tuple[str, Odds]:
+    """Returns the opening of a walk, if it has one, and its odds."""
+    abilities, odds = subjects.abilities(protocol), draw_odds(rng)
+    if not abilities.changes_members:
+        odds = replace(odds, members=0.0)
+    if not is_short:
+        return "", odds
+
+    openings = [STRAGGLER] * 5
+    if abilities.has_leader:
+        openings += [LOSSES] + [COUP] * (4 if leases.longest_us else 2)
+    if abilities.changes_members:
+        openings += [SECESSION, ""] * 3
+    opening = rng.choice(openings)
+    if opening in (STRAGGLER, COUP, LOSSES):
+        return opening, replace(odds, members=0.0)
+    # Without an opening, each of the first leaders changes the members before it has committed anything.
+    return opening, replace(odds, members=0.3, change_after_election=0.9, hasty_change=0.3 if opening else 0.9)
 
 
 def _sizes(request: Request) -> list[int]:
@@ -126,12 +153,12 @@ def _timing(protocol: str, rng: Random) -> dict[str, int]:
     return {"retain_bytes": rng.choice((0, 100))}
 
 
-def _walk(walker: Walker, length: int, ends_calmly: bool, notes: Counter[str]) -> RunResult | None:
+def _walk(walker: Walker, opening: str, length: int, notes: Counter[str], *, ends_calmly: bool) -> RunResult | None:
     """Take one walk, and count what it has done. Returns its result if it has failed."""
     trunk, failure = walker.walk, None
     try:
         with limited(LIMIT_S):
-            walker.run(length)
+            walker.run(length, opening)
             if ends_calmly and walker.end_calmly():
                 notes[ENDINGS] += 1
     except Hung as limit:

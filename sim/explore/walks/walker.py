@@ -14,11 +14,12 @@ from typing import Final
 from consensus.core import CoreView
 from sim.explore.walks.coup import MAX_TICKS, Coup, Leases
 from sim.explore.walks.secession import secede
+from sim.explore.walks.straggler import leave_behind, lose_many, overtake_snapshot
 from sim.virtual.determinism.streams import below, pick
 from sim.virtual.step import CALM, INSTALL, MEMBERS, MOVE, PROPOSE, READ, RESIGN, RESTART, SNAPSHOT, SYNC, TIMEOUT
 from sim.virtual.walks import survival
 from sim.virtual.walks.ending import LONGEST_WALK_US, ending
-from sim.virtual.walks.fair import FairRun
+from sim.virtual.walks.fair import FairRun, Writer
 from sim.virtual.walks.walk import Letter, Walk, WalkHost
 
 BURST: Final = 70
@@ -40,9 +41,20 @@ MAX_VAIN_TIMERS: Final = 10
 ANY_VOTERS: Final = 0.2
 """The share of the changes that ask for any voters. The others add or remove only one, as operators do."""
 AIMED_BLACKOUTS: Final = 0.7
-"""The probability of a blackout after a commit while the nodes count different members."""
+"""The probability of a blackout after a commit while the nodes count different members, and after an installed snapshot."""
+OVERTAKEN_SNAPSHOTS: Final = 0.35
+"""The share of the stragglers that get the log while their snapshot is on its way."""
+NEW_LEADER_FOR_STRAGGLER: Final = 0.5
+"""Of the others, the share whose leader restarts before they return."""
 AIMED_SNAPSHOTS: Final = 0.7
-"""In a walk with snapshots: the probability of one that covers entries of which another node has other ones."""
+"""The probability of a snapshot that another node will need, and of a partition that makes a leader depend on that node."""
+
+COUP: Final = "coup"
+SECESSION: Final = "secession"
+STRAGGLER: Final = "straggler"
+LOSSES: Final = "losses"
+OPENINGS: Final = (COUP, SECESSION, STRAGGLER, LOSSES)
+"""They need a leader that is well established, which is rare in the middle of a walk."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -94,6 +106,8 @@ class Odds:
     """That such a change comes before the leader has committed anything in its term."""
     coup: float
     """That a leader with nothing to do is replaced behind its back (`sim.explore.walks.coup`)."""
+    straggler: float
+    """That a leader with nothing to do leaves a node far behind (`sim.explore.walks.straggler`)."""
     move: float
     """That an operator asks a leader to hand over."""
     restart_after_snapshot: float
@@ -131,7 +145,8 @@ def draw_odds(rng: Random) -> Odds:
         members=pick(rng, (0.0, 0.3)),
         change_after_election=pick(rng, (0.2, 0.8)),
         hasty_change=pick(rng, (0.1, 0.9)),
-        coup=pick(rng, (0.0, 0.0, 0.5)),
+        coup=pick(rng, (0.0, 0.0, 0.0, 0.2)),
+        straggler=pick(rng, (0.0, 0.0, 0.0, 0.2)),
         move=pick(rng, (0.0, 0.0, 0.0, 0.2)),
         restart_after_snapshot=pick(rng, (0.0, 0.2, 0.5)),
         blackout=pick(rng, (0.1, 0.4)),
@@ -166,12 +181,15 @@ class Walker:
         self._ticks = 0
         """How many timeouts had no effect. They do not count towards the length of the walk."""
 
-    def run(self, length: int) -> None:
-        """Take about this many steps."""
+    def run(self, length: int, opening: str = "") -> None:
+        """Take about this many random steps, after one of the `OPENINGS` if it is named."""
         walk, odds, chance = self.walk, self._odds, self._rng.random
         walk.begin()
         self._views = {host.name: host.view for host in self._hosts}
         self._pending += self._hosts
+        if opening:
+            self._open(opening)
+        length += len(walk.steps) - self._ticks
         for _ in range(2 * length):  # not every choice leads to a step
             if len(walk.steps) - self._ticks >= length:
                 break
@@ -185,6 +203,29 @@ class Walker:
                 self._next_event()
             else:
                 self._stir()
+
+    def _open(self, opening: str) -> None:
+        """Let the cluster start without faults, and then play an opening."""
+        walk = self.walk
+        run, writer = FairRun(walk, self._hosts), Writer(walk, self._hosts)
+        while not writer.index and walk.now < walk.plan.patience and (step := writer.next_step() or run.next_step()):
+            walk.repeat(step)
+        run.take_steps(with_timers=False)
+        self._views = {host.name: host.view for host in self._hosts}
+        self._committed = len(walk.chronicle.commits)
+
+        leader = self._leader()
+        if leader is None or len(self._hosts) == 1:
+            return
+        if opening == COUP:
+            self._coup(leader)
+        elif opening == SECESSION:
+            self._secede(leader)
+        elif opening == LOSSES:
+            lose_many(walk, leader, self._rng)
+            self._go_on([], [])
+        else:
+            self._leave_behind(leader, pick(self._rng, [host for host in self._hosts if host is not leader]))
 
     def end_calmly(self) -> bool:
         """End all faults, and let the members catch up. Returns False if the walk has taken too long for that."""
@@ -232,9 +273,13 @@ class Walker:
         rng, odds = self._rng, self._odds
         host = pick(rng, self._hosts)
         leaders = [one for one in self._hosts if one.takes_writes]
-        if not self._pending and rng.random() < odds.coup:
-            self._coup()
-            return
+        if not self._pending and (idle_leader := self._leader()) is not None:
+            if rng.random() < odds.coup:
+                self._coup(idle_leader)
+                return
+            if rng.random() < odds.straggler and idle_leader.view.last_index < 3 * BURST and host is not idle_leader:
+                self._leave_behind(idle_leader, host)
+                return
         if not self._pending and self._leaders_in_reach() and rng.random() < odds.partition_when_idle:
             self._move_partition(host)
         if rng.random() < REQUESTS_IN_REACH:
@@ -263,6 +308,9 @@ class Walker:
 
     def _leaders_in_reach(self) -> list[WalkHost]:
         return [host for host in self._hosts if host.takes_writes and host.name not in self._away]
+
+    def _leader(self) -> WalkHost | None:
+        return max(self._leaders_in_reach(), key=lambda host: host.view.term, default=None)
 
     def _next_timer(self, anyone: WalkHost) -> None:
         """Let a timer expire, mostly on the larger side of the partition."""
@@ -341,9 +389,12 @@ class Walker:
 
     def _after_election(self, leader: WalkHost) -> None:
         odds, chance = self._odds, self._rng.random
+        others = [name for name in self.walk.names if name != leader.name]
         if chance() < odds.other_quorum:
-            others = [name for name in self.walk.names if name != leader.name]
             self._away = self._rng.sample(others, len(others) // 2)
+        stragglers = [host.name for host in self._hosts if host.view.last_index < leader.view.first_index - 1]
+        if stragglers and chance() < AIMED_SNAPSHOTS:  # the new leader must rely on a node that needs its snapshot
+            self._away = [name for name in others if name not in stragglers][: len(others) // 2]
         self._move_slow_disk(leader)
         if odds.members and chance() < odds.change_after_election:
             self._change_members(leader, at_once=chance() < odds.hasty_change)
@@ -384,7 +435,12 @@ class Walker:
         """Take or install a snapshot. A restart after it finds the old journal, or the new one."""
         before = host.snapshot
         self._act(action, host)
-        if host.snapshot is not before and self._rng.random() < self._odds.restart_after_snapshot:
+        if host.snapshot is before:
+            return
+        if action == INSTALL and self._rng.random() < AIMED_BLACKOUTS:  # its disk may now claim more than it holds
+            self._act(SYNC, host, len(host.writes))
+            self._test_survival(None)
+        if self._rng.random() < self._odds.restart_after_snapshot:
             if self._rng.random() < 0.7:
                 self._act(SYNC, host, len(host.writes))
             self._restart(host)
@@ -427,11 +483,18 @@ class Walker:
         self._pending = [event for event in self._pending if event not in letters]
         self.walk.posted += letters
 
-    def _coup(self) -> None:
-        leaders = [host for host in self._leaders_in_reach() if host.view.role == "leader"]
-        if not leaders:
+    def _leave_behind(self, leader: WalkHost, straggler: WalkHost) -> None:
+        delayed = leave_behind(self.walk, leader, straggler, self._rng)
+        if self._rng.random() < OVERTAKEN_SNAPSHOTS:
+            away = overtake_snapshot(self.walk, leader, straggler, delayed, self._rng)
+            self._snapshot(INSTALL, straggler)
+            self._go_on(away, delayed)
             return
-        leader = max(leaders, key=lambda host: host.view.term)
+        self._go_on([straggler.name], delayed)
+        if self._rng.random() < NEW_LEADER_FOR_STRAGGLER:
+            self._restart(leader)
+
+    def _coup(self, leader: WalkHost) -> None:
         coup = Coup(self.walk, leader, self._leases, self._rng)
         is_replaced = coup.carry_out()
         self._go_on([leader.name] if is_replaced else self._away, coup.held)

@@ -1,4 +1,4 @@
-"""The calm ending of a walk: all faults are over, and a new write must reach every member.
+"""The calm ending of a walk: all faults are over, a new write must reach every member, and a change of them must end.
 
 A plan has only the step `calm`, which stands for all steps of the ending. They are chosen anew in each run, because with fewer
 steps before them, or after a repair, other messages are sent.
@@ -80,13 +80,20 @@ def _members(walk: Walk) -> list[WalkHost]:
 
 
 def _has_reached_all(walk: Walk, writer: Writer) -> bool:
-    return writer.index > 0 and all(host.index >= writer.index for host in _members(walk))
+    return writer.index > 0 and not _behind(walk, writer) and _foremost(walk).view.members_settled
+
+
+def _behind(walk: Walk, writer: Writer) -> list[WalkHost]:
+    return [host for host in _members(walk) if host.index < writer.index]
 
 
 def _stalled(walk: Walk, writer: Writer, limit_us: int) -> Stalled:
     foremost, period = _foremost(walk), f"{limit_us / 1e6:.1f} s after all faults had ended"
-    if writer.index:
-        stuck = [host for host in _members(walk) if host.index < writer.index]
+    stuck = _behind(walk, writer)
+    if writer.index and not stuck:
+        stuck = [foremost]
+        headline = f"{foremost.name} is stuck behind a change of the members that has not ended {period}"
+    elif writer.index:
         places = " and ".join(f"{host.name} is stuck at entry {host.index}" for host in stuck)
         headline = f"{places}, behind {foremost.name} at entry {foremost.index}, {period}"
     else:

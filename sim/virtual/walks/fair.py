@@ -29,10 +29,14 @@ def never() -> bool:
 class FairRun:
     """The steps of `hosts`, in the order in which they become possible. The caller takes each before it asks for the next.
 
-    `arrives`: whether a letter gets through; by default, all among these nodes do. The others are kept in `held`."""
+    `arrives`: whether a letter gets through; by default, all among these nodes do. The others are kept in `held`.
+    `installs`: whether snapshots arrive."""
 
-    def __init__(self, walk: Walk, hosts: Iterable[WalkHost], arrives: Callable[[Letter], bool] | None = None) -> None:
+    def __init__(
+        self, walk: Walk, hosts: Iterable[WalkHost], arrives: Callable[[Letter], bool] | None = None, *, installs: bool = True
+    ) -> None:
         self._walk = walk
+        self._installs = installs
         self._hosts = list(hosts)
         names = {host.name for host in self._hosts}
         self._arrives = arrives or (lambda letter: letter.sender in names and letter.receiver in names)
@@ -76,7 +80,7 @@ class FairRun:
         for host in self._hosts:
             if host.writes:
                 self._enqueue((SYNC, host))
-            if host.fetched is not None:
+            if host.fetched is not None and self._installs:
                 self._enqueue((INSTALL, host))
             if with_timers and host.due <= walk.now:
                 self._enqueue((TIMEOUT, host))
