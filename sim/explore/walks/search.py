@@ -29,8 +29,9 @@ STEPS_OF_OURS: Final = {"raft": 3_000, "bft": 400}
 """Our own protocols get fewer, because their full runs have oracles that know them, and test the rest of the node, too."""
 STEPS_PER_NODE: Final = 150
 """The length of a walk. It holds about eight changes of the leader."""
-SHORT_WALKS_SHARE: Final = 0.4
-"""The share of the steps that go to short walks, which aim at snapshots, leases or members from their start."""
+SHARE_OF_AN_OPENING: Final = 0.025
+"""The last steps of a seed go to short walks, which aim at snapshots, leases or members from their start. They get this share for
+each element of `_openings`, so a protocol with fewer parts keeps more steps for its elections."""
 STEPS_AFTER_OPENINGS: Final = (0, 15, 30, 30)
 """How many random steps such a walk has, for each node."""
 SHORT: Final = 80
@@ -83,10 +84,12 @@ def walk_seed(request: Request, seed: int) -> Walked:
     subject, sizes = subjects.protocol(protocol), _sizes(request)
     length = STEPS_PER_NODE * max(sizes)
     failures: list[RunResult] = []
-    opening_steps = 0
+    budget = STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN)
+    is_short = False
     marks.clear()
-    while (steps := walked.notes[STEPS]) < STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN) and length > SHORT:
-        is_short = opening_steps < SHORT_WALKS_SHARE * steps and not subject.byzantine
+    while walked.notes[STEPS] < budget and length > SHORT:
+        if not any(failure.outcome == VIOLATION for failure in failures):  # or else go on with the kind that has found it
+            is_short = walked.notes[STEPS] > budget * (1 - SHARE_OF_AN_OPENING * len(_openings(protocol, leases)))
         opening, odds = _draw_walk(protocol, is_short, leases, rng)
         nodes = rng.choice(SIZES_WITH_CHANGES if odds.members and sizes == list(SIZES) else sizes)
         plan = Plan(seed, protocol, nodes=nodes, timing=_timing(protocol, rng), drift=subject.max_drift_ppm or 0)
@@ -95,8 +98,6 @@ def walk_seed(request: Request, seed: int) -> Walked:
         # A stall takes long to show, so after the first one, the walks look only for graver failures.
         walker = Walker(Walk(plan), odds, leases, rng)
         failure = _walk(walker, opening, min(length, random_steps), walked.notes, ends_calmly=not failures)
-        if is_short:
-            opening_steps += walked.notes[STEPS] - steps
         if failure is None:
             continue
         failures.append(failure)
@@ -113,23 +114,30 @@ def walk_seed(request: Request, seed: int) -> Walked:
     return walked
 
 
+def _openings(protocol: str, leases: Leases) -> list[str]:
+    """Returns the openings that short walks draw from. An empty text stands for a walk with hasty changes of the members."""
+    if subjects.protocol(protocol).byzantine:
+        return []
+    abilities = subjects.abilities(protocol)
+    openings = [STRAGGLER] * 5
+    if abilities.has_leader:
+        openings += [LOSSES] + [COUP] * (4 if leases.longest_us else 1)
+    if abilities.changes_members:
+        openings += [SECESSION, ""] * 3
+    return openings
+
+
 def _draw_walk(protocol: str, is_short: bool, leases: Leases, rng: Random) -> tuple[str, Odds]:
     """Returns the opening of a walk, if it has one, and its odds."""
-    abilities, odds = subjects.abilities(protocol), draw_odds(rng)
-    if not abilities.changes_members:
+    odds = draw_odds(rng)
+    if not subjects.abilities(protocol).changes_members:
         odds = replace(odds, members=0.0)
     if not is_short:
         return "", odds
 
-    openings = [STRAGGLER] * 5
-    if abilities.has_leader:
-        openings += [LOSSES] + [COUP] * (4 if leases.longest_us else 2)
-    if abilities.changes_members:
-        openings += [SECESSION, ""] * 3
-    opening = rng.choice(openings)
+    opening = rng.choice(_openings(protocol, leases))
     if opening in (STRAGGLER, COUP, LOSSES):
         return opening, replace(odds, members=0.0)
-    # Without an opening, each of the first leaders changes the members before it has committed anything.
     return opening, replace(odds, members=0.3, change_after_election=0.9, hasty_change=0.3 if opening else 0.9)
 
 
