@@ -82,7 +82,7 @@ class EntryKind(IntEnum):
     CHECKPOINT = 3
     """Like DIGEST. In addition, every replica takes a snapshot of its state after exactly this entry."""
     MEMBERS = 4
-    """The members of the cluster from this entry on (Raft only, `consensus.raft.membership`)."""
+    """The members of the cluster from this entry on (Raft's are those of `consensus.raft.membership`)."""
     BLAKE3_BLOCK = 5
     """Like BLOCK, but hashed with BLAKE3 instead of SHA-256 (`consensus.hashing`)."""
 
@@ -198,7 +198,7 @@ class CoreView:
     quorums: tuple[tuple[NodeId, ...], ...] = ()
     """With Raft: groups of members. Each decision needs a majority of every group (`consensus.quorum`). With BFT: empty."""
     membership: tuple[str, ...] = ()
-    """With Raft: the members in text form (`consensus.raft.membership`). Empty with other protocols."""
+    """In a core with `ChangesMembers`: the members in text form (`consensus.raft.membership`), or just their names."""
     members_settled: bool = True
     """Whether `members` are committed, and no change of them is under way."""
     facts: dict[str, Any] = field(default_factory=dict)

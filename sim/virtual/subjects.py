@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import cache, partial
 from pkgutil import resolve_name
 from random import Random
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 SubjectError = PluginError
 """A protocol, state machine, fault or oracle cannot be used; the text says why."""
+MAX_DRIFT: Final = 0.5
 STOCK: Final = {
     "raft": "sim.virtual.stock.raft:RAFT",
     "bft": "sim.virtual.stock.bft:BFT",
@@ -125,6 +126,13 @@ class ProtocolSubject(ProtocolDescription):
     """(members, plan, random number generator) -> (kind, payload) of a valid entry. None: the core takes any payload."""
     entries: Callable[[Core], list[bytes]] | None = field(default=None, kw_only=True)
     """Core -> the encoded entries that it has not handed out yet, for views of the log, if its records do not have them."""
+    max_drift: float | None = field(default=None, kw_only=True)
+    """The protocol assumes that no clock runs faster or slower than by this share, such as 0.05. None: it has not said."""
+
+    @property
+    def max_drift_ppm(self) -> int | None:
+        """`max_drift` in parts per million."""
+        return None if self.max_drift is None else round(self.max_drift * 1_000_000)
 
     @property
     def strategy_names(self) -> tuple[str, ...]:
@@ -224,8 +232,19 @@ def protocol(spec: str) -> ProtocolSubject:
         return found
     if found.byzantine:
         made: ProtocolSubject = resolve_name(_BYZANTINE_PLUGIN)(found)
-        return made
-    return ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget, max_drift=found.max_drift)
+    else:
+        made = ProtocolSubject(found.name, found.make, found.vital, found.quorum, found.budget)
+    return replace(made, max_drift=_declared_drift(spec))
+
+
+def _declared_drift(spec: str) -> float | None:
+    drift = getattr(plugins.load(spec, "protocol", "raft"), "ridethrough_max_drift", None)
+    if drift is not None and (type(drift) not in (int, float) or not 0 <= drift <= MAX_DRIFT):
+        raise SubjectError(
+            f"protocol {spec!r}: `ridethrough_max_drift` must be a share from 0 to {MAX_DRIFT}, such as 0.05 for clocks that may "
+            f"be 5 % fast or slow, not {drift!r}"
+        )
+    return drift
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -237,7 +256,6 @@ class Abilities:
     has_leader: bool = True
 
 
-@cache
 def abilities(spec: str) -> Abilities:
     """Returns the abilities of a protocol that tolerates only crashes, from a core that is made for this. Raises SubjectError."""
     subject = protocol(spec)

@@ -36,7 +36,6 @@ FIRST_KIND: Final = wire.FIRST_PLUGIN_KIND
 """The messages of plugin protocols have kinds (type numbers) from here on (`consensus.wire`)."""
 PATH_VARIABLE: Final = "RIDETHROUGH_PLUGIN_PATH"
 """Environment variable with more folders to search for plugins, after Python's own. `LocalCluster` sets it for its nodes."""
-MAX_DRIFT: Final = 0.5
 _MACHINE_PARAMETERS: Final[dict[str, list[str]]] = {
     "check": ["command"], "apply": ["commands"], "query": ["query"], "digest": [], "snapshot": [], "restore": ["chunks"],
 }  # fmt: skip
@@ -85,18 +84,11 @@ class ProtocolDescription:
     Byzantine members. Its clients then sign their requests, and believe only what enough members say."""
     strategies: tuple[Any, ...] = field(default=(), kw_only=True)
     """Ways in which a Byzantine member can attack this very protocol (`sim.faults.byzantine.base.ByzantineStrategy`)."""
-    max_drift: float | None = field(default=None, kw_only=True)
-    """The protocol assumes that no clock runs faster or slower than by this share, such as 0.05. None: it has not said."""
 
     @property
     def byzantine(self) -> bool:
         """Whether the protocol tolerates Byzantine members."""
         return self.seated is not None
-
-    @property
-    def max_drift_ppm(self) -> int | None:
-        """`max_drift` in parts per million."""
-        return None if self.max_drift is None else round(self.max_drift * 1_000_000)
 
     def stopped_without(self, members: Sequence[NodeId], missing: Collection[NodeId]) -> str:
         """Returns why the protocol stops while the nodes `missing` are down, or an empty string if it continues."""
@@ -134,8 +126,8 @@ def message_kinds(protocol: str) -> frozenset[int]:
 def protocol(spec: str) -> ProtocolDescription:
     """Returns a description of the protocol `module:name`. The object of that name must be a `ProtocolDescription`, or a class or
     function that returns a core when it is called with (node, members, rng). The class may have the attributes `vital`, `quorum`
-    and `budget` of `ProtocolDescription`, and its `max_drift` as `ridethrough_max_drift`. If it has `byzantine = True`, it is
-    called with (seat, rng) instead, and may have `strategies`. Raises PluginError."""
+    and `budget` of `ProtocolDescription`. If it has `byzantine = True`, it is called with (seat, rng) instead, and may have
+    `strategies`. Raises PluginError."""
     found = load(spec, "protocol", "raft")
     _adopt_messages(spec, found)
     if isinstance(found, ProtocolDescription):
@@ -153,17 +145,7 @@ def protocol(spec: str) -> ProtocolDescription:
 
     usual = ProtocolDescription(spec, make)
     needs = {name: getattr(found, name, getattr(usual, name)) for name in ("vital", "quorum", "budget")}
-    return ProtocolDescription(spec, make, **needs, max_drift=_max_drift(spec, found))
-
-
-def _max_drift(spec: str, found: object) -> float | None:
-    drift = getattr(found, "ridethrough_max_drift", None)
-    if drift is not None and (type(drift) not in (int, float) or not 0 <= drift <= MAX_DRIFT):
-        raise PluginError(
-            f"protocol {spec!r}: `ridethrough_max_drift` must be a share from 0 to {MAX_DRIFT}, such as 0.05 for clocks that may "
-            f"be 5 % fast or slow, not {drift!r}"
-        )
-    return drift
+    return ProtocolDescription(spec, make, **needs)
 
 
 def _adopt_messages(spec: str, found: object) -> None:
@@ -191,13 +173,7 @@ def _byzantine_protocol(spec: str, found: Callable[..., Core]) -> ProtocolDescri
     if not isinstance(strategies, tuple | list):
         raise PluginError(f"protocol {spec!r}: `strategies` must be a tuple of classes, not {strategies!r}")
     return ProtocolDescription(
-        spec,
-        make,
-        quorum=byzantine_quorum_of,
-        budget=byzantine_budget_of,
-        seated=seated,
-        strategies=tuple(strategies),
-        max_drift=_max_drift(spec, found),
+        spec, make, quorum=byzantine_quorum_of, budget=byzantine_budget_of, seated=seated, strategies=tuple(strategies)
     )
 
 

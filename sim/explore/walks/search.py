@@ -81,16 +81,17 @@ def walk_seed(request: Request, seed: int) -> Walked:
     if why_no_walks(request):
         return walked
     protocol, rng, leases = request.options.protocol, Streams(seed).fresh("walks"), Leases()
-    subject, sizes = subjects.protocol(protocol), _sizes(request)
+    subject, abilities, sizes = subjects.protocol(protocol), subjects.abilities(protocol), _sizes(request)
     length = STEPS_PER_NODE * max(sizes)
     failures: list[RunResult] = []
     budget = STEPS_OF_OURS.get(protocol, STEPS_OF_A_PLUGIN)
     is_short = False
     marks.clear()
     while walked.notes[STEPS] < budget and length > SHORT:
+        openings = [] if subject.byzantine else _openings(abilities, leases)
         if not any(failure.outcome == VIOLATION for failure in failures):  # or else go on with the kind that has found it
-            is_short = walked.notes[STEPS] > budget * (1 - SHARE_OF_AN_OPENING * len(_openings(protocol, leases)))
-        opening, odds = _draw_walk(protocol, is_short, leases, rng)
+            is_short = walked.notes[STEPS] > budget * (1 - SHARE_OF_AN_OPENING * len(openings))
+        opening, odds = _draw_walk(abilities, openings if is_short else [], rng)
         nodes = rng.choice(SIZES_WITH_CHANGES if odds.members and sizes == list(SIZES) else sizes)
         plan = Plan(seed, protocol, nodes=nodes, timing=_timing(protocol, rng), drift=subject.max_drift_ppm or 0)
         random_steps = nodes * (rng.choice(STEPS_AFTER_OPENINGS) if is_short else STEPS_PER_NODE)
@@ -114,11 +115,8 @@ def walk_seed(request: Request, seed: int) -> Walked:
     return walked
 
 
-def _openings(protocol: str, leases: Leases) -> list[str]:
+def _openings(abilities: subjects.Abilities, leases: Leases) -> list[str]:
     """Returns the openings that short walks draw from. An empty text stands for a walk with hasty changes of the members."""
-    if subjects.protocol(protocol).byzantine:
-        return []
-    abilities = subjects.abilities(protocol)
     openings = [STRAGGLER] * 5
     if abilities.has_leader:
         openings += [LOSSES] + [COUP] * (4 if leases.longest_us else 1)
@@ -127,15 +125,15 @@ def _openings(protocol: str, leases: Leases) -> list[str]:
     return openings
 
 
-def _draw_walk(protocol: str, is_short: bool, leases: Leases, rng: Random) -> tuple[str, Odds]:
+def _draw_walk(abilities: subjects.Abilities, openings: list[str], rng: Random) -> tuple[str, Odds]:
     """Returns the opening of a walk, if it has one, and its odds."""
     odds = draw_odds(rng)
-    if not subjects.abilities(protocol).changes_members:
+    if not abilities.changes_members:
         odds = replace(odds, members=0.0)
-    if not is_short:
+    if not openings:
         return "", odds
 
-    opening = rng.choice(_openings(protocol, leases))
+    opening = rng.choice(openings)
     if opening in (STRAGGLER, COUP, LOSSES):
         return opening, replace(odds, members=0.0)
     return opening, replace(odds, members=0.3, change_after_election=0.9, hasty_change=0.3 if opening else 0.9)

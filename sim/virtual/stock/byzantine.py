@@ -134,7 +134,6 @@ def common(found: ProtocolDescription) -> ProtocolSubject:
         quorum=byzantine_quorum_of,
         budget=byzantine_budget_of,
         seated=seated,
-        max_drift=found.max_drift,
         strategies=tuple(strategies_of(found.name).values()),
         liars=max_byzantine,
         nodes=nodes,

@@ -236,5 +236,5 @@ def test_a_script_chooses_the_leader_of_a_raft_cluster_and_of_no_other(cluster, 
         assert moved.leader == follower
         assert moved.term > before.nodes[follower].term or before.leader == follower
     else:
-        with pytest.raises(ClusterError, match="Raft"):
+        with pytest.raises(ClusterError, match=r"Raft|no method `move_leadership`"):
             cluster.move_leader(follower)
