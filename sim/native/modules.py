@@ -59,7 +59,7 @@ _PACKAGES: Final = {
         "raft_quorums raft_rules ranking slow_progress standard"
     ),
     "sim.virtual.phases": "healing",
-    "sim.virtual.records": "damage observers result trace",
+    "sim.virtual.records": "damage description observers result trace",
 }
 MODULES: Final = tuple(f"{package}.{name}" for package, names in _PACKAGES.items() for name in names.split())
 """The modules to compile. They include the checks that compare the client history of a finished run with its log. The general

@@ -205,8 +205,11 @@ def _reach(summary: Summary) -> list[str]:
         "installed snapshot": reach.installed_snapshots,
     }
     happened = [counted(count, what) for what, count in counts.items() if count]
+    if not happened:
+        return []
     runs = "The full runs and the walks" if summary.notes[walks.WALKS] else "The runs"
-    return [f"{runs} had {', '.join(happened)}."] if happened else []
+    *others, last = happened
+    return [f"{runs} had {', '.join(others)} and {last}." if others else f"{runs} had {last}."]
 
 
 def _stalls(summary: Summary) -> list[str]:

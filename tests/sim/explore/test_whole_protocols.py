@@ -6,11 +6,13 @@ from functools import cache
 
 import pytest
 from click.testing import CliRunner
+from documented_commands import ROOT
 from whole_protocols import HasAnAttributeReceiving
 
 from consensus.core import CoreAbilities
 from node import kv
 from ridethrough import ClusterError, VirtualCluster, World
+from sim.cli.drill.command import main as drill
 from sim.cli.partition import explore, single_run
 from sim.explore.campaign import run_campaign
 from sim.explore.request import Request
@@ -180,6 +182,14 @@ def test_a_protocol_without_a_leader_runs_in_a_script():
         assert cluster.verify().passed
         with pytest.raises(ClusterError, match="has no leader"):
             cluster.leader()
+
+
+def test_a_protocol_without_a_leader_passes_a_drill_and_compares_its_states(tmp_path):
+    words = ["run", ROOT / "tests/support/one-cut.toml", "--synthetic", "--world", "virtual", "--out", tmp_path / "run"]
+
+    ran = invoke(drill, *words, "--protocol", spec("EverybodyTakesWrites"))
+
+    assert ran.exit_code == 0, ran.output
 
 
 def test_an_attribute_named_receiving_is_no_hook():
