@@ -664,6 +664,7 @@ MOVED: Final = {
     # 0b81966b
     "sim.drill.systems.plan:subject_of": "sim.drill.real_worlds:subject_of",
     "sim.drill.view:ObserverView": "sim.drill.system_drill:ObserverView",
+    "sim.explore.walks.walker:draw_odds": "sim.explore.walks.odds:draw_odds",
     "sim.local.operate:leader_in": "sim.local.conclusions:leader_in",
 }
 """Old -> new, as `module` or `module:name`. The line of a package covers the modules in it that have no line of their own. If

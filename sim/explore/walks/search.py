@@ -14,8 +14,9 @@ from sim.explore.request import Request
 from sim.explore.swarm import usual_nodes
 from sim.explore.time_limit import HANGS, Hung, limited
 from sim.explore.walks.coup import Leases
+from sim.explore.walks.odds import Odds, draw_odds
 from sim.explore.walks.shrinking import WalkShrinker
-from sim.explore.walks.walker import COUP, LOSSES, SECESSION, STRAGGLER, Odds, Walker, draw_odds
+from sim.explore.walks.walker import COUP, LOSSES, SECESSION, STRAGGLER, Walker
 from sim.virtual import subjects
 from sim.virtual.determinism.streams import Streams
 from sim.virtual.plan import Plan
