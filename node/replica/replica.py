@@ -192,6 +192,7 @@ class Replica:
         at_checkpoints = abilities.snapshots_at_checkpoints or signed
         # A leader's chores are digests, limits and the expiry of sessions. Without a leader, all do them, if they are trusted.
         self._shares_chores = view.role == "replica" and not at_checkpoints
+        self._does_chores = self._shares_chores
         self._backlog = backlog = Backlog(state, beginning, digests, view.last_index, at_checkpoints)
         self._to_apply = backlog.entries
         sized = state.abilities.block_size
@@ -551,7 +552,7 @@ class Replica:
             other = known if known is not None else self.queries.deadline()
             if other < due:
                 due = other
-        if self._does_chores() and self._digest_schedule.deadline < due and self._may_propose_digest():
+        if self._does_chores and self._digest_schedule.deadline < due and self._may_propose_digest():
             due = self._digest_schedule.deadline
         return due
 
@@ -561,9 +562,6 @@ class Replica:
         if copies is None or not self._leads or now >= self._bulk_load_resumes_at:
             return False
         return (self._compaction.busy or self.state.digest_unfinished) and self.writes.can_wait() and copies.keeps_too_much()
-
-    def _does_chores(self) -> bool:
-        return self._leads or self._shares_chores
 
     def _may_propose_digest(self) -> bool:
         """Return whether a leader should propose a digest entry when its time has come."""
@@ -589,10 +587,10 @@ class Replica:
             self._lag.look(self.core.observe(), now)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
-            for session, last_index in idle if self._does_chores() else ():
+            for session, last_index in idle if self._does_chores else ():
                 sometimes("a leader proposes to forget an idle session")
                 self.writes.expire(session, last_index)
-        if self._does_chores() and now >= self._digest_schedule.deadline and self._may_propose_digest():
+        if self._does_chores and now >= self._digest_schedule.deadline and self._may_propose_digest():
             self._digest_schedule.postpone(now)
             if self.state.limits.revision < self._limits.revision:
                 self.writes.set_limits(self._limits)
@@ -778,6 +776,7 @@ class Replica:
         old, self.view = self.view, self.core.observe()
         new = self.view
         self._leads = new.role == "leader"
+        self._does_chores = self._leads or self._shares_chores
         self.writes.term = new.term
         self._pass_view_to_batcher(new)
         if self._leads and old.role != "leader":
