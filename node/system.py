@@ -103,7 +103,6 @@ if sys.platform != "win32":
             return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 else:
-    import msvcrt
     import tempfile
 
     _LOCK_POLL_S: Final = 0.05
@@ -135,6 +134,8 @@ else:
 
     def _try_lock(path: Path, stack: contextlib.ExitStack) -> bool:
         """Lock a file until `stack` ends. Returns False if another holds it."""
+        import msvcrt  # only locks need it, and most simulations take none
+
         try:
             with contextlib.ExitStack() as attempt:
                 # Windows deletes such a file when the last process has closed it, and refuses to open it at that moment.
