@@ -296,8 +296,9 @@ class Credentials:
             for who, until in known.revoked.items():
                 merged[who] = max(until, merged.get(who, until))
         if merged != self._revoked:
-            self._log_event("info", "revocations_loaded", revoked=len(merged))
             self._revoked = merged
+            # Only now, because an operator who reads this line relies on it, and the node's other threads go on meanwhile.
+            self._log_event("info", "revocations_loaded", revoked=len(merged))
 
     def _log_problem(self, event: str, problem: str) -> None:
         """Log a problem, unless it was the last one logged for this event. `problem`: "" if there is none."""

@@ -165,6 +165,23 @@ async def test_a_revoked_certificate_loses_its_connection_and_its_successor_work
         await kept.aclose()
 
 
+def test_a_revocation_holds_by_the_time_that_it_is_logged(folder: Folder) -> None:
+    """The list is read in a thread, so the node may serve a request while that thread still writes its line."""
+    held_when_logged = {}
+
+    def note(logger, level, line):
+        held_when_logged[line["event"]] = server_side.is_revoked("client/c", 0)
+        raise structlog.DropEvent
+
+    server_side = Credentials(folder.issue("node/n1"), log=structlog.wrap_logger(None, processors=[note]))
+    folder.issue("client/c")
+    folder.revoke("client/c")
+
+    server_side.refresh()
+
+    assert held_when_logged == {"revocations_loaded": True}
+
+
 async def test_a_second_list_of_revoked_certificates_counts_as_well(folder: Folder, tmp_path: Path) -> None:
     """The TLS files for HTTP may be in a folder of their own. The cluster's list of revoked certificates then counts, too."""
     files = folder.issue("node/n1")
