@@ -156,7 +156,8 @@ class Source:
     def _unwrap_zip(self, member: str | None) -> bool:
         try:
             archive = self._stack.enter_context(zipfile.ZipFile(self.unpacked()))
-            names = [info.filename for info in archive.infolist() if not info.is_dir()]
+            # `ZipInfo.is_dir` fails on an empty name, which a damaged archive may have.
+            names = [name for name in archive.namelist() if not name.endswith("/")]
             if "xl/workbook.xml" in names:
                 self.is_workbook = True
                 return False
