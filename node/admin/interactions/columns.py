@@ -227,6 +227,11 @@ def prefixed_ids(table: Table, role: str) -> list[int]:
     return matching(table, f"{_ACTION}({'|'.join(names)})")
 
 
+def describing_items(table: Table) -> list[int]:
+    """Return the positions of columns such as `title`, which stand for the items only if no column has their ids."""
+    return named(table, sorted(_NO_IDS))
+
+
 def date_and_clock(table: Table, place: int) -> tuple[int, int] | None:
     """Return the positions of a column of days and of one with the time of day, if the column at `place` is one of them."""
     hours = named(table, ("hour", "hourofday", "eventhour", "orderhour"))

@@ -457,6 +457,8 @@ class Survey:
         judge = Judge(file.table, file.places, wanted.columns, watch, weights=wanted.weights, trusting=wanted.trusting)
         judge.check_ids("user")
         judge.check_ids("item")
+        if "title" in file.places and "title" not in self.roles:  # the column was taken for the items at first
+            self.roles.append("title")
         if "value" in self.roles and wanted.columns.get("value") is None and wanted.scale == 1 and wanted.least is None:
             judge.pass_over_prices(partial(file.reader_at, "rating"))
             if "value" not in file.places:

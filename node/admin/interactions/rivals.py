@@ -172,6 +172,8 @@ class Judge:
         """Compare the column of users or items with its rivals, and with columns such as `shop`."""
         if self._chosen.get(role) is not None or self._trusting:
             return
+        if role == "item":
+            self._replace_title()
         self._replace_misfit(role)
         place = self._places[role]
         rivals = columns.rivals(self._table, role, place)
@@ -191,6 +193,17 @@ class Judge:
                     f"the same {self._name(place)} occurs with several values of {self._name(scope)}; "
                     f"{self._flag(role, scope, place)} keeps those apart, and {self._flag(role, place)} takes them as one {role}"
                 )
+
+    def _replace_title(self) -> None:
+        """If the items would be taken from a column such as `title`, prefer the only one such as `click_article_id`."""
+        place = self._places["item"]
+        ids = self._free(columns.prefixed_ids(self._table, "item"))
+        if place not in columns.describing_items(self._table) or len(ids) != 1:
+            return
+        self._places["item"] = ids[0]
+        self.has_passed_over = True
+        if place in columns.named(self._table, ["title"]) and self._chosen.get("title") is None:
+            self._places["title"] = place
 
     def _replace_misfit(self, role: str) -> None:
         """If a column such as `app_id` has no ids of users or items, take the next one with a usual name, or ask."""

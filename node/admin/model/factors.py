@@ -17,6 +17,7 @@ from node.admin.interactions.reader import Step, title_of
 from node.admin.model.importing import expires
 from node.admin.progress import Watch
 from node.admin.tables.cells import EXACT_IDS_ADVICE, BadCell, Ids
+from node.admin.tables.placeholders import may_be_total
 from node.admin.tables.readers import Format, open_table
 from node.admin.tables.source import UnreadableTable, listed
 from node.admin.tables.table_files import CSV, PARQUET
@@ -56,21 +57,22 @@ class FactorFile:
         self.ids: set[Id] = set()
         self.width = 0
         """Number of factors in a row."""
-        self._source = source = open_table(path, Format(header=True), lambda names: "id" in names, stack, lambda share: None)
+        self._source = source = open_table(path, Format(header=True), _has_id, stack, lambda share: None)
+        self._decimal_mark = ""
         self.name = source.name
         self._file = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
-        names = source.columns
+        self._names = names = _in_lower_case(source.columns)
         letter = "u" if table == USERS else "v"
         self._vector = self._numbered(letter) or [name for name in _VECTOR if name in names][:1]
         if "id" not in names or not self._vector:
             raise UnreadableTable(
                 f"{self.name}: {table} need the column id, and their factors in {letter}0, {letter}1, ... or as lists in "
-                f"a column {' or '.join(_VECTOR)}; the columns are: {listed(names)}"
+                f"a column {' or '.join(_VECTOR)}; the columns are: {listed(source.columns)}"
             )
         self._history = self._numbered("p") if table == ITEMS else []
         others = [name for name in ("bias", "title") if name in names and table == ITEMS]
         self._used = ["id", *self._vector, *self._history, *others]
-        self.ignored = [name for name in names if name not in self._used]
+        self.ignored = [written for written, name in zip(source.columns, names, strict=True) if name not in self._used]
         # `export` writes the model's own ids, among which `NULL` or `401.0` may be. All others are read as `import` reads them.
         sample = [row[0] for row in source.sample([names.index("id"), names.index(self._vector[0])])]
         self._identity_of = Ids("id", sample, exact=path.with_name("model.json").is_file())
@@ -82,7 +84,7 @@ class FactorFile:
                     watch(source.share_read)
 
     def _numbered(self, letter: str) -> list[str]:
-        found = [name for name in self._source.columns if re.fullmatch(f"{letter}[0-9]+", name)]
+        found = [name for name in self._names if re.fullmatch(f"{letter}[0-9]+", name)]
         wanted = [f"{letter}{number}" for number in range(len(found))]
         if missing := [name for name in wanted if name not in found]:
             raise UnreadableTable(f"{self.name}: the column {missing[0]} is missing; factors are numbered from 0, without gaps")
@@ -91,7 +93,7 @@ class FactorFile:
     def _rows(self) -> Iterator[tuple[Id, list[float], list[float], float, str]]:
         """Yield (id, factors, history factors, bias, title)."""
         source = self._source
-        for number, cells in source.rows([source.columns.index(name) for name in self._used]):
+        for number, cells in source.rows([self._names.index(name) for name in self._used]):
             try:
                 if isinstance(cells, str):
                     raise BadCell(source.malformed)
@@ -103,10 +105,13 @@ class FactorFile:
                 if identity in self.ids:
                     raise BadCell(f"the id {identity!r} has an earlier row, too")
                 vector = self._factors(row)
-                history = [_number(name, row[name]) for name in self._history]
-                bias = _number("bias", row.get("bias", 0))
+                history = [self._number(name, row[name]) for name in self._history]
+                bias = self._number("bias", row.get("bias", 0))
             except BadCell as error:
-                raise UnreadableTable(f"{self.name}, {source.row_name} {number}: {error}. Nothing was loaded") from None
+                why = str(error)
+                if not isinstance(cells, str) and may_be_total(str(cells[0])):
+                    why = f"{cells[0]!r} seems to mark a row of sums; remove that row"
+                raise UnreadableTable(f"{self.name}, {source.row_name} {number}: {why}. Nothing was loaded") from None
             self.ids.add(identity)
             yield identity, vector, history, bias, title_of(self._unguarded(row.get("title")))
 
@@ -117,15 +122,33 @@ class FactorFile:
     def _factors(self, row: dict[str, Any]) -> list[float]:
         name = self._vector[0]
         if name not in _VECTOR:
-            vector = [_number(name, row[name]) for name in self._vector]
+            vector = [self._number(name, row[name]) for name in self._vector]
         elif isinstance(row[name], list) and row[name]:
-            vector = [_number(name, cell) for cell in row[name]]
+            vector = [self._number(name, cell) for cell in row[name]]
         else:
             raise BadCell(f"{name} is not a list of numbers")
         if self.width not in (0, len(vector)):
             raise BadCell(f"there are {len(vector)} factors, but {self.width} in the rows before")
         self.width = len(vector)
         return vector
+
+    def _number(self, column: str, cell: Any) -> float:
+        try:
+            number = float(self._with_decimal_point(column, cell) if isinstance(cell, str) else cell)
+        except (TypeError, ValueError, OverflowError):
+            raise BadCell(f"{column} is {'missing' if cell in (None, '') else f'not a number ({cell!r:.40})'}") from None
+        if not abs(number) <= LARGEST_FACTOR:
+            raise BadCell(f"{column} is {number:g}, but factors go from -{LARGEST_FACTOR} to {LARGEST_FACTOR}; scale them down")
+        return number
+
+    def _with_decimal_point(self, column: str, text: str) -> str:
+        """No factor is large enough to have a separator of thousands. So unlike `import`, this never has to ask for the mark."""
+        for mark in ".,":
+            if mark in text and mark != self._decimal_mark:
+                if self._decimal_mark:
+                    raise BadCell(f"{column} is {text!r:.40}, but the file's decimal mark so far is {self._decimal_mark!r}")
+                self._decimal_mark = mark
+        return text.replace(",", ".")
 
     @property
     def warnings(self) -> list[str]:
@@ -167,14 +190,14 @@ def _without_option(text: str) -> str:
     return text.replace(EXACT_IDS_ADVICE, "ids are taken as they are beside the model.json of an export")
 
 
-def _number(column: str, cell: Any) -> float:
-    try:
-        number = float(cell)
-    except (TypeError, ValueError, OverflowError):
-        raise BadCell(f"{column} is {'missing' if cell in (None, '') else f'not a number ({cell!r:.40})'}") from None
-    if not abs(number) <= LARGEST_FACTOR:
-        raise BadCell(f"{column} is {number:g}, but factors go from -{LARGEST_FACTOR} to {LARGEST_FACTOR}; scale them down")
-    return number
+def _in_lower_case(columns: Sequence[str]) -> list[str]:
+    """Return the names of columns as `load` knows them. Beside a column `id`, one called `ID` keeps its name."""
+    plain = [name.strip().casefold() for name in columns]
+    return [written if name in columns else name for written, name in zip(columns, plain, strict=True)]
+
+
+def _has_id(columns: Sequence[str]) -> bool:
+    return "id" in _in_lower_case(columns)
 
 
 def check_fit(files: Sequence[FactorFile], factors: int) -> None:

@@ -30,7 +30,7 @@ from node.admin.tables.dates import (
     since_1970_us,
     split_date,
 )
-from node.admin.tables.placeholders import MISSING, is_missing, may_be_missing
+from node.admin.tables.placeholders import MISSING, is_missing, may_be_missing, may_be_total
 from node.admin.tables.source import UnreadableTable
 from node.ranking.ids import EXPECTED, Id, stored
 
@@ -133,7 +133,9 @@ class Ids:
         if type(found) is str and not self._earlier and is_missing(text):
             raise BadCell(f"has a word that stands for a missing value; {EXACT_IDS_ADVICE}")
         digits = text.removeprefix("-")
-        if may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
+        if type(found) is str and may_be_total(text):
+            self._note("such as {} may mark a row of sums, but are taken as ids; if so, remove that row", found)
+        elif may_be_missing(text) or (self._only_integers and not any(map(str.isdigit, text))):
             self._note(
                 "such as {} may stand for a missing value, but are taken as ids; if they are not real ids, remove their rows",
                 found,

@@ -27,6 +27,7 @@ _ZEROS: Final = re.compile(r"\{?0{8}(-0{4}){3}-0{12}\}?|0{24}|0{32}")
 _SENTINELS: Final = frozenset(
     {"-1", "-999", "-9999", str(-(1 << 31)), str((1 << 31) - 1), str((1 << 32) - 1), str((1 << 63) - 1)}
 )
+_TOTALS: Final = frozenset({"total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt", "gesamtergebnis"})
 
 
 def is_missing(text: str) -> bool:
@@ -44,3 +45,8 @@ def is_missing(text: str) -> bool:
 def may_be_missing(text: str) -> bool:
     """Whether a text often stands for "no value" or for a number that was too large, but may also be a real id."""
     return text in _SENTINELS or text.lower() in _WORDS
+
+
+def may_be_total(text: str) -> bool:
+    """Whether a spreadsheet may have put this text in front of the sums below a table."""
+    return text.casefold().rstrip(": ") in _TOTALS

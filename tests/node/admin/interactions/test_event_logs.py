@@ -277,6 +277,15 @@ def test_the_only_id_that_is_named_after_an_action_is_used_and_called_a_guess(re
     assert any("click_article_id" in warning and "guess" in warning for warning in survey.warnings)
 
 
+@pytest.mark.parametrize(("chosen", "titles"), [({}, {3: "Rain", 4: "Rain"}), ({"title": "none"}, {})])
+def test_such_an_id_is_preferred_to_a_title(read, chosen, titles):
+    survey, rows = read("user_id,title,click_article_id\n1,Rain,3\n1,Rain,4\n", **chosen)
+
+    assert items(rows) == [3, 4]
+    assert survey.titles == titles
+    assert survey.has_passed_over  # so that an import which an earlier release began is finished with its ids
+
+
 @pytest.mark.parametrize("header", ["user_id,x,next_item_id", "user_id,viewed_item_id,purchased_item_id"])
 def test_an_id_with_another_prefix_or_with_a_rival_is_not_guessed(read, header):
     with pytest.raises(UnreadableTable, match="--item"):

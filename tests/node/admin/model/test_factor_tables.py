@@ -1,0 +1,70 @@
+"""A table of factors gives the same rows however a spreadsheet has saved it."""
+
+from contextlib import ExitStack
+
+import pytest
+import trio
+
+from node.admin.interactions.reader import unwatched
+from node.admin.model.factors import ITEMS, FactorFile
+from node.admin.tables.source import UnreadableTable
+
+CLEAN = "id,v0,v1,bias,title\n1,1.250,-0.0015,2,Tea\n2,0.5,0,0.1,Rum\n"
+
+
+class Recorder:
+    """Stands in for a `Feed`."""
+
+    def __init__(self):
+        self.sent = {}
+
+    async def set_factors(self, table, rows):
+        self.sent[table] = rows
+
+    async def set_titles(self, titles):
+        self.sent["titles"] = titles
+
+
+@pytest.fixture
+def load(tmp_path):
+    def load(text):
+        path, feed = tmp_path / "items.csv", Recorder()
+        path.write_text(text)
+        with ExitStack() as stack:
+            file = FactorFile(ITEMS, path, stack, unwatched)
+            trio.run(file.send, feed, lambda done, note: None, 10)
+        return file, feed.sent
+
+    return load
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        "id;v0;v1;bias;title\n1;1,250;-1,5E-03;2;Tea\n2;0,5;0;0,1;Rum\n",
+        'id,v0,v1,bias,title\n1,"1,250","-0,0015",2,Tea\n2,"0,5",0,"0,1",Rum\n',
+        "ID,V0,V1,Bias, TITLE\n1,1.250,-0.0015,2,Tea\n2,0.5,0,0.1,Rum\n",
+    ],
+)
+def test_decimal_commas_and_upper_case_change_nothing(load, saved):
+    assert load(saved)[1] == load(CLEAN)[1]
+
+
+def test_a_name_in_lower_case_wins(load):
+    file, sent = load("ID,id,v0\n7,1,0.5\n")
+
+    assert sent["item"] == {1: [0.5]}
+    assert file.ignored == ["ID"]
+
+
+def test_two_decimal_marks_are_refused(load):
+    with pytest.raises(UnreadableTable, match=r"line 3: v0 is '1,250'.*decimal mark"):
+        load("id;v0\n1;0.5\n2;1,250\n")
+
+
+def test_a_row_of_sums_is_named(load):
+    file, _ = load(CLEAN + "Total,1.75,-0.0015,2.1,\n")
+
+    assert "'Total'" in file.warnings[0]
+    with pytest.raises(UnreadableTable, match=r"line 4: 'Total'.*remove"):
+        load(CLEAN + "Total,1750,,,\n")
