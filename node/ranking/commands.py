@@ -41,11 +41,12 @@ import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
-from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORGETTING, ModelSettings, RankingSettings
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 """Version of the command format. Version 2 added text ids and IMPORT, version 3 the kinds of model 2, version 4 model 3,
-version 5 its rules 2, version 6 its rules 3 with the setting `expire`, and version 7 the setting `forgetting`."""
+version 5 its rules 2, version 6 its rules 3 with the setting `expire`, version 7 the setting `forgetting`, and version 8 its
+value 2."""
 RULES_KEY: Final = "rules"
 """Among the names in CONFIGURE: model 3 follows these rules from now on (`settings.RULES`)."""
 FIRST_RULES_KEY: Final = "first_rules"
@@ -312,12 +313,12 @@ def configure(
     settings have this revision (`queries.stats`); that of model 1 is 0. None: any revision. `model`: switch to this model, 2 or
     3, unless the machine has a later one. None: model 1, with which every machine begins, becomes model 3; the others stay.
     `rules`: switch model 3 to these rules, 1 to 3, unless it has later ones. None: a machine that this command switches to
-    model 3 gets the newest rules, and `forgetting=1` unless `settings` say otherwise; the others keep theirs. Release 0.4.0 needs
-    `rules=1` or `model=2`, release 0.5.0 at most `rules=2`, and release 0.6.0 a number for `rules`."""
+    model 3 gets the newest rules, and `forgetting=2` unless `settings` say otherwise; the others keep theirs. Release 0.4.0 needs
+    `rules=1` or `model=2`, release 0.5.0 at most `rules=2`, and releases 0.6.0 and 0.7.0 a number for `rules`."""
     table = (settings or ModelSettings()).stored_table()
     if rules is None and model != 2:
         if FORGETTING_KEY not in table:
-            table[FIRST_FORGETTING_KEY] = 1
+            table[FIRST_FORGETTING_KEY] = STEADY_FORGETTING
         table[FIRST_RULES_KEY] = RULES
     elif rules not in (None, 1):
         table[RULES_KEY] = rules
@@ -480,8 +481,8 @@ def _check_configure(fields: list[Any]) -> None:
     others = {name: settings.pop(name) for name in (RULES_KEY, FIRST_RULES_KEY, FIRST_FORGETTING_KEY) if name in settings}
     if names[-1] in (RULES_KEY, FIRST_RULES_KEY) and not 2 <= values[-1] <= RULES:
         raise CommandError(f"CONFIGURE: this release knows the rules 2 and 3, not the rules {values[-1]}")
-    if others.get(FIRST_FORGETTING_KEY, 1) != 1:
-        raise CommandError(f"CONFIGURE: {FIRST_FORGETTING_KEY} must be 1, or be left out")
+    if others.get(FIRST_FORGETTING_KEY, 1) not in (1, STEADY_FORGETTING):
+        raise CommandError(f"CONFIGURE: {FIRST_FORGETTING_KEY} must be 1 or 2, or be left out")
     if expected is not None and (type(expected) is not int or expected < 0):
         raise CommandError(f"CONFIGURE: the expected revision must be an integer from 0, or nil; not {show(expected)}")
     try:

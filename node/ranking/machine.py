@@ -52,6 +52,7 @@ from node.ranking.model.columns import ITEMS, USERS, bytes_of_rows
 from node.ranking.model.state import VACANT, Image, State
 from node.ranking.model.versions import Version
 from node.ranking.queries import (
+    LATER_FORGETTING_KEY,
     LATER_RULES_KEY,
     ImportProgress,
     Rank,
@@ -65,7 +66,7 @@ from node.ranking.queries import (
 from node.ranking.removal import turnover
 from node.ranking.removal.expiry import EXPIRED
 from node.ranking.removal.turnover import Turnover
-from node.ranking.settings import FIXED, FORGETTING_KEY, RankingSettings
+from node.ranking.settings import FIXED, FORGETTING_KEY, STEADY_FORGETTING, RankingSettings
 from node.ranking.tables import lists
 
 _ROW_BYTES: Final = 8
@@ -378,6 +379,8 @@ class RankingMachine:
                 state.mark_trained([slot])
             if title is not None:
                 state.set_title(slot, title)
+        if titles:
+            self._newcomers.items_have_new_titles(slots)
         return encode_result(Status.OK, new)
 
     def _configure(self, fields: list[Any]) -> bytes:
@@ -397,6 +400,7 @@ class RankingMachine:
         if RULES_KEY in others and new_model < 3:
             return encode_result(Status.CONFLICT, f"later rules need model 3, not model {new_model}; nothing was changed")
         earlier, earlier_rules = state.settings, state.rules
+        earlier_forgetting = self._forgetting_after(None)
         wanted_rules = 1
         if RULES_KEY in others:
             wanted_rules = others[RULES_KEY]
@@ -428,6 +432,8 @@ class RankingMachine:
             state.extra |= dict.fromkeys((_HIDDEN, *VACANT.values()), 0)
         if earlier_rules < 3 <= rules:
             turnover.begin(state)
+        if settings.forgetting == STEADY_FORGETTING and earlier_forgetting != STEADY_FORGETTING:
+            forgetting.begin_measuring(state.extra)
         state.extra[_REVISION] = revision + 1
         self._use(state, self._turnover)
         return encode_result(Status.OK, model, revision + 1)
@@ -460,7 +466,7 @@ class RankingMachine:
             state.touch(ITEMS, slot)
             state.hidden[slot] = wanted
         if not wanted:
-            self._newcomers.index.enter(changing)
+            self._newcomers.items_are_unhidden(changing)
         if self._turnover:
             idleness, rows = self._turnover.idleness[ITEMS], np.array(changing, np.int64)
             idleness.note_uses(rows, interactions=False)  # or an item that was hidden for long would expire at once
@@ -596,7 +602,8 @@ class RankingMachine:
             later |= {LATER_RULES_KEY: state.rules} | {key: state.extra.get(key, 0) for key in EXPIRED.values()}
         settings = {name: value for name, value in state.settings.stored_table().items() if name != "static"}
         if state.can_forget:
-            later[FORGETTING_KEY] = settings.pop(FORGETTING_KEY)  # `queries.decode_stats` says why
+            value = settings.pop(FORGETTING_KEY)  # `queries.decode_stats` says why
+            later[LATER_FORGETTING_KEY if value == STEADY_FORGETTING else FORGETTING_KEY] = value
         data: bytes = msgpack.packb(
             {
                 "users": state.alive(USERS),
@@ -633,6 +640,8 @@ class RankingMachine:
     @property
     def format_in_use(self) -> int:
         """The oldest format of commands whose machines can have this state."""
+        if forgetting.has_speeds(self._state.extra):
+            return switching.FORMAT_OF_STEADY_FORGETTING
         if self._state.can_forget:
             return switching.FORMAT_OF_FORGETTING
         return switching.FORMAT_OF_RULES.get(self._state.rules) or switching.FORMAT_OF_MODEL[self._state.model]

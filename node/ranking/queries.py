@@ -4,6 +4,7 @@ RANK   [1, user | nil, k, candidates | nil, exclude seen, version, strict] -> [s
        With an optional eighth field `false`, an overloaded node must not answer with popular items instead.
        With ten fields, the last two are `exclude | nil` and `session | nil`.
        With twelve, `new items` and `newest` follow. An answer with items in reserved places lists them in a fifth field.
+       With a thirteenth field `true`, only items with a title get such places.
 STATS  [2]                                                                 -> a map of counts
 IMPORTED  [3, source]                                                      -> how many rows of an import are recorded
 ROWS  [4, table, version, first row]                                       -> rows of the model (`node.ranking.answering.rows`)
@@ -40,7 +41,10 @@ MAX_NEWEST: Final = 1000
 LATER_RULES_KEY: Final = "later_rules"
 """The answer to STATS has rules above 2 under this key, and 2 under `rules`. With a higher number there, the clients of release
 0.5.0 would refuse to change any setting."""
-NO_RESERVED_PLACES: Final = "the node runs an older release, which cannot reserve places for new items; upgrade all nodes"
+LATER_FORGETTING_KEY: Final = "later_forgetting"
+"""The answer to STATS has `forgetting=2` under this key. Under its own, the clients of release 0.7.0 would refuse to change any
+setting."""
+NO_RESERVED_PLACES: Final = "the node runs an older release, which cannot reserve such places for new items; upgrade all nodes"
 
 MODEL: Final = "model"
 """The answer comes from the learned tables and the user's history."""
@@ -80,6 +84,7 @@ class Rank:
     """The item of a SIMILAR query, which is decoded as a RANK query without a user."""
     new_items: int = 0
     newest: int = DEFAULT_NEWEST
+    new_with_title: bool = False
 
 
 @dataclass(slots=True)
@@ -130,6 +135,7 @@ def rank(
     session: Sequence[Id] | None = None,
     new_items: int = 0,
     newest: int = DEFAULT_NEWEST,
+    new_with_title: bool = False,
 ) -> bytes:
     """Return a RANK query: which `k` items (1 .. 1000) fit a user best? `candidates`: the items to choose from; None: all items.
     If `user` is None, the answer contains the most popular items. Raises QueryError if a number is too low to be encoded.
@@ -144,9 +150,12 @@ def rank(
 
     `new_items`: reserve the last so many of the `k` places for items that are drawn from the `newest` (`new_items` .. 1000) most
     recently created ones that are not hidden. Excluded items, those of the session and those that the user has seen are never
-    drawn. If too few are left, ordinary items fill the places. An overloaded node's popular items have no reserved places."""
+    drawn. If too few are left, ordinary items fill the places. An overloaded node's popular items have no reserved places.
+    `new_with_title`: only items with a title count among the newest, so that a click on an unknown id cannot take a place."""
     fields = (int(QueryKind.RANK), large_as_text(user), k, _listed(candidates), exclude_seen, version, strict)
     more = _listed(exclude) or None, _listed(session) or None
+    if new_items and new_with_title:
+        return _pack((*fields, fallback, *more, new_items, newest, True))
     if new_items:
         return _pack((*fields, fallback, *more, new_items, newest))
     if any(more):
@@ -188,7 +197,7 @@ def stats() -> bytes:
     `max_state_bytes`); nodes of earlier releases leave these out. With the rules 2, there are also `rules`, `votes` (of all
     interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away). With the
     rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped. `settings` has
-    `forgetting` only if that has ever been 1."""
+    `forgetting` only if that has ever been 1 or 2."""
     data: bytes = msgpack.packb((int(QueryKind.STATS),))
     return data
 
@@ -228,9 +237,10 @@ def decode_stats(answer: bytes) -> dict[str, Any]:
         table[RULES_KEY] = table.pop(LATER_RULES_KEY)
     if table.get("model", 1) > 1 and "settings" in table:
         table["settings"].setdefault(EXPIRE_KEY, 0)  # a node leaves it out while it is 0
-    if FORGETTING_KEY in table:
-        # A node has this beside the settings, because the clients of release 0.6.0 could not change any if they saw it there.
-        table["settings"][FORGETTING_KEY] = table.pop(FORGETTING_KEY)
+    # A node has this beside the settings, because the clients of release 0.6.0 could not change any if they saw it there.
+    for key in (FORGETTING_KEY, LATER_FORGETTING_KEY):
+        if key in table:
+            table["settings"][FORGETTING_KEY] = table.pop(key)
     return table
 
 
@@ -255,7 +265,7 @@ def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
         if similar_to is None:
             raise QueryError(f"item must be {EXPECTED}, not {show(item)}")
         fields = [QueryKind.RANK, None, k, candidates, False, version, False, False, exclude, None]
-    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10, 12):
+    if fields[0] != QueryKind.RANK or len(fields) not in (7, 8, 10, 12, 13):
         raise QueryError(
             "a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2],"
             " [3, source], [4, table, version, first row] or [5, item, k, candidates, exclude, version]"
@@ -280,9 +290,13 @@ def decode_query(query: bytes) -> Rank | ImportProgress | Rows | None:
     if len(fields) >= 10:
         wanted.exclude = _optional_ids(fields[8], "exclude", MAX_EXCLUDED)
         wanted.session = _optional_ids(fields[9], "session", MAX_SESSION)
-    if len(fields) == 12:
-        wanted.new_items, wanted.newest = fields[10:]
+    if len(fields) >= 12:
+        wanted.new_items, wanted.newest = fields[10:12]
         check_reserved_places(k, wanted.new_items, wanted.newest)
+    if len(fields) == 13:
+        wanted.new_with_title = fields[12]
+        if type(wanted.new_with_title) is not bool:
+            raise QueryError(f"new_with_title must be true or false, not {show(wanted.new_with_title)}")
     return wanted
 
 

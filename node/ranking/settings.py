@@ -108,7 +108,7 @@ _MODEL_BOUNDS: Final[dict[str, tuple[int, int]]] = _BOUNDS | {
     "max_weight": (1, 64),
     "allowance": (1, 1 << 16),
     "expire": (0, 1),
-    "forgetting": (0, 1),
+    "forgetting": (0, 2),
 }
 MODEL: Final = 3
 """The newest model, which new clusters get. A machine runs model 1 until it applies a CONFIGURE command."""
@@ -122,6 +122,8 @@ Like the number of the model, this is no field of `ModelSettings`: it can only r
 alone."""
 EXPIRE_KEY: Final = "expire"
 FORGETTING_KEY: Final = "forgetting"
+STEADY_FORGETTING: Final = 2
+"""The value of that setting with which bursts do not count. New clusters get it."""
 OF_A_VERSION: Final = ("window", "neighbour_weight", "recent_weight", "half_life")
 """The settings on which scores depend. The others affect only learning and limits."""
 FIXED: Final = ("factors", "history", "neighbours")
@@ -165,8 +167,9 @@ class ModelSettings:
     """1: a full model makes room by dropping the users and items that have been idle longest. 0: it refuses new ones. Needs the
     rules 3."""
     forgetting: int | None = None
-    """1: the neighbours of items fade as fast as popularity moves. 0: they do not. Needs the rules 3. A command with None leaves
-    the setting as it is, so that programs which do not know it change nothing. A model has None until it is first set to 1."""
+    """2: the neighbours of items fade as fast as popularity usually moves, so that a burst does not make them fade. 1: they fade
+    in bursts, too. 0: they do not fade. Needs the rules 3. A command with None leaves the setting as it is, so that programs
+    which do not know it change nothing. A model has None until it is first set to 1 or 2."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)

@@ -12,7 +12,7 @@ import msgpack
 from node.protocol import NOT_ALL_UPGRADED
 from node.ranking import commands
 from node.ranking.commands import FIRST_FORGETTING_KEY, FIRST_RULES_KEY, RULES_KEY
-from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, MODEL, RULES, ModelSettings, RankingSettings
+from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING, ModelSettings, RankingSettings
 
 MODEL_1_FORMAT: Final = 2
 FORMAT_OF_MODEL: Final = {1: MODEL_1_FORMAT, 2: 3, 3: 4}
@@ -21,6 +21,8 @@ FORMAT_OF_RULES: Final = {2: 5, 3: 6}
 """The same for the later rules of model 3."""
 FORMAT_OF_FORGETTING: Final = 7
 """The same for a model that has, or has had, the setting `forgetting=1`."""
+FORMAT_OF_STEADY_FORGETTING: Final = 8
+"""The same for `forgetting=2`."""
 MODEL_KEY: Final = "model"
 """In a table of settings, this key has the number of the model."""
 NEEDS_MODEL_2: Final = "this needs model 2 or later, and the cluster has model 1; `configure model=3` switches it"
@@ -30,8 +32,12 @@ _UNKNOWN_MODEL: Final = "this release knows the settings of model 2, not of mode
 """What a release without model 3 says to the switch."""
 _UNKNOWN_RULES: Final = ("CONFIGURE needs these names", "can switch to the rules 2,", "CONFIGURE needs a value for each")
 """What release 0.4.0 says to a command that names rules, and what release 0.5.0 says to the rules 3 and to `expire`."""
-_UNKNOWN_FORGETTING: Final = "and perhaps expire and rules"
-"""What release 0.6.0 says to `forgetting`."""
+_UNKNOWN_FORGETTING: Final = (
+    "and perhaps expire and rules",
+    "forgetting must be an integer from 0 to 1",
+    "first_forgetting must be 1, or",
+)
+"""What release 0.6.0 says to `forgetting`, and what release 0.7.0 says to its value 2."""
 _LAST_KIND_OF_MODEL_1: Final = int(commands.Kind.IMPORT)
 _DELTA: Final = int(commands.Kind.DELTA)
 _CONFIGURE: Final = int(commands.Kind.CONFIGURE)
@@ -53,8 +59,9 @@ def format_of(command: bytes, settings: RankingSettings) -> int:
         return MODEL_1_FORMAT
     if kind == _CONFIGURE:
         _, model, names, values, _ = msgpack.unpackb(command)
-        if FORGETTING_KEY in names or FIRST_FORGETTING_KEY in names:
-            return FORMAT_OF_FORGETTING
+        for name, value in zip(names, values, strict=True):
+            if name in (FORGETTING_KEY, FIRST_FORGETTING_KEY):
+                return FORMAT_OF_STEADY_FORGETTING if value == STEADY_FORGETTING else FORMAT_OF_FORGETTING
         if EXPIRE_KEY in names:
             return FORMAT_OF_RULES[3]
         if names[-1] in (RULES_KEY, FIRST_RULES_KEY):
@@ -83,20 +90,20 @@ def split_rules(table: Mapping[str, Any], model: int, default: int) -> tuple[int
     if rules > 1 and model < 3:
         raise OtherModel(f"{RULES_KEY}={rules} is for model 3, not for model {model}; give {MODEL_KEY}=3 as well")
     for name in (EXPIRE_KEY, FORGETTING_KEY):
-        if rules < 3 and settings.get(name) == 1:
-            raise OtherModel(f"{name}=1 needs the rules 3 of model 3; give {MODEL_KEY}=3 {RULES_KEY}=3 as well")
+        if rules < 3 and settings.get(name) in (1, 2):
+            raise OtherModel(f"{name}={settings[name]} needs the rules 3 of model 3; give {MODEL_KEY}=3 {RULES_KEY}=3 as well")
     return rules, settings
 
 
 def of_new_cluster(table: Mapping[str, Any]) -> dict[str, Any]:
     """Return the table of settings for the configuration files of a new cluster, which gets the newest model and rules unless
-    `table` names others. Unless it names the rules, the default of `forgetting` is 1. Raises ValueError if the model or the rules
+    `table` names others. Unless it names the rules, the default of `forgetting` is 2. Raises ValueError if the model or the rules
     do not exist."""
     model, settings = split_model(table, MODEL)
     rules, settings = split_rules(settings, model, RULES)
     # A table that names the rules may be meant for the nodes of an earlier release, or be that of an existing cluster.
     if rules == RULES and RULES_KEY not in table:
-        settings.setdefault(FORGETTING_KEY, 1)
+        settings.setdefault(FORGETTING_KEY, STEADY_FORGETTING)
     if _is_zero(settings.get(FORGETTING_KEY)):
         del settings[FORGETTING_KEY]  # it means the same, and release 0.6.0 refuses a file that has this key
     # Release 0.4.0 refuses a file that names rules.
@@ -142,7 +149,7 @@ def change_command(stats: Mapping[str, Any], changes: Mapping[str, Any]) -> byte
         return b""
     before = ModelSettings() if stats[MODEL_KEY] == 1 else ModelSettings(**stats["settings"])
     after = before.changed(settings)
-    if bool(after.forgetting) == bool(before.forgetting):
+    if (after.forgetting or 0) == (before.forgetting or 0):
         after = replace(after, forgetting=before.forgetting)  # None stays None, which the nodes of earlier releases need
     # A script that asks for model 2, or for the rules 2, also works with a new cluster, which has all that these have.
     if after == before and model <= stats[MODEL_KEY] and rules <= present_rules:
@@ -163,4 +170,4 @@ def explained(reason: str) -> str:
 
 
 def _is_from_older_node(reason: str) -> bool:
-    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES, _UNKNOWN_FORGETTING))
+    return any(words in reason for words in (_UNKNOWN_KIND, _UNKNOWN_MODEL, *_UNKNOWN_RULES, *_UNKNOWN_FORGETTING))

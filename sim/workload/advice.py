@@ -8,7 +8,7 @@ from typing import Final
 
 from node.admin.interactions.reader import Step, unwatched
 from node.ranking import ModelSettings
-from node.ranking.settings import FIXED, MODEL, RULES
+from node.ranking.settings import FIXED, MODEL, RULES, STEADY_FORGETTING
 from sim.workload.evaluation import Estimate, Evaluation, Trial, Verdict
 from sim.workload.quality import model
 
@@ -17,7 +17,7 @@ KNOWN_TO_HELP: Final[tuple[dict[str, int], ...]] = (
     {"neighbour_weight": 0},
     # For a mix of short-lived and lasting items: popularity is more recent, and the neighbours count for less.
     {"half_life": 300, "neighbour_weight": 150},
-    # For a shop in which an occasional hit makes the model forget what it knows of lasting products.
+    # For a shop in which one hit follows another, so that the model forgets what it knows of lasting products.
     {"forgetting": 0},
 )
 """Changes to the default settings. Each takes as long to try as the default model, so the table must stay short."""
@@ -88,5 +88,6 @@ def best_of(candidates: list[Candidate]) -> Candidate | None:
 def to_configure(candidate: Candidate) -> dict[str, int]:
     """Return the arguments of `model configure` that give a cluster the candidate's model."""
     # The cluster may have an older model, or have followed earlier advice, which this one must undo.
-    defaults = {name: getattr(ModelSettings(forgetting=1), name) for changes in KNOWN_TO_HELP for name in changes}
+    default = ModelSettings(forgetting=STEADY_FORGETTING)
+    defaults = {name: getattr(default, name) for changes in KNOWN_TO_HELP for name in changes}
     return {"model": MODEL, "rules": RULES, **defaults, **candidate.changes}

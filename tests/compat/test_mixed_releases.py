@@ -240,25 +240,26 @@ def test_a_cluster_of_0_5_0_keeps_its_rules_until_all_nodes_can_use_rows_again(t
 
 
 @pytest.mark.slow
-def test_a_cluster_of_0_6_0_forgets_only_when_all_nodes_can(tmp_path, tmp_path_factory):
-    with Mixed(tmp_path, checkout("0bc71828", tmp_path_factory), model=3, rules=3, nodes=3) as cluster, cluster.feed() as feed:
+@pytest.mark.parametrize(("release", "known", "new"), [("0bc71828", 0, 1), ("679293b8", 1, 2)])
+def test_a_cluster_gets_a_value_of_forgetting_only_when_all_nodes_know_it(tmp_path, tmp_path_factory, release, known, new):
+    with Mixed(tmp_path, checkout(release, tmp_path_factory), model=3, rules=3, nodes=3) as cluster, cluster.feed() as feed:
         cluster.upgrade("n1")
         cluster.upgrade("n2")
         stories = [(number % 701, number // 100 + number % 3) for number in range(8000)]
+        once_connected(lambda: feed.configure(half_life=100, forgetting=known))
         feed.observe_many(stories)
-        once_connected(lambda: feed.configure(half_life=100, forgetting=0))
         with pytest.raises(BadCommand, match="every member must run a release"):
-            feed.configure(forgetting=1)
+            feed.configure(forgetting=new)
         before = rankings(cluster, feed, cluster.names)
 
         cluster.upgrade("n3")
-        once_connected(lambda: feed.configure(forgetting=1))
+        once_connected(lambda: feed.configure(forgetting=new))
         feed.observe_many([(user, item + 100) for user, item in stories])
         after = rankings(cluster, feed, cluster.names)
 
         assert before == [before[0]] * 3
         assert after == [after[0]] * 3
-        assert feed.stats()["settings"]["forgetting"] == 1
+        assert feed.stats()["settings"]["forgetting"] == new
         assert not any("diverged" in cluster.log(name) for name in cluster.names)
 
 

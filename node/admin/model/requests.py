@@ -82,7 +82,7 @@ async def _has_model(client: Client) -> bool:
 def rank(
     where: Access, user: Id | None, k: int = 10, consistency: str = "any", patience_ms: int = 2000, *, session: Sequence[Id] = (),
     exclude: Sequence[Id] = (), exclude_seen: bool = False, similar_to: Id | None = None, version: str = commands.SERVING,
-    new_items: int = 0, newest: int = queries.DEFAULT_NEWEST,
+    new_items: int = 0, newest: int = queries.DEFAULT_NEWEST, new_with_title: bool = False,
 ) -> dict[str, Any]:  # fmt: skip
     """Ask the model for the best `k` items for a user. `consistency`: see `parse_consistency`. `patience_ms`: how long to wait
     for an answer. `similar_to`: ask for the items that are most like this one instead. For the others, see `Feed.rank`."""
@@ -98,6 +98,7 @@ def rank(
             version=version,
             new_items=new_items,
             newest=newest,
+            new_with_title=new_with_title,
         )
     else:
         query = queries.similar(similar_to, k, exclude=exclude, version=version)

@@ -164,7 +164,7 @@ class Feed:
         return await self._write(feed_arguments.factor_commands(table, rows))
 
     async def configure(self, **changes: int) -> int:
-        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3, forgetting=1` switches a
+        """Change settings and limits of the model, such as `max_users=5_000_000`. `model=3, rules=3, forgetting=2` switches a
         cluster of an earlier release, for good. Returns 0 if nothing had to be changed. Raises BadCommand if a name or value is
         wrong, or unless all members are upgraded and running."""
         try:
@@ -213,6 +213,7 @@ class Feed:
         min_index: int = 0,
         prefer: str | None = None,
         patience_ms: int = 2000,
+        new_with_title: bool = False,
     ) -> Ranking:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones.
@@ -223,16 +224,19 @@ class Feed:
         the setting `max_seen` says in model 2. `version` of the model: the one that serves (`SERVING`), the one that learns
         (`live`), or a published one.
         `new_items`: reserve the last so many places for items that are drawn from the `newest` most recently created ones, and
-        that the user has not seen. `Ranking.new` lists them. See docs/how-to/serve-a-feed.md.
+        that the user has not seen. `Ranking.new` lists them. `new_with_title`: draw only items with a title, so that a click on
+        an unknown id cannot take a place. See docs/how-to/serve-a-feed.md.
         `min_index`: the ranking must include this log entry, for example a write of another client. `prefer`: the node or power
         domain to ask first. `consistency`: see docs/how-to/use-the-client.md. Raises QueryFailed if no node answers within
         `patience_ms`."""
         feed_arguments.check_ranking(user, k, "user", "rank(user, k=10, candidates=[item, ...])")
         exclude_seen = feed_arguments.flag(exclude_seen, "exclude_seen", WrongQueryArgument)
         new_items, newest = feed_arguments.count(new_items, "new_items"), feed_arguments.count(newest, "newest")
+        new_with_title = feed_arguments.flag(new_with_title, "new_with_title", WrongQueryArgument)
         query = _encoded(
             lambda lists: queries.rank(
-                user, k, exclude_seen=exclude_seen, version=version, new_items=new_items, newest=newest, **lists
+                user, k, exclude_seen=exclude_seen, version=version, new_items=new_items, newest=newest,
+                new_with_title=new_with_title, **lists,
             ),
             version, candidates=candidates, exclude=exclude, session=session,
         )  # fmt: skip
@@ -447,6 +451,7 @@ class SyncFeed:
         min_index: int = 0,
         prefer: str | None = None,
         patience_ms: int = 2000,
+        new_with_title: bool = False,
     ) -> Ranking:
         """See `Feed.rank`."""
         candidates, exclude, session = _read(candidates, "candidates"), _read(exclude, "exclude"), _read(session, "session")
@@ -454,6 +459,7 @@ class SyncFeed:
             lambda feed: feed.rank(
                 user, k, candidates, exclude_seen=exclude_seen, version=version, consistency=consistency, min_index=min_index,
                 prefer=prefer, patience_ms=patience_ms, exclude=exclude, session=session, new_items=new_items, newest=newest,
+                new_with_title=new_with_title,
             )
         )  # fmt: skip
 

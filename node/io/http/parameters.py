@@ -213,6 +213,7 @@ class RankParameters:
     exclude_seen: bool = _boolean(False, "leave out what the user has taken, as far back as the setting `max_seen`")
     new_items: int = _integer(0, 0, MAX_K, "how many of the last places to reserve for new items; at most `k` and `newest`")
     newest: int = _integer(DEFAULT_NEWEST, 1, MAX_NEWEST, "from how many of the newest items these are drawn")
+    new_with_title: bool = _boolean(False, "draw only items with a title, so that a click on an unknown id cannot take a place")
     strict: bool = _boolean(False, "refuse the request if a user is unknown, instead of ranking popular items")
     fallback: bool = _boolean(True, "accept popular items when the node has no time to rank")
     ids: str = _parameter(

@@ -2,8 +2,9 @@
 
 Users can click only what is shown, and a ranking shows only what was clicked. So a new item needs a place that does not depend on
 its score. The items for these places are drawn from the *pool*: the newest items of the live state that are *visible*, which
-means that they exist and are not hidden. Nothing here is part of the replicated state, but the draws depend only on that state
-and on the query."""
+means that they exist and are not hidden. A query can also demand that they have a title, because any click creates an item, but
+only the site gives titles. Nothing here is part of the replicated state, but the draws depend only on that state and on the
+query."""
 
 from __future__ import annotations
 
@@ -34,7 +35,15 @@ class Newcomers:
     def __init__(self, state: State, latest_items: Sequence[int], ranker: Ranker) -> None:
         self._state = state
         self._ranker = ranker
-        self.index = NewestItems(state, latest_items)
+        self._all = NewestItems(state, latest_items, need_title=False)
+        self._with_title = NewestItems(state, latest_items, need_title=True)
+
+    def items_are_unhidden(self, slots: Sequence[int]) -> None:
+        self._all.enter(slots)
+        self._with_title.enter(slots)
+
+    def items_have_new_titles(self, slots: Sequence[int]) -> None:
+        self._with_title.enter(slots)
 
     def rank(self, wanted: Rank, users: Iterable[Id | None], name: str, version: Version) -> Iterator[Ranking]:
         """Like `Ranker.rank`, with new items in the last `wanted.new_items` places."""
@@ -52,11 +61,12 @@ class Newcomers:
     def _pool(self, wanted: Rank) -> Int64s:
         """Return the slots of the pool, oldest first, without the items that the query itself rules out."""
         find = self._state.item_slots.find
+        index = self._with_title if wanted.new_with_title else self._all
         if wanted.candidates is None:
-            pool = self.index.newest(wanted.newest)
+            pool = index.newest(wanted.newest)
         else:
             slots = np.array(find(wanted.candidates), np.int64)
-            pool = self.index.newest_among(slots[slots >= 0], wanted.newest)
+            pool = index.newest_among(slots[slots >= 0], wanted.newest)
         unwanted = find([*(wanted.exclude or ()), *(wanted.session or ())])
         return pool[~np.isin(pool, unwanted)] if unwanted else pool
 
@@ -67,10 +77,12 @@ class NewestItems:
     It reads all rows only when it is first asked, after more items were created than `latest_items` holds, and when it
     has lost too many items to fill a pool. Before the rules 3, an item's birth is taken to be its slot + 1.
 
-    `latest_items`: `Turnover.latest_items`, which changes with the state. It is empty before the rules 3."""
+    `latest_items`: `Turnover.latest_items`, which changes with the state. It is empty before the rules 3. `need_title`: an item
+    without a title does not count as visible."""
 
-    def __init__(self, state: State, latest_items: Sequence[int]) -> None:
+    def __init__(self, state: State, latest_items: Sequence[int], *, need_title: bool) -> None:
         self._state = state
+        self._need_title = need_title
         self._latest_items = latest_items
         self._slots: Int64s = np.zeros(0, np.int64)
         """Those of all visible items with the births from `_first_birth` to `_last_birth`, oldest first. Some may have been
@@ -94,7 +106,11 @@ class NewestItems:
         return slots[self._births(slots).argsort()]
 
     def enter(self, slots: Sequence[int] | Int64s) -> None:
-        """Note items that have become visible. Call this when items are no longer hidden."""
+        """Note items that may have become visible."""
+        if self._last_birth:  # an index that was never asked will find them when it catches up
+            self._merge(slots)
+
+    def _merge(self, slots: Sequence[int] | Int64s) -> None:
         merged = np.union1d(self._slots, np.array(slots, np.int64))
         merged = merged[merged < self._state.item_count]
         self._keep_newest_of(merged[self._births(merged) >= self._first_birth])
@@ -107,9 +123,9 @@ class NewestItems:
         if not created:
             return
         if state.rules < 3 and created <= INDEXED_ITEMS:
-            self.enter(range(self._last_birth, last_birth))
+            self._merge(range(self._last_birth, last_birth))
         elif created <= len(self._latest_items):
-            self.enter(list(islice(reversed(self._latest_items), created)))
+            self._merge(list(islice(reversed(self._latest_items), created)))
         else:
             self._read_all_rows()
         self._last_birth = last_birth
@@ -125,6 +141,8 @@ class NewestItems:
 
     def _visible(self, slots: Int64s) -> Int64s:
         state = self._state
+        if self._need_title:
+            slots = state.titles.having_one(slots)
         if state.model == 1:  # it can neither hide nor delete
             return slots
         slots = slots[slots < state.item_count]  # free rows at the end of the table are dropped

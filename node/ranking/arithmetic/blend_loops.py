@@ -16,6 +16,7 @@ element of `recent` is (epoch of its last vote) * 2**32 + amount. A reader halve
 **Forgetting.** Where items come and go, yesterday's neighbours are a bad guess. So a second clock, the *drift*, measures how fast
 popularity moves (`_count_vote`), and all strengths halve with each of its epochs. No row is visited for this, either: `epochs`
 says up to which epoch each row has been halved. A writer catches up first, and a reader allows for the rest.
+`node.ranking.model.forgetting` sets the limit that keeps a burst from advancing the drift.
 
 The constants here are part of the meaning of old logs. Those of learning must never change."""
 
@@ -32,6 +33,7 @@ from node.ranking.arithmetic.layout import (
     DELETED,
     DISLIKED,
     DRIFT,
+    DRIFT_LIMIT,
     EPOCH_SHIFT,
     EVERY_BIRTH,
     FADED_VOTES,
@@ -40,6 +42,7 @@ from node.ranking.arithmetic.layout import (
     KNOWN,
     KNOWN_USERS,
     LEARNED,
+    MAX_CLOCK,
     MAX_LOAD,
     MAX_STRENGTH,
     MAX_WEIGHT,
@@ -58,6 +61,7 @@ from node.ranking.arithmetic.layout import (
     TRAFFIC,
     UNKNOWN_SCORE,
     UNLEARNED,
+    UNLIMITED_ADVANCE,
     UNTRAINED_SCORE,
     VOTES,
     WINDOW,
@@ -90,7 +94,6 @@ ALL_RECENT: Final = 1_549_082_005
 """What the recent popularity of all items adds up to in the long run: 1 / ln(2) half-lives, in Q30."""
 MAX_AGE: Final = 40
 """After this many halvings, nothing is left of a row."""
-_MAX_CLOCK: Final = 1 << 60
 _AMOUNT: Final = (1 << 32) - 1
 _CACHE_LINE: Final = 16
 """The number of int32 in a cache line."""
@@ -226,8 +229,8 @@ def _count_vote(item: Any, step: Any, amount: Any, half_life: Any, moves_drift: 
     # If the counting has begun late, the model looks like one whose votes are all recent. So the switch itself is no trend.
     lifetime = max(lifetime_votes[item], recent, 1)
     all_lifetime = max(rule[ALL_LIFETIME_VOTES], all_recent, 1)
-    lifetime_votes[item] = min(max(lifetime + step, 0), _MAX_CLOCK)
-    rule[ALL_LIFETIME_VOTES] = min(all_lifetime + max(step, 0), _MAX_CLOCK)
+    lifetime_votes[item] = min(max(lifetime + step, 0), MAX_CLOCK)
+    rule[ALL_LIFETIME_VOTES] = min(all_lifetime + max(step, 0), MAX_CLOCK)
     if not moves_drift or step <= 0:
         return
     excess = (recent << 24) // lifetime - (all_recent << 24) // all_lifetime  # in Q24
@@ -235,7 +238,8 @@ def _count_vote(item: Any, step: Any, amount: Any, half_life: Any, moves_drift: 
     heat = (votes * votes << 16) // (votes * votes + (HOT_VOTES * HOT_VOTES << 8))  # in Q16
     advance = (DRIFT_SPEED * step * ((excess * heat) >> 16)) >> 24
     epoch_began = rule[DRIFT] >> EPOCH_SHIFT << EPOCH_SHIFT  # what was halved cannot be doubled again
-    rule[DRIFT] = min(max(rule[DRIFT] + advance, epoch_began), _MAX_CLOCK)
+    rule[DRIFT] = min(max(rule[DRIFT] + advance, epoch_began), rule[DRIFT_LIMIT])
+    rule[UNLIMITED_ADVANCE] += advance
 
 
 @inlined
@@ -405,7 +409,7 @@ def learn(
             moves_drift = learning and rule[FORGETTING]  # a frozen model could not replace what it forgets
             _count_vote(item, step if value > 0 else -step, amount, half_life, moves_drift, lifetime_votes, rule)
         if value > 0:
-            rule[CLOCK] = min(rule[CLOCK] + step, _MAX_CLOCK)
+            rule[CLOCK] = min(rule[CLOCK] + step, MAX_CLOCK)
         epoch = rule[CLOCK] >> EPOCH_SHIFT
         step = (step * (ONE + ((rule[CLOCK] >> (EPOCH_SHIFT - 16)) & 0xFFFF))) >> 16
         amount = faded(recent[item], epoch) + (step if value > 0 else -step)

@@ -78,6 +78,7 @@ SHRINK: Final = 40 << 8
 """Added to that sum before a strength is divided by it, so that a few interactions are not taken for a rule."""
 MAX_LOAD: Final = 1 << 16
 EPOCH_SHIFT: Final = 30
+MAX_CLOCK: Final = 1 << 60
 
 # Indexes in the array `rule`: settings of the learning rule (`RankingSettings`).
 RATE: Final = 0
@@ -107,12 +108,16 @@ VOTES: Final = 16
 FADED_VOTES: Final = 17
 """It adds to this what the rule has taken away."""
 FORGETTING: Final = 18
-"""The setting of that name."""
+"""1 if the setting of that name is not 0."""
 DRIFT: Final = 19
 """The clock by which neighbours fade, which the loop advances."""
 ALL_LIFETIME_VOTES: Final = 20
 """Like an element of the column `lifetime_votes`, for all items together."""
-RULE_SIZE: Final = 21
+DRIFT_LIMIT: Final = 21
+"""The loop does not advance DRIFT beyond this (`node.ranking.model.forgetting`)."""
+UNLIMITED_ADVANCE: Final = 22
+"""The loop adds to this how far DRIFT would advance without that limit."""
+RULE_SIZE: Final = 23
 
 # Indexes in the array `counters`, which is part of the state.
 DRAWS: Final = 0

@@ -16,7 +16,7 @@ from node.ranking.model.recent import CLOCK
 from node.ranking.model.state import NEWEST, State
 from node.ranking.removal import sweep
 from node.ranking.removal.turnover import Turnover
-from node.ranking.settings import ModelSettings
+from node.ranking.settings import STEADY_FORGETTING, ModelSettings
 from node.ranking.tables.store import Array
 
 _RULE: Final = {
@@ -68,7 +68,9 @@ class Learner:
         settings = state.settings
         self._rule: Int64s = np.zeros(layout.RULE_SIZE, np.int64)
         self._rule[list(_RULE)] = [getattr(settings, name) for name in _RULE.values()]
+        self._forgetting: int | None = None
         if isinstance(settings, ModelSettings):
+            self._forgetting = settings.forgetting
             self._rule[layout.MODEL_NUMBER] = state.model
             self._rule[layout.MAX_WEIGHT] = settings.max_weight
             self._rule[layout.ALLOWANCE] = settings.allowance
@@ -103,8 +105,8 @@ class Learner:
         self.values.clear()
 
     def _learn_in_steps(self, users: Int64s, items: Int64s, values: Int64s) -> None:
-        """Learn by the rules 2 or 3. After every `regulars.STEP` interactions, the pace is set anew, and with the rules 3 the
-        sweep takes a step."""
+        """Learn by the rules 2 or 3. After every `regulars.STEP` interactions, the pace is set anew. With the rules 3,
+        a period of forgetting may then end, and the sweep takes a step."""
         extra, rule, turnover = self._state.extra, self._rule, self._turnover
         recorded, start = int(self._state.counters[layout.RECORDED]), 0
         while start < len(users):
@@ -115,10 +117,13 @@ class Learner:
             regulars.note(extra, some_users, some_items, recorded + stop)
             extra[VOTES] = min(extra.get(VOTES, 0) + votes, _MAX_VOTES)
             extra[FADED_VOTES] = min(extra.get(FADED_VOTES, 0) + faded_votes, _MAX_VOTES)
+            ends_step = (recorded + stop) % regulars.STEP == 0
+            if ends_step and self._forgetting == STEADY_FORGETTING:
+                forgetting.after_step(extra, is_frozen=self._state.frozen)
             if turnover is not None:
                 turnover.idleness[USERS].note_uses(some_users, interactions=True)
                 turnover.idleness[ITEMS].note_uses(some_items, interactions=True)
-                if (recorded + stop) % regulars.STEP == 0:
+                if ends_step:
                     turnover.step()
             start = stop
 
@@ -144,8 +149,7 @@ class Learner:
             rule[layout.TRAFFIC] = state.extra.get(_TRAFFIC, state.counters[layout.RECORDED])
             rule[layout.KNOWN_USERS] = state.extra.get(_KNOWN_USERS, 0)
             rule[layout.VOTES] = rule[layout.FADED_VOTES] = 0
-            for index, key in forgetting.KEYS.items():
-                rule[index] = state.extra.get(key, 0)
+            forgetting.load(rule, state.extra, self._forgetting)
             of_model_3 = (state.some("taught", users), state.untrained) if state.model >= 3 else _ABSENT
             compiled.learn(
                 *common, state.recent, state.hidden, *neighbours, state.loads, state.stamps, state.seen_last, state.seen_count,
@@ -159,8 +163,7 @@ class Learner:
         if state.model >= 3:
             state.extra[_TRAFFIC], state.extra[_KNOWN_USERS] = after[layout.TRAFFIC], after[layout.KNOWN_USERS]
         if state.can_forget:
-            for index, key in forgetting.KEYS.items():
-                state.extra[key] = after[index]
+            forgetting.store(after, state.extra, self._forgetting)
         self._count.votes += after[layout.VOTES]
         self._count.faded += after[layout.FADED_VOTES]
         return after[layout.VOTES], after[layout.FADED_VOTES]

@@ -125,7 +125,7 @@ ROW_COST: Final = {1: 200, 2: 24}
 
 
 def can_forget(settings: RankingSettings | ModelSettings) -> bool:
-    """Return whether a model with these settings has, or has had, `forgetting=1`. It keeps the columns for that for good."""
+    """Return whether a model with these settings has, or has had, `forgetting` 1 or 2. It keeps the columns for that for good."""
     return isinstance(settings, ModelSettings) and settings.forgetting is not None
 
 

@@ -46,6 +46,11 @@ def note(extra: dict[str, Any], users: Int64s, items: Int64s, recorded: int) -> 
         extra[PACE] = _pace(np.frombuffer(bytes(latest), _ROW))
 
 
+def latest_step(extra: dict[str, Any]) -> Int64s:
+    """Return the latest STEP interactions, as LATEST has them."""
+    return np.frombuffer(extra[LATEST][-STEP * _ROW.itemsize :], _ROW)
+
+
 def forget(extra: dict[str, Any], users: Int64s) -> None:
     """Remove the interactions of the users with these slots."""
     if LATEST in extra and len(users):

@@ -6,8 +6,8 @@ little-endian bytes of these arrays, split every CHUNK_BYTES bytes. Texts, such 
 array of UTF-8 bytes and one of lengths.
 
 The name of a versioned column begins with the number of the version, as in `0.users`. Version 0 is the live one. The format
-version is the number of the model. With the rules 2 and 3 it is 4 and 5, and once `forgetting` has been set it is 6, so that no
-earlier release goes on by its own rules.
+version is the number of the model. With the rules 2 and 3 it is 4 and 5, once `forgetting` has been 1 it is 6, and once it has
+been 2 it is 7. So no earlier release goes on by its own rules.
 
 In format 1, the manifest has the keys `format`, `settings`, `frozen`, `serving`, `versions`, `imports`, `digest` and `arrays`,
 and its settings must equal the machine's. Each later format adds to the one before:
@@ -24,7 +24,8 @@ and its settings must equal the machine's. Each later format adds to the one bef
   first. Of the columns of users and items, and of `title_sizes`, only the rows whose bit is set follow. The shapes in the
   manifest include the others, which are zero, except that their ids are -1 and `hidden` is 2.
 - Format 6 adds the setting `forgetting`, its columns, and its keys of `extra`. A version that was published earlier lacks
-  them."""
+  them.
+- Format 7 adds the keys of `extra` that limit the drift (`node.ranking.model.forgetting`)."""
 
 from __future__ import annotations
 
@@ -46,7 +47,7 @@ from node.ranking.arithmetic import layout
 from node.ranking.arithmetic.layout import PAGE_ITEMS, SLOT, Int64s
 from node.ranking.commands import LIVE
 from node.ranking.ids import FIRST_TEXT
-from node.ranking.model import deletions
+from node.ranking.model import deletions, forgetting
 from node.ranking.model.columns import (
     BIRTHS,
     BY_NAME,
@@ -68,10 +69,10 @@ from node.ranking.model.state import FIRST_UNKNOWN, MODEL_KEY, NEXT_DELETED, Ima
 from node.ranking.model.versions import PublishedVersion, Version
 from node.ranking.settings import MODEL, RULES, ModelSettings, RankingSettings
 from node.ranking.tables.lists import IdList, TextList
-from node.ranking.tables.slots import Slots, Texts
+from node.ranking.tables.slots import Slots, Texts, Titles
 from node.ranking.tables.store import Array, FrozenColumn, Values, as_bytes, row_bytes, with_room, zeros
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 CHUNK_BYTES: Final = 1 << 20
 """Maximum bytes of a chunk."""
 
@@ -112,7 +113,7 @@ def write(image: Image) -> Sequence[bytes]:
         arrays = {f"stored_{kind}": _constant(np.packbits(bits)) for kind, bits in are_stored.items()} | arrays
         stored_slots = {kind: np.flatnonzero(bits) for kind, bits in are_stored.items() if not bits.all()}
     head: dict[str, Any] = {
-        "format": _format(image.model, image.rules, image.settings),
+        "format": _format(image.model, image.rules, image.settings, image.extra),
         "settings": image.settings.stored_table(),
         "frozen": image.frozen,
         "serving": image.serving,
@@ -146,9 +147,9 @@ def write(image: Image) -> Sequence[bytes]:
     return Lazy(1 + -(-starts[-1] // CHUNK_BYTES), chunk)
 
 
-def _format(model: int, rules: int, settings: RankingSettings | ModelSettings) -> int:
+def _format(model: int, rules: int, settings: RankingSettings | ModelSettings, extra: dict[str, Any]) -> int:
     """Models 1 to 3 have the formats 1 to 3. The later rules of model 3 continue that count, and then comes `forgetting`."""
-    return model + rules - 1 + can_forget(settings)
+    return model + rules - 1 + can_forget(settings) + forgetting.has_speeds(extra)
 
 
 def _kind(name: str) -> str:
@@ -240,7 +241,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     state.counters[:] = arrays["counters"]
     state.user_slots = _slots(arrays, "user", state)
     state.item_slots = _slots(arrays, "item", state)
-    state.titles = _texts(arrays, "title", np.arange(rows[ITEMS]), rows[ITEMS])
+    state.titles = Titles.from_arrays(*_text_arrays(arrays, "title", np.arange(rows[ITEMS]), rows[ITEMS]))
     for source, count in manifest.get("imports", []):
         state.count_early_import(source, count)
     extras: list[Any] = manifest["extra"] if state.model > 1 else [None] * len(manifest["versions"])
@@ -252,7 +253,7 @@ def _read(manifest: dict[str, Any], chunks: Sequence[bytes], settings: RankingSe
     if state.model > 2:
         state.deleted_ids, state.hidden_ids = IdList(_list(arrays, "deleted_id")), IdList(_list(arrays, "hidden_id"))
         state.import_counts = ImportCounts.restored(partial(_list, arrays), state.versions)
-    if manifest["format"] != _format(model, state.rules, state.settings):
+    if manifest["format"] != _format(model, state.rules, state.settings, state.extra):
         found = f"the rules {reprlib.repr(state.rules)} and {'the' if state.can_forget else 'no'} setting forgetting"
         raise ValueError(f"the ranking snapshot has the format {manifest['format']}, but {found}")
     state.keep_settings()
@@ -442,6 +443,11 @@ def _list(arrays: dict[str, Array], name: str) -> TextList:
 
 def _texts(arrays: dict[str, Array], name: str, slots: Int64s, rows: int) -> Texts:
     """Return the texts in the arrays `{name}_sizes` and `{name}_bytes`, which are those of `slots` in a table of `rows` rows."""
+    return Texts.from_arrays(*_text_arrays(arrays, name, slots, rows))
+
+
+def _text_arrays(arrays: dict[str, Array], name: str, slots: Int64s, rows: int) -> tuple[Int64s, Array]:
+    """Like `_texts`, but return the checked arguments of `Texts.from_arrays`."""
     joined = arrays[f"{name}_bytes"]
     _expect(arrays, f"{name}_bytes", np.uint8, (len(joined),))
     _expect(arrays, f"{name}_sizes", np.int64, (len(slots),))
@@ -452,7 +458,7 @@ def _texts(arrays: dict[str, Array], name: str, slots: Int64s, rows: int) -> Tex
         raise ValueError(f"array {name}_bytes of the ranking snapshot has another length than {name}_sizes says")
     if not joined.all():
         raise ValueError(f"array {name}_bytes of the ranking snapshot holds a NUL")
-    return Texts.from_arrays(sizes, joined)
+    return sizes, joined
 
 
 def _expect(arrays: dict[str, Array], name: str, dtype: Any, shape: tuple[int, ...]) -> None:

@@ -41,7 +41,7 @@ from node.ranking.model.import_counts import ImportCounts
 from node.ranking.model.versions import FrozenVersion, PublishedVersion, Version
 from node.ranking.settings import OF_A_VERSION, ModelSettings, RankingSettings
 from node.ranking.tables.lists import FrozenList, IdList
-from node.ranking.tables.slots import Slots, Texts
+from node.ranking.tables.slots import Slots, Texts, Titles
 from node.ranking.tables.store import PORTION_BYTES, Array, FrozenColumn, Table, Values, with_room, zeros
 
 MODEL_KEY: Final = "model"
@@ -148,7 +148,7 @@ class State:
         )
         self.user_slots = Slots()
         self.item_slots = Slots()
-        self.titles = Texts()
+        self.titles = Titles()
         self.deleted_ids = IdList()
         """A ring buffer with the ids of the latest deletions. Some may have become items again. Empty with the rules 3."""
         self.hidden_ids = IdList()

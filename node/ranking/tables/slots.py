@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import numpy as np
 
@@ -81,7 +81,7 @@ class Texts:
         return sizes[:rows], joined
 
     @classmethod
-    def from_arrays(cls, sizes: Int64s, joined: Bytes) -> Texts:
+    def from_arrays(cls, sizes: Int64s, joined: Bytes) -> Self:
         """The reverse of `to_arrays`. Raises ValueError if a text is not UTF-8."""
         texts, start = cls(), 0
         for first in range(0, len(sizes) if len(joined) else 0, BLOCK):
@@ -92,6 +92,32 @@ class Texts:
             start += ends[-1]
         texts.size = len(joined)
         return texts
+
+
+class Titles(Texts):
+    """Texts that can quickly tell which of many rows have one."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._is_set: Array = np.zeros(0, np.bool_)
+
+    def __setitem__(self, row: int, text: str) -> None:
+        super().__setitem__(row, text)
+        if row >= len(self._is_set):
+            self._is_set = np.pad(self._is_set, (0, 2 * (row + 1) - len(self._is_set)))
+        self._is_set[row] = bool(text)
+
+    @classmethod
+    def from_arrays(cls, sizes: Int64s, joined: Bytes) -> Self:
+        titles = super().from_arrays(sizes, joined)
+        titles._is_set = sizes > 0
+        return titles
+
+    def having_one(self, rows: Int64s) -> Int64s:
+        """Return those of `rows` whose text is not empty."""
+        rows = rows[rows < len(self._is_set)]
+        found: Int64s = rows[self._is_set[rows]]
+        return found
 
 
 def _key(identity: Id) -> int:

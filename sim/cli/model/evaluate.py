@@ -16,7 +16,7 @@ from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
 from node.io.terminal import echo
 from node.ranking import ModelSettings
-from node.ranking.settings import FORGETTING_KEY, MODEL, RULES
+from node.ranking.settings import FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING
 from node.ranking.switching import split_model, split_rules
 from sim.cli import tables
 from sim.cli.cluster import model_settings
@@ -49,7 +49,7 @@ class _Model(NamedTuple):
 
 
 def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> dict[str, _Model]:
-    models = {DEFAULT: _Model(MODEL, RULES, ModelSettings(forgetting=1))}
+    models = {DEFAULT: _Model(MODEL, RULES, ModelSettings(forgetting=STEADY_FORGETTING))}
     for text in texts:
         try:
             changes = model_settings.parse([part.strip() for part in text.split(",")])
@@ -58,7 +58,7 @@ def _models(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) 
         try:
             number, others = split_model(changes, MODEL)
             rules, values = split_rules(others, number, RULES)
-            as_in_new_cluster = {FORGETTING_KEY: 1} if rules == RULES else {}
+            as_in_new_cluster = {FORGETTING_KEY: STEADY_FORGETTING} if rules == RULES else {}
             settings = ModelSettings().changed(as_in_new_cluster | values)
         except ValueError as error:
             raise click.BadParameter(str(error)) from None

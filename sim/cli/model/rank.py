@@ -68,6 +68,7 @@ ID: Final = IdType()
     show_default=True,
     help="From how many of the newest items these are drawn. Choose about as many as you add in a day.",
 )
+@click.option("--new-with-title", is_flag=True, help="Draw only items with a title. Without this, any click can add a new item.")
 @click.option(
     "--consistency",
     default="any",

@@ -63,6 +63,7 @@ class RankQuery:
     strict: bool = False
     new_items: int = 0
     newest: int = 0
+    new_with_title: bool = False
 
 
 def _rank_query(fields: list[Any]) -> RankQuery:
@@ -71,10 +72,10 @@ def _rank_query(fields: list[Any]) -> RankQuery:
         return RankQuery(k=k, candidates=candidates, version=version, exclude=exclude or [], session=[], similar_to=item)
     _, user, k, candidates, exclude_seen, version, strict = fields[:7]
     exclude, session = fields[8:10] or (None, None)
-    new_items, newest = fields[10:] or (0, 0)
+    new_items, newest = fields[10:12] or (0, 0)
     return RankQuery(
         k=k, candidates=candidates, version=version, exclude=exclude or [], session=session or [], user=user,
-        exclude_seen=exclude_seen, strict=strict, new_items=new_items, newest=newest,
+        exclude_seen=exclude_seen, strict=strict, new_items=new_items, newest=newest, new_with_title=any(fields[12:]),
     )  # fmt: skip
 
 
@@ -109,7 +110,7 @@ class Reference:
         self.expires = False
         """A run with this setting must begin with the rules 3, with limits below 16. Interactions then make room singly."""
         self.forgetting: int | None = None
-        """The setting of that name, or None if it has never been 1."""
+        """The setting of that name, or None if it has never been 1 or 2."""
         self.limits = {"users": 0, "items": 0}
         self.orders = {"users": ExpiryOrder(), "items": ExpiryOrder()}
         self.expired = {"users": 0, "items": 0}
@@ -335,7 +336,7 @@ class Reference:
         self.expect(IMPORTS, "number of recorded interactions", stats["recorded"], self.recorded)
         self.expect(IMPORTS, "number of learned interactions", stats["learned"], self.learned)
         self.expect(CONTENTS, "rules", stats.get("later_rules", stats.get("rules", 1)), self.rules)
-        self.expect(CONTENTS, "the setting forgetting", stats.get("forgetting"), self.forgetting)
+        self.expect(CONTENTS, "the setting forgetting", stats.get("later_forgetting", stats.get("forgetting")), self.forgetting)
         if self.expires:
             self.expect(EXPIRY, "expired ids", {table: stats[f"expired_{table}"] for table in self.expired}, self.expired)
         self.expect(VERSIONS, "versions", (stats["serving"], stats["versions"]), (self.serving, list(self.versions)))
@@ -390,6 +391,8 @@ class Reference:
     def _judge_reserved_places(self, query: RankQuery, items: list[Id], new: list[Id]) -> None:
         """Judge the items `new`, which the answer marks as drawn for the reserved places."""
         offered = [item for item in self.titles if query.candidates is None or item in query.candidates]
+        if query.new_with_title:
+            offered = [item for item in offered if self.titles[item]]
         pool = [item for item in offered if item not in self.hidden][-query.newest :]
         history = [] if query.user is None else self.users.get(query.user, [])
         ordinary = items[: len(items) - len(new)]

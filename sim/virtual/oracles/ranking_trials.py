@@ -369,6 +369,10 @@ class Trials:
         self._apply(commands.rollback(version, reset=True))
         self._expect("the closeness of a neighbour after a reset", self._closeness(first, follower), learned)
 
+        self._apply(commands.configure(replace(settings, forgetting=2)))
+        self._pass_stories(self._new(STORIES))
+        self._expect_closeness("after a burst, with forgetting=2", first, follower, learned, (0.9, 1.1))
+
     def _link(self, first: Id, follower: Id) -> None:
         self._apply(commands.observe([(fan, item) for fan in self._new(FANS) for item in (first, follower)]))
 

@@ -149,7 +149,7 @@ class ShopWorkload:
             max_seen=pick(rng, (8, 100)),
             half_life=pick(rng, (100, 1000)),
             allowance=pick(rng, (2, 256)),
-            forgetting=pick(rng, (None, None, None, None, 0, 1)),
+            forgetting=pick(rng, (None, None, None, 2, 0, 1)),
         )
         model, rules = pick(rng, _SWITCHES)
         return commands.configure(settings, pick(rng, (None, None, None, 1)), model=model, rules=rules)
@@ -215,6 +215,7 @@ class ShopWorkload:
             session=self._items(3) if rng.random() < 0.3 else None,
             new_items=pick(rng, (0, 0, 1, 3)),
             newest=pick(rng, (3, 10)),
+            new_with_title=draw > 0.85,
         )
 
 

@@ -348,7 +348,7 @@ def test_a_reset_undoes_the_poison_of_many_users_and_the_next_publish_does_not_b
 def test_the_manual_lists_every_setting_with_its_default() -> None:
     page = (Path(__file__).parents[3] / "docs/explanation/ranking.md").read_text(encoding="utf-8")
     listed = re.findall(r"^\| `(\w+)` \| ([\d,]+) \| [\d,]+ - ", page, re.MULTILINE)
-    defaults = {"rules": 3, **ModelSettings(forgetting=1).to_table()}
+    defaults = {"rules": 3, **ModelSettings(forgetting=2).to_table()}
     assert {name: int(value.replace(",", "")) for name, value in listed} == defaults
 
 

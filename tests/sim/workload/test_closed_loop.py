@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 import pytest
@@ -32,7 +32,7 @@ class Site:
 
 @dataclass(kw_only=True)
 class Policy:
-    forgetting: int = 1
+    settings: dict[str, int] = field(default_factory=lambda: {"forgetting": 2})
     new_items: int = 3
     is_personal: bool = True
     """If not, the page has the recently popular items that the user has not taken."""
@@ -42,10 +42,12 @@ class Policy:
 
 SITES = {"news": Site(half_life_days=2, item_days=7), "videos": Site(half_life_days=10, item_days=99)}
 POLICIES = {
-    "neither": Policy(forgetting=0, new_items=0),
+    "neither": Policy(settings={"forgetting": 0}, new_items=0),
     "only forgetting": Policy(new_items=0),
-    "only reserved places": Policy(forgetting=0),
+    "only reserved places": Policy(settings={"forgetting": 0}),
     "both": Policy(),
+    "both, with forgetting=1": Policy(settings={"forgetting": 1}),
+    "the guide's settings": Policy(settings={"forgetting": 2, "half_life": 100, "neighbour_weight": 0}),
     "popular items and reserved places": Policy(is_personal=False),
     "click rates": Policy(counts_impressions=True),
 }
@@ -59,7 +61,7 @@ def clicks_a_page(site: Site, policy: Policy, seed: int) -> float:
     topics = world.integers(TOPICS, size=len(items))
     quality = np.minimum(world.lognormal(-1.5, 0.7, len(items)), 0.9)
     tastes = np.where(world.random((USERS, TOPICS)).argsort(axis=1) < 2, 1, 0.1)
-    machine = model(forgetting=policy.forgetting)
+    machine = model(**policy.settings)
     taken: list[list[int]] = [[] for _ in range(USERS)]
     clicks = np.zeros(DAYS + 1)
     hits, impressions = np.zeros(len(items)), np.zeros(len(items))
@@ -103,3 +105,4 @@ def test_a_feed_with_reserved_places_keeps_its_clicks(name: str) -> None:
     print(f"\n{name}, lead over popular items: {lead}")
     assert found["both"].mean() >= 3 * found["neither"].mean()
     assert lead.high >= 0
+    assert found["the guide's settings"].mean() >= found["both, with forgetting=1"].mean()

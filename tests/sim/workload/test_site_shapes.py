@@ -101,13 +101,39 @@ def shop_with_hits(rows_between_hits: int, half_life: int, first_share: float) -
     return rows
 
 
+def shop_with(event: list[Interaction]) -> list[Interaction]:
+    """The shop has no hits. The event comes just before the rows that are predicted."""
+    rows = shop_with_hits(1, 1, first_share=0)
+    before = (len(rows) - len(event)) // 2
+    return rows[:before] + event + rows[before:]
+
+
+def campaign(products: list[int], clicks: int) -> list[Interaction]:
+    return [(f"visitor {number}", products[number % len(products)], 1) for number in range(clicks)]
+
+
+def old_orders(count: int) -> list[Interaction]:
+    """Orders of former customers, sorted by product."""
+    rows = [(f"former {user}", product, 1) for user, product, _ in shop_with_hits(1, 1, first_share=0)[:count]]
+    return sorted(rows, key=lambda row: row[1])
+
+
+SHOPS = {
+    "a flash sale": lambda: shop_with(campaign([500], 1000)),
+    "a newsletter": lambda: shop_with(campaign([500, 900, 1300, 2000, 2500], 5000)),
+    "a sorted import": lambda: shop_with(old_orders(40_000)),
+    "rare hits": lambda: shop_with_hits(15_000, 2000, 0.6),
+    "frequent hits": lambda: shop_with_hits(1000, 1000, 0.4),
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("hits", [(15_000, 2000, 0.6), (1000, 1000, 0.4)], ids=["rare", "frequent"])
-def test_forgetting_costs_a_shop_with_viral_items_at_most_a_quarter(hits: tuple[int, int, float]) -> None:
-    trial = Trial(shop_with_hits(*hits), 6000)
-    machines = [model(ModelSettings(forgetting=value)) for value in (1, 0)]
+@pytest.mark.parametrize("name", SHOPS)
+def test_bursts_cost_a_shop_almost_nothing(name: str) -> None:
+    trial = Trial(SHOPS[name](), 6000)
+    machines = [model(ModelSettings(forgetting=value)) for value in (2, 1, 0)]
 
-    forgetting, keeping = (prequential(machine, trial.lessons(), trial.exam())[0].ndcg_at_10 for machine in machines)
+    default, unlimited, keeping = (prequential(machine, trial.lessons(), trial.exam())[0].ndcg_at_10 for machine in machines)
 
-    print(f"\n{hits}: {forgetting:.3f} with forgetting, and {keeping:.3f} without")
-    assert forgetting >= 0.75 * keeping
+    print(f"\n| {name} | {default:.3f} | {unlimited:.3f} | {keeping:.3f} |")
+    assert default >= 0.95 * keeping

@@ -172,9 +172,9 @@ def test_a_feed_is_as_good_and_as_small_after_three_years(name: str) -> None:
 def test_forgetting_costs_a_feed_little(name: str) -> None:
     site, hit_rates = SITES[name], []
 
-    for forgetting in (1, 0):
+    for forgetting in (2, 1, 0):
         _, last = live(replace(site, settings=replace(site.settings, forgetting=forgetting)), 36)
         hit_rates.append(last.figures()["model"])
 
-    print(f"\n{name}: {hit_rates[0]:.3f} with forgetting, and {hit_rates[1]:.3f} without")
-    assert hit_rates[0] >= 0.95 * hit_rates[1]
+    print(f"\n{name}: {hit_rates[0]:.3f} with forgetting=2, {hit_rates[1]:.3f} with 1, and {hit_rates[2]:.3f} with 0")
+    assert hit_rates[0] >= 0.95 * max(hit_rates)

@@ -292,6 +292,7 @@ def query_for(wanted: Inference, user: Id | None, version: str) -> bytes:
         session=wanted.session,
         new_items=parameters.new_items,
         newest=parameters.newest,
+        new_with_title=parameters.new_with_title,
     )
 
 

@@ -50,6 +50,36 @@ def test_new_items_take_the_last_places(name: str, user) -> None:
     assert page.source == usual.source
 
 
+def announce(machine: RankingMachine, items, title: str = "A title") -> RankingMachine:
+    return do(machine, commands.upsert_items([(item, None, title) for item in items]))
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_clicks_on_unknown_ids_take_no_place_that_is_kept_for_titles(name: str) -> None:
+    machine = announce(MODELS[name](), NEW)
+    drawn(machine, 3, new_with_title=True)
+    dead_links = [f"dead link {number}" for number in range(newcomers.INDEXED_ITEMS + 1)]
+
+    observe(machine, [("crawler", link) for link in dead_links])
+
+    assert drawn(machine, 3) == set(dead_links[-10:])
+    assert drawn(machine, 3, new_with_title=True) == drawn(restored(machine), 3, new_with_title=True) == set(NEW)
+    assert drawn(machine, 3, candidates=[*dead_links[-10:], NEW[0]], new_with_title=True) == {NEW[0]}
+
+
+def test_the_pool_follows_titles_that_come_and_go() -> None:
+    machine = announce(model(), NEW[:3])
+    observe(machine, [("early bird", NEW[3])])
+    do(machine, commands.hide([NEW[2]]))
+    before = drawn(machine, 3, new_with_title=True)
+
+    announce(announce(machine, [NEW[3]]), [NEW[0]], title="")
+    do(machine, commands.unhide([NEW[2]]))
+
+    assert before == set(NEW[:2])
+    assert drawn(machine, 3, new_with_title=True) == set(NEW[1:4])
+
+
 def test_places_are_reserved_before_the_first_interaction() -> None:
     page = ranking(do(model(), *listing(OLD)), 1, 3, new_items=1, newest=1)
 

@@ -162,10 +162,11 @@ def test_a_new_item_in_a_used_row_learns_its_neighbours_in_full():
     assert pull(machine) > first / 2
 
 
-def test_replicas_agree_however_the_interactions_are_grouped():
+@pytest.mark.parametrize(("forgetting", "count"), [(1, 1500), (2, 4000)])  # the value 2 needs longer before it forgets
+def test_replicas_agree_however_the_interactions_are_grouped(forgetting, count):
     rng = Random(1)
-    rows = [(rng.randrange(300), number // 60 + rng.randrange(3), rng.choice((1, 1, 5, -1))) for number in range(1500)]
-    together, singly = (model(half_life=100, forgetting=1) for _ in range(2))
+    rows = [(rng.randrange(300), number // 60 + rng.randrange(3), rng.choice((1, 1, 5, -1))) for number in range(count)]
+    together, singly = (model(half_life=100, forgetting=forgetting) for _ in range(2))
 
     observe(together, rows)
     for number, row in enumerate(rows):
@@ -188,16 +189,106 @@ def test_a_ranking_through_the_sketch_is_exact(monkeypatch):
     assert [ranking(machine, user, 1) for user in range(50)] == exact
 
 
+# -------------------------------------------------------------------------------------------------------------- bursts
+
+
+def news(rows: int, edition: str = "news") -> list[tuple]:
+    """Three stories are read at any time, and each for a short time."""
+    return [(f"{edition} reader {number}", f"{edition} {number // 200 + number % 3}") for number in range(rows)]
+
+
+def open_shop(forgetting: int) -> RankingMachine:
+    machine = shop(forgetting=forgetting)
+    observe(machine, steady(16_000))
+    return machine
+
+
+def sale(product: str, rows: int = 1000) -> list[tuple]:
+    """Every second click is on this product."""
+    others = steady(rows // 2, seed=rows)
+    return [row for number, other in enumerate(others) for row in (other, (f"{product} hunter {number}", product))]
+
+
+BURSTS = {
+    "a flash sale": sale("kettle"),
+    "twenty sales in a row": [row for number in range(20) for row in sale(f"offer {number}")],
+    "a sorted import of four times its history": [(f"old {number}", f"old {number // 200}") for number in range(64_000)],
+}
+
+
+@pytest.mark.parametrize("name", BURSTS)
+def test_a_burst_wipes_a_shop_only_with_the_value_1(name):
+    kept = {}
+    for forgetting in (1, 2):
+        machine = open_shop(forgetting)
+        before = pull(machine)
+        observe(machine, BURSTS[name])
+        kept[forgetting] = pull(machine) / before
+
+    assert kept[1] < 0.5
+    assert kept[2] > 0.95
+
+
+def test_a_shop_is_safe_as_soon_as_it_has_switched():
+    machine = open_shop(forgetting=1)
+    before = pull(machine)
+
+    change(machine, forgetting=2)
+    observe(machine, BURSTS["twenty sales in a row"])
+
+    assert pull(machine) == before
+
+
+def test_a_news_site_forgets_with_the_value_2():
+    machine = shop(forgetting=2)
+    before = pull(machine)
+
+    observe(machine, news(4000))
+
+    assert pull(machine) < before / 100
+
+
+@pytest.mark.parametrize("pause", ["a freeze", "a reset", "a restart"])
+def test_a_news_site_goes_on_forgetting_at_once_after(pause):
+    machine = model(**QUICK, forgetting=2)
+    observe(machine, news(4000))
+    if pause == "a freeze":
+        observe(do(machine, commands.freeze()), news(10_000, "frozen"))
+        do(machine, commands.unfreeze())
+    elif pause == "a reset":
+        observe(do(machine, commands.publish("v")), steady(10_000))
+        do(machine, commands.rollback("v", reset=True))
+    else:
+        machine = restored(machine)
+    observe(machine, PAIRS)
+    before = pull(machine)
+
+    observe(machine, news(1000, "later"))
+
+    assert pull(machine) < before / 100
+
+
+def test_a_calm_past_delays_forgetting_only_for_a_limited_time():
+    machine = shop(forgetting=2)
+    observe(machine, steady(300 * 512))  # a period has 512 interactions here
+    before = pull(machine)
+
+    observe(machine, [(number % 5000, f"story {number // 400 + number % 3}") for number in range(200 * 512)])
+
+    assert pull(machine) < before / 100
+
+
 # ------------------------------------------------------------------------------------------------ who gets the setting
 
 
 @pytest.mark.parametrize(
     ("first_command", "expected"),
     [
-        (commands.configure(), 1),
+        (commands.configure(), 2),
         (commands.configure(ModelSettings(forgetting=0)), None),
         (commands.configure(model=2), None),
-        (switching.first_command(switching.of_new_cluster({})), 1),
+        (switching.first_command(switching.of_new_cluster({})), 2),
+        (switching.first_command({"model": 3, "rules": 3, "forgetting": 1}), 1),  # the files of a cluster of release 0.7.0
         (switching.first_command(switching.of_new_cluster({"forgetting": 0})), None),
         (switching.first_command(switching.of_new_cluster({"rules": 3})), None),
         (switching.first_command({"model": 3, "rules": 3}), None),  # the files of a cluster of release 0.6.0
@@ -209,7 +300,7 @@ def test_a_new_model_forgets_unless_it_is_told_otherwise(first_command, expected
     assert stats(machine)["settings"].get("forgetting") == expected
 
 
-@pytest.mark.parametrize("forgetting", [None, 1])
+@pytest.mark.parametrize("forgetting", [None, 1, 2])
 @pytest.mark.parametrize("rules", [None, 3])
 def test_a_command_that_does_not_name_the_setting_leaves_it(forgetting, rules):
     machine = model(forgetting=forgetting)
@@ -232,10 +323,23 @@ def test_earlier_releases_can_follow_until_it_is_set():
     assert (machine.format_of(command), machine.format_in_use, msgpack.unpackb(machine.snapshot()[0])["format"]) == (7, 7, 6)
 
 
-def test_the_clients_of_earlier_releases_see_only_settings_that_they_know():
-    answers = [msgpack.unpackb(model(forgetting=value).query(queries.stats())) for value in (None, 1)]
+def test_release_0_7_0_cannot_follow_once_the_value_was_2():
+    machine = do(model(forgetting=1), commands.publish("v"))
+    command = switching.change_command(stats(machine), {"forgetting": 2})
+    do(machine, command, commands.rollback("v", reset=True))
 
-    assert answers[0]["settings"] == answers[1]["settings"]
+    change(machine, forgetting=1)
+
+    assert machine.format_of(command) == machine.format_of(commands.configure()) == 8
+    assert restored(machine).format_in_use == 8
+    assert msgpack.unpackb(machine.snapshot()[0])["format"] == 7
+
+
+def test_the_clients_of_earlier_releases_see_only_settings_that_they_know():
+    answers = [msgpack.unpackb(model(forgetting=value).query(queries.stats())) for value in (None, 1, 2)]
+
+    assert answers[0]["settings"] == answers[1]["settings"] == answers[2]["settings"]
+    assert "forgetting" not in answers[2]
 
 
 def test_it_needs_the_rules_3():

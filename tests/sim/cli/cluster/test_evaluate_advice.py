@@ -27,7 +27,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cli:
     """Writes clicks on short-lived stories. A model that learns nothing stands in for the default, so that a baseline wins."""
 
     def model(settings: ModelSettings | None, number: int, rules: int) -> RankingMachine:
-        if settings == ModelSettings(forgetting=1):
+        if settings == ModelSettings(forgetting=2):
             settings = ModelSettings(**LEARNS_NOTHING)
         return quality.model(settings, number, rules)
 

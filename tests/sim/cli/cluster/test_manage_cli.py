@@ -90,6 +90,21 @@ def test_python_http_and_the_command_line_reserve_the_same_places(cluster):
     assert "--newest" in run(cluster, "rank", "--user", "1", "--new-items", "3", "--newest", "2", code=2)["error"]
 
 
+def test_every_interface_can_keep_the_reserved_places_for_items_with_a_title(cluster):
+    with cluster.feed() as feed:
+        feed.set_titles({"announced": "A new video"})
+        feed.observe("crawler", "dead link")
+        page = feed.rank(1, k=1, new_items=1, newest=1, new_with_title=True)
+    parameters = {"k": 1, "new_items": 1, "newest": 1, "new_with_title": True}
+    user = {"name": "user", "shape": [1], "datatype": "INT64", "data": [1]}
+
+    answer = http(cluster, "infer", {"inputs": [user], "parameters": parameters})
+    result = run(cluster, "rank", "--user", "1", "--k", "1", "--new-items", "1", "--newest", "1", "--new-with-title")
+
+    outputs = {output["name"]: output["data"] for output in answer["outputs"]}
+    assert page.new == result["new"] == outputs["items"] == ["announced"]
+
+
 def test_the_loop_of_the_guide_to_feeds_shows_new_items(cluster, capsys):
     (program,) = re.findall(r"^```python\n(.*?)^```$", FEED_PAGE.read_text(encoding="utf-8"), re.M | re.S)
 
@@ -242,4 +257,4 @@ def test_deployed_nodes_begin_with_model_3(tmp_path, platform):
     assert "max_users" in cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=0", code=2).stderr
     cli.inside("deploy", str(cli.folder), *platform.split(), "--set", "max_users=9")
     config, _ = config_file.load(next(cli.folder.glob("nodes/*/config.toml")), check_files=False)
-    assert config.ranking == {"model": 3, "rules": 3, "forgetting": 1, "max_users": 9}
+    assert config.ranking == {"model": 3, "rules": 3, "forgetting": 2, "max_users": 9}

@@ -49,6 +49,7 @@ ORACLES = {
     "ranking-does-not-forget": "ranking: neighbours that fade",
     "forgotten-neighbours-return": "ranking: neighbours that fade",
     "frozen-model-forgets": "ranking: neighbours that fade",
+    "burst-advances-the-drift": "ranking: neighbours that fade",
     "reset-keeps-the-drift": "ranking: neighbours that fade",
     "older-client-ends-forgetting": "ranking: contents",
     "seen-item-is-drawn": "ranking: reserved places",

@@ -16,6 +16,7 @@ from node.ranking.model import forgetting, regulars
 from node.ranking.model.state import State
 from node.ranking.queries import QueryKind
 from node.ranking.tables import store
+from node.ranking.tables.slots import Titles
 from node.ranking.tables.store import FrozenColumn
 from sim.explore import machines, worker
 from sim.explore.machines import MIXED, RANKING_WEIGHTS, family
@@ -117,7 +118,8 @@ _TAKE = FrozenColumn.take
         (State, "reset", _nothing, {trials.RELEARNING}),
         (State, "keep_settings", _nothing, {trials.KEPT_SETTINGS}),
         (forgetting, "reset", _nothing, {trials.FORGETTING}),
-        (newcomers.NewestItems, "enter", _nothing, {promises.RESERVED}),
+        (newcomers.NewestItems, "_merge", _nothing, {promises.RESERVED}),
+        (Titles, "having_one", lambda titles, rows: rows, {promises.RESERVED}),
         (regulars, "note", _nothing, {trials.REGULARS}),
         (Fallback, "disliked", lambda *arguments: set(), {promises.LEFT_OUT}),
         (store, "MAX_DEPTH", 1 << 20, {trials.MANY_RESETS}),
