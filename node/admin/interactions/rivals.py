@@ -200,6 +200,14 @@ class Judge:
         ids = self._free(columns.prefixed_ids(self._table, "item"))
         if place not in columns.describing_items(self._table) or len(ids) != 1:
             return
+        pair = _Pair()
+        for identity, title in self._rows([ids[0], place]):
+            pair.add(_text(identity), _text(title))
+        # `order_item_id` numbers the lines of all orders, or those of each order, and `purchased_product_id` is mostly empty.
+        # The bounds leave room for items that share a title, and for headlines that were edited.
+        numbers_rows = pair.first.count >= pair.rows * (1 - NOISE) and pair.first.count > 2 * pair.second.count
+        if numbers_rows or pair.both.count > 2 * pair.first.count or pair.only_second > pair.rows * NOISE:
+            return
         self._places["item"] = ids[0]
         self.has_passed_over = True
         if place in columns.named(self._table, ["title"]) and self._chosen.get("title") is None:

@@ -191,9 +191,14 @@ def _without_option(text: str) -> str:
 
 
 def _in_lower_case(columns: Sequence[str]) -> list[str]:
-    """Return the names of columns as `load` knows them. Beside a column `id`, one called `ID` keeps its name."""
-    plain = [name.strip().casefold() for name in columns]
-    return [written if name in columns else name for written, name in zip(columns, plain, strict=True)]
+    """Return the names of columns as `load` knows them. Other columns must not get such a name by accident: `ID` keeps its name
+    beside `id`, and so does `P50` unless there is a `P0`."""
+    stripped = [name.strip() for name in columns]
+    names = []
+    for written, name in zip(columns, stripped, strict=True):
+        is_stray_number = re.fullmatch("[UVP][0-9]+", name) and f"{name[0]}0" not in stripped
+        names.append(written if is_stray_number or name.casefold() in columns else name.casefold())
+    return names
 
 
 def _has_id(columns: Sequence[str]) -> bool:

@@ -17,14 +17,15 @@ from typing import Any, Final
 import numpy as np
 
 from node.ranking.arithmetic import layout
-from node.ranking.arithmetic.layout import EPOCH_SHIFT, MAX_CLOCK, SLOT, Int64s
+from node.ranking.arithmetic.layout import EPOCH_SHIFT, MAX_CLOCK, Int64s
 from node.ranking.model import regulars
 from node.ranking.model.recent import CLOCK
 from node.ranking.model.versions import Version
 from node.ranking.settings import STEADY_FORGETTING
 
-PERIODS: Final = 256
-"""The speeds of so many periods are kept."""
+PERIODS: Final = 128
+"""The speeds of so many periods are kept. With more, a shop would outlast longer bursts, but a news site would wait longer before
+it forgets after a calm time, such as an import that is not in the order of time."""
 MULTIPLE: Final = 8
 """The drift may be so many times as fast as usual. That leaves room for a news site's busy hours, and costs a shop little,
 because its usual speed is hundreds of times lower."""
@@ -86,7 +87,7 @@ def after_step(extra: dict[str, Any], *, is_frozen: bool) -> None:
     if extra[CLOCK] - extra[_PERIOD_BEGAN] < 1 << EPOCH_SHIFT:
         return
     # An import that is sorted by item looks like one hit after another, and may be longer than all that came before.
-    if _is_sorted_by_item(regulars.latest_step(extra) & SLOT):
+    if _is_sorted_by_item(*regulars.latest_step(extra)):
         _begin_period(extra, usual_speed=0)
         return
     if not is_frozen and extra[CLOCK] >> EPOCH_SHIFT >= FIRST_HALF_LIVES:
@@ -95,9 +96,11 @@ def after_step(extra: dict[str, Any], *, is_frozen: bool) -> None:
     _begin_period(extra, _usual_speed(extra))
 
 
-def _is_sorted_by_item(items: Int64s) -> bool:
-    """Return whether most of these interactions have the same item as the one before."""
-    return 2 * int(np.count_nonzero(items[1:] == items[:-1])) > len(items)
+def _is_sorted_by_item(users: Int64s, items: Int64s) -> bool:
+    """Return whether the item mostly stays the same where the user changes. One user's "play" and "finish" are no sign of it."""
+    next_user = users[1:] != users[:-1]
+    same_item = items[1:] == items[:-1]
+    return bool(2 * np.count_nonzero(next_user & same_item) > np.count_nonzero(next_user))
 
 
 def _usual_speed(extra: dict[str, Any]) -> int:

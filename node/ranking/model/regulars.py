@@ -46,9 +46,10 @@ def note(extra: dict[str, Any], users: Int64s, items: Int64s, recorded: int) -> 
         extra[PACE] = _pace(np.frombuffer(bytes(latest), _ROW))
 
 
-def latest_step(extra: dict[str, Any]) -> Int64s:
-    """Return the latest STEP interactions, as LATEST has them."""
-    return np.frombuffer(extra[LATEST][-STEP * _ROW.itemsize :], _ROW)
+def latest_step(extra: dict[str, Any]) -> tuple[Int64s, Int64s]:
+    """Return the slots of the users and of the items of the latest STEP interactions."""
+    rows = np.frombuffer(extra[LATEST][-STEP * _ROW.itemsize :], _ROW)
+    return rows >> _SLOT_BITS, rows & SLOT
 
 
 def forget(extra: dict[str, Any], users: Int64s) -> None:

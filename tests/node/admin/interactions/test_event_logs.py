@@ -286,6 +286,21 @@ def test_such_an_id_is_preferred_to_a_title(read, chosen, titles):
     assert survey.has_passed_over  # so that an import which an earlier release began is finished with its ids
 
 
+@pytest.mark.parametrize(
+    ("column", "cell"),
+    [
+        ("order_item_id", lambda row: row + 1),
+        ("order_item_id", lambda row: row % 3 + 1),
+        ("purchased_product_id", lambda row: "" if row % 10 else row % 7),
+    ],
+    ids=["numbers all rows", "numbers the rows of an order", "is mostly empty"],
+)
+def test_the_title_stays_the_item_if_such_an_id_does_not_fit_it(read, column, cell):
+    _, rows = read(f"user_id,{column},title\n" + "".join(f"{row % 5},{cell(row)},Product {row % 7}\n" for row in range(70)))
+
+    assert set(items(rows)) == {f"Product {number}" for number in range(7)}
+
+
 @pytest.mark.parametrize("header", ["user_id,x,next_item_id", "user_id,viewed_item_id,purchased_item_id"])
 def test_an_id_with_another_prefix_or_with_a_rival_is_not_guessed(read, header):
     with pytest.raises(UnreadableTable, match="--item"):

@@ -50,11 +50,11 @@ def test_decimal_commas_and_upper_case_change_nothing(load, saved):
     assert load(saved)[1] == load(CLEAN)[1]
 
 
-def test_a_name_in_lower_case_wins(load):
-    file, sent = load("ID,id,v0\n7,1,0.5\n")
+def test_other_columns_in_upper_case_stay_unused(load):
+    file, sent = load("ID,id,v0,V1,P50\n7,1,0.5,3,4\n")
 
     assert sent["item"] == {1: [0.5]}
-    assert file.ignored == ["ID"]
+    assert file.ignored == ["ID", "V1", "P50"]
 
 
 def test_two_decimal_marks_are_refused(load):

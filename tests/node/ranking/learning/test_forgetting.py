@@ -211,7 +211,7 @@ def sale(product: str, rows: int = 1000) -> list[tuple]:
 
 BURSTS = {
     "a flash sale": sale("kettle"),
-    "twenty sales in a row": [row for number in range(20) for row in sale(f"offer {number}")],
+    "ten sales in a row": [row for number in range(10) for row in sale(f"offer {number}")],
     "a sorted import of four times its history": [(f"old {number}", f"old {number // 200}") for number in range(64_000)],
 }
 
@@ -234,16 +234,17 @@ def test_a_shop_is_safe_as_soon_as_it_has_switched():
     before = pull(machine)
 
     change(machine, forgetting=2)
-    observe(machine, BURSTS["twenty sales in a row"])
+    observe(machine, BURSTS["ten sales in a row"])
 
     assert pull(machine) == before
 
 
-def test_a_news_site_forgets_with_the_value_2():
+@pytest.mark.parametrize("events_a_view", [1, 3])
+def test_a_news_site_forgets_with_the_value_2(events_a_view):
     machine = shop(forgetting=2)
     before = pull(machine)
 
-    observe(machine, news(4000))
+    observe(machine, [row for row in news(4000) for _ in range(events_a_view)])
 
     assert pull(machine) < before / 100
 
@@ -270,10 +271,10 @@ def test_a_news_site_goes_on_forgetting_at_once_after(pause):
 
 def test_a_calm_past_delays_forgetting_only_for_a_limited_time():
     machine = shop(forgetting=2)
-    observe(machine, steady(300 * 512))  # a period has 512 interactions here
+    observe(machine, steady(150 * 512))  # a period has 512 interactions here
     before = pull(machine)
 
-    observe(machine, [(number % 5000, f"story {number // 400 + number % 3}") for number in range(200 * 512)])
+    observe(machine, [(number % 5000, f"story {number // 400 + number % 3}") for number in range(104 * 512)])
 
     assert pull(machine) < before / 100
 
