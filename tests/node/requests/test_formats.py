@@ -20,6 +20,7 @@ from node.state.state import ReplicatedState
 
 OBSERVE, SWITCH = commands.observe([(1, 2)]), commands.configure(rules=1)
 FIRST = commands.configure(ModelSettings(max_users=7), rules=1)
+UNKNOWN = commands.FORMAT + 1
 NEEDS = [blocks.LIMITS, "format", 4]
 
 
@@ -145,8 +146,8 @@ def test_the_first_command_does_not_switch_a_cluster_that_has_data():
 
 
 def test_an_entry_of_a_later_format_stops_the_node():
-    with pytest.raises(ApplyFailed, match="format version 8; this program reads up to version 7"):
-        Leader({}).apply(encode_block([blocks.needs_group(8)]))
+    with pytest.raises(ApplyFailed, match=f"format version {UNKNOWN}; this program reads up to version {commands.FORMAT}"):
+        Leader({}).apply(encode_block([blocks.needs_group(UNKNOWN)]))
 
 
 @pytest.mark.parametrize(
@@ -154,7 +155,7 @@ def test_an_entry_of_a_later_format_stops_the_node():
     [
         (NEEDS, True),
         ([blocks.FIRST, FIRST], True),
-        ([blocks.LIMITS, "format", 8], False),
+        ([blocks.LIMITS, "format", UNKNOWN], False),
         ([blocks.LIMITS, "format", "3"], False),
         ([blocks.LIMITS, 2, 1, 1, 1], False),
         ([blocks.FIRST, b"\x00"], False),
