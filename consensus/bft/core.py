@@ -641,7 +641,7 @@ class BftCore:
         """Use the certificate that a member has sent, and count its answer."""
         if not self._reads.wants(sender, message.nonce):
             return
-        if message.high_qc != self.state.last_signed.high_qc:
+        if message.high_qc and message.high_qc != self.state.last_signed.high_qc:
             self._use_qc(self._verifier.qc(message.high_qc), message.high_qc, sender, now, out)
         self._reads.answered(sender)
 

@@ -122,19 +122,24 @@ class Certificates:
     checkpoint: bytes
 
 
-@register(28)
+@register(28, added={"known_block": 10})
 @dataclass(slots=True)
 class ReadRequest:
     """Asks for the highest quorum certificate that the receiver knows. From the replies of a quorum, the sender knows how far the
-    log must be committed before it may answer a read. Each reply repeats `nonce`."""
+    log must be committed before it may answer a read. Each reply repeats `nonce`.
+
+    `known_block` is the block of the sender's own highest certificate. A round would not do, because the two members may be in
+    different epochs."""
 
     nonce: int
+    known_block: bytes = b""
 
 
 @register(29)
 @dataclass(slots=True)
 class ReadReply:
-    """The answer to `ReadRequest`."""
+    """The answer to `ReadRequest`. `high_qc` is empty if it certifies `known_block`. A certificate grows with the members, and
+    every member asks every other one, so the traffic would otherwise grow with the cube of their number."""
 
     nonce: int
     high_qc: bytes

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final
 
+from node.pickles import loads_old_pickles
 from node.plain import make_fields_plain
 from node.ranking.ids import EXPECTED, Id, stored
 
@@ -130,6 +131,7 @@ FIXED: Final = ("factors", "history", "neighbours")
 """The settings that give the tables their shape. They can be changed only while there are no users and no items."""
 
 
+@loads_old_pickles
 @dataclass(slots=True, frozen=True)
 class ModelSettings:
     """All settings of models 2 and 3. They stand in the log (`commands.configure`), so changing a default here changes no

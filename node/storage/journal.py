@@ -17,7 +17,7 @@ docs/explanation/durability.md says what the journal must survive. The layout is
 some itself, because the journal must be repaired durably before the node uses its content.
 
 Space is reserved in advance: after the end of the segment, so that votes and terms can be written on a full disk, and for the
-next segment (`SPARE`). The journal frees space only by removing a whole segment.
+next segment (`SPARE`). The journal frees space only when it replaces a segment.
 
 A torn write that was removed must not reappear after a second power cut. So opening a journal takes these steps, each durable
 before the next:
@@ -36,14 +36,14 @@ would have to copy the core's whole state before the core exists.
 
 A *rotation* replaces the current segment by a new one that begins with the core's complete state. So recovery never has to
 combine segments, at the price of writing that state again, at most once a snapshot. The steps are Sync(old), Create(new),
-Append(new: header and state), Sync(new), SyncDirectory, Remove or Rename(old), and SyncDirectory. The power may fail between any
-two:
+Append(new: header and state), Sync(new), SyncDirectory, Remove(old), and SyncDirectory. If old is to be archived, its reserved
+space is cut off (Truncate, Sync), and it is renamed instead of removed. The power may fail between any two steps:
 
 - Before Create, the node continues with old.
 - Before the first SyncDirectory returns, new may be missing, empty, torn or complete. If it is complete, it is used. Otherwise it
   is removed and old is used. Any damage in old is then corruption, because Sync(old) returned before new existed. The header of
   new also says how long old must be.
-- After that, new is used. If old is still there, it is removed or renamed again.
+- After that, new is used. If old is still there, it is removed or renamed again. It is complete with or without its zeros.
 
 Going back to the old segment is safe only if nothing was promised in the new one. Batches are written to it only after the
 rotation is complete, so the first of them says that the state was synced, and recovery never goes back if it finds one. By then,
@@ -380,13 +380,16 @@ class Journal:
     def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
         """Return (operations that start a new segment and then remove or archive the old one, position after them).
         `state_records` is the core's whole state. It must include the effect of everything appended before."""
-        old, number = self._number, self._number + 1
+        old, old_end, number = self._number, self._end, self._number + 1
         data, base, chain, seed = _new_segment(self._identity, number, self._incarnation, self._end, self._chain, state_records)
         ops: list[Op] = [Sync(self._name)]  # first, because the new file's existence says that this one is complete
         self._begin(number, base, len(data), chain, seed)
         # `_begin` treats the state as synced already, and the next batch will say so. That is safe, because the next batch is
         # written only after the sync below has returned: `merge` never moves a batch to before a SyncDirectory.
         ops += [Create(self._name, self._reserve, SPARE), Append(self._name, data), Sync(self._name), SyncDirectory()]
+        if self._archive:
+            # Not earlier: until the new segment is durable, a restart may need the space that the old one has reserved.
+            ops += [Truncate(segment_name(old), old_end), Sync(segment_name(old))]
         ops += [_retire(old, self._archive), SyncDirectory()]
         return ops, self.position
 

@@ -150,7 +150,7 @@ class LocalCluster(ScriptedCluster):
         self._attached = False
         self._supervisor: int | None = None  # the one that `close` must stop
         self._starter: fork.Process | None = None  # the process that has started that supervisor
-        self._open_clients: list[SyncClient] = []
+        self._open_clients: set[SyncClient] = set()
         if not self.exists:
             self._options.check_new()
         elif self._options != ClusterOptions():  # without options, a cluster with a damaged cluster.toml can still be stopped
@@ -360,13 +360,19 @@ class LocalCluster(ScriptedCluster):
             cluster = _seen_from(cluster, groups.nodes_in(self.domains, at)[0])
         to = operate.address_of(cluster)
         made = SyncClient(to.members, to.tls, cluster=to.cluster, name=name, settings=settings, signing=to.signing)
-        self._open_clients.append(made)
+        self._keep_until_closed(made)
 
         async def record(client: Client) -> None:
             self._recording.attach(client, self._recording.unique_name(name), cluster.machine)
 
         made.run(record)
         return made
+
+    def _keep_until_closed(self, client: SyncClient) -> None:
+        """Remember a client for `close`. A script may open one for each request, so forget those that it has closed."""
+        self._open_clients.add(client)
+        # Several threads may do this at once, so the set is changed in place, and only a copy of it is iterated.
+        self._open_clients -= {known for known in self._open_clients.copy() if known.closed}
 
     def open_feed(self, *, read_own_writes: bool = True) -> AbstractAsyncContextManager[Feed]:
         """Like `feed`, for trio: `async with cluster.open_feed() as feed`."""

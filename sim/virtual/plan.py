@@ -20,6 +20,7 @@ from consensus.raft.membership import MAX_VOTES
 from node.formats import newer
 from node.io.documents import parse_json, read_json
 from node.io.schema import Check, Keys, Reader, Share, Whole, Word, flag, must_be, one_of, pair, shown, texts, word
+from node.pickles import loads_old_pickles
 from node.plain import make_fields_plain
 from node.settings import Settings
 from sim.faults import fault
@@ -150,6 +151,7 @@ class LinkProperties:
         make_fields_plain(self)
 
 
+@loads_old_pickles
 @dataclass(slots=True, frozen=True)
 class Load:
     """How clients behave. Times are in microseconds."""
@@ -182,6 +184,7 @@ class Load:
         make_fields_plain(self)
 
 
+@loads_old_pickles
 @dataclass(slots=True, frozen=True)
 class Plan:
     """The plan of one run. Times are in microseconds. A class may be given in place of `module:Class`, and becomes that name."""

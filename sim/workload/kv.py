@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from typing import Final
 
 import msgpack
 
 from node.kv import append, cas, get, put
+from node.kv.machine import OK
 from node.protocol import Consistency
 from sim.scenario.scenario import Workload
+
+LONG_LIST_BYTES: Final = 2048
+"""A client that sees a list of this length goes on to a new one. Each read records the whole list, so the history would
+otherwise grow with the square of the run's length."""
 
 
 @dataclass(slots=True)
@@ -44,8 +50,11 @@ class KvMix:
         self._client = client
         self._rng = random.Random(f"{seed}/kv/{client}")
         self._keys = [f"{key_prefix}k{number}".encode() for number in range(plan.keys)]
-        self._registers = self._keys[: -(-len(self._keys) // 2)]
+        """The keys that are in use."""
+        self._registers = frozenset(self._keys[: -(-len(self._keys) // 2)])
         """Half of the keys hold single values. The others hold lists, to which clients only append."""
+        self._successors: dict[bytes, tuple[bytes, int]] = {}
+        """Key of a list that has replaced others -> (key of the first of them, their number)."""
         self._seen: dict[bytes, bytes | None] = {}
         self._count = 0
 
@@ -65,9 +74,27 @@ class KvMix:
     def told(self, ask: Ask, result: bytes) -> None:
         """Record the result of an operation. Later compare-and-sets expect the value that the client saw last."""
         if ask.key not in self._registers:
+            if _list_bytes(ask, result) >= LONG_LIST_BYTES:
+                self._replace_list(ask.key)
             return
         found = msgpack.unpackb(result)
         if ask.command is None:
             self._seen[ask.key] = found[0]
         else:
-            self._seen[ask.key] = ask.value if found[0] == 0 else found[1]
+            self._seen[ask.key] = ask.value if found[0] == OK else found[1]
+
+    def _replace_list(self, key: bytes) -> None:
+        """Go on from `k2` to `k2-1`, `k2-2` and so on. Every client does so at its next operation on the long list, so they
+        keep working on the same keys, however different their speeds are."""
+        first, replaced = self._successors.pop(key, (key, 0))
+        successor = b"%s-%d" % (first, replaced + 1)
+        self._successors[successor] = (first, replaced + 1)
+        self._keys[self._keys.index(key)] = successor
+
+
+def _list_bytes(ask: Ask, result: bytes) -> int:
+    """Return about how long a list was after this operation on it."""
+    if ask.command is None:
+        return len(result)  # not decoded, because a single Byzantine node may have answered
+    code, length = msgpack.unpackb(result)
+    return int(length) if code == OK else 0

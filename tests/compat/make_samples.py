@@ -2,9 +2,9 @@
 
     .venv/bin/python tests/compat/make_samples.py COMMIT
 
-It writes `samples/COMMIT.tar.xz` (stored data) and `samples/COMMIT.json` (what the release offered and answered). Packages that
-only the release needs (13f445f9: hypercorn and starlette) must be installed, or on PYTHONPATH. Samples are never made again to
-let a test pass. They contain no certificates, which would expire, and no path of this machine.
+It writes `samples/COMMIT.tar.xz` (stored data), `samples/COMMIT.pickle` (pickled values) and `samples/COMMIT.json` (what the
+release offered and answered). Packages that only the release needs must be installed, or on PYTHONPATH. Samples are never made
+again to let a test pass. They contain no certificates, which would expire, and no path of this machine.
 """
 
 import io
@@ -203,6 +203,7 @@ def main(commit):
         shutil.copytree(release.code / "docs/examples", kept / "docs/examples", ignore=shutil.ignore_patterns("*.ipynb", "*.md"))
         for example in release.code.glob("sim/examples/[a-z]*.py"):  # the tests run them as a user's code
             shutil.copy(example, kept / "docs/examples")
+        release.run(SUPPORT / "release_pickles.py", HERE / "samples" / f"{commit}.pickle")
         paths = (release.folder, release.code, temp, Path(sys.executable).parent, HERE.parents[1])
         pack(kept, HERE / "samples" / f"{commit}.tar.xz", paths)
     parts = []

@@ -21,7 +21,6 @@ def recorded(release):
 
 
 @cache
-@cache
 def files(release):
     """Returns name -> (bytes without the zeros at the end, size). Most of the bytes are reserved space."""
     with tarfile.open(SAMPLES / f"{release}.tar.xz") as archive:

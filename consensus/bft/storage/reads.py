@@ -10,6 +10,8 @@ child B1. The quorum that voted for B1 and the quorum that answers share an hone
 before that member voted for B1, so it answers with a certificate of round k or higher. Every certified block of such a round is
 B0 or extends it (see `rules`). So a node that has committed the log up to that block has the entry.
 
+A member omits its certificate if the request names the same block. This node then has that certificate or a higher one.
+
 A member that has forgotten its certificates (`rejoining`) does not answer, and does not count itself. `lineage` extends the
 proof to changes of the committee.
 """
@@ -96,7 +98,7 @@ class Reads:
 
     def _ask(self, out: Out) -> None:
         """Send the request of the current exchange to the members that have not answered."""
-        request = ReadRequest(self.nonce)
+        request = ReadRequest(self.nonce, self._state.high_qc.block)
         out.now += [(member, request) for member in self._peers if member not in self._answers]
 
     def wants(self, sender: NodeId, nonce: int) -> bool:

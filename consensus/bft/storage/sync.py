@@ -605,7 +605,8 @@ class Responder:
         """Send the highest quorum certificate that this node knows, unless it may have forgotten a higher one."""
         if self._state.forgot:
             return
-        out.now.append((sender, ReadReply(message.nonce, self._state.last_signed.high_qc)))
+        is_known = self._state.high_qc.block == message.known_block
+        out.now.append((sender, ReadReply(message.nonce, b"" if is_known else self._state.last_signed.high_qc)))
 
     def may_serve(self, peer: NodeId, size: int, now: int) -> bool:
         """Whether `size` bytes may be sent to a peer now. If so, they are counted."""

@@ -31,6 +31,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.file import ClusterAddress
 from node.io.client.sync import SyncClient
 from node.io.client.types import BadCommand, BadQuery, ClientError
+from node.pickles import loads_old_pickles
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
@@ -57,6 +58,7 @@ class Declined(ClientError):
         self.index = index
 
 
+@loads_old_pickles
 @dataclass(frozen=True, slots=True)
 class Ranking:
     """Items for a user, the best first."""

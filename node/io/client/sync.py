@@ -243,6 +243,11 @@ class SyncClient:
         self.run(lambda client: client.wait_connected(count, leader=leader, timeout_s=timeout_s))
 
     @property
+    def closed(self) -> bool:
+        """Whether `close` has been called."""
+        return self._closed
+
+    @property
     def leader(self) -> str | None:
         """See `Client.leader`."""
         thread = self._own_thread()

@@ -459,7 +459,11 @@ class FileDisk:
             if replaced is not None:
                 os.close(replaced.fd)
             file = self._files.pop(op.old, None)
-            if file is not None:
+            if file is None:
+                return
+            if file.synced == file.size and not file.reserve:
+                os.close(file.fd)  # it is finished, and a node must not hold a descriptor for each of its archived segments
+            else:
                 self._files[op.new] = file
 
     def _remove(self, op: Remove) -> None:

@@ -29,8 +29,6 @@ _OF_OWN_CUTS: Final = ("min_cuts", "leader_cut", "cut_between_write_and_fsync", 
 """The same for [require]."""
 _LIES: Final = ("silent", "equivocate", "late", "stale", "forge", "bad payload", "replay", "garbage", "lies to clients")
 """The strategies that lie in every run, whatever its faults."""
-_NEW_IN_0_7_0: Final = frozenset(("loss", "rate", "slow_disk", "upgrade"))
-"""A campaign that an earlier release has begun was not given these kinds."""
 
 
 def kinds_to_draw(wanted: Sequence[str], options: DrillOptions, stored: Sequence[str] = ()) -> list[str]:
@@ -43,10 +41,9 @@ def kinds_to_draw(wanted: Sequence[str], options: DrillOptions, stored: Sequence
             raise ScenarioError(f"--fault: {shown(kind)} cannot be drawn, because {refusal.because}; write it into a scenario")
     usual = [kind for kind in DRAWN if options.system is None or not ALL_IN_SCENARIOS[kind].destroys]
     chosen = [kind for kind in DRAWN if kind in (wanted or usual)]
-    # A seed's schedule depends on the kinds and on their order, so a campaign of an earlier release goes on with its own.
-    if sorted(stored) == sorted(chosen):
-        return list(stored)
-    if not wanted and sorted(stored) == sorted(set(chosen) - _NEW_IN_0_7_0):
+    # A seed's schedule depends on the kinds and on their order, so a campaign that is resumed goes on with its own.
+    wants_others = bool(wanted) and set(wanted) != set(stored)
+    if stored and set(stored) <= set(DRAWN) and not wants_others:
         return list(stored)
     return chosen
 

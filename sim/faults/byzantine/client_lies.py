@@ -127,8 +127,8 @@ class LiesAboutState(Strategy):
 
 
 class LiesAboutReads(Strategy):
-    """Answers read barriers wrongly: with an old quorum certificate, with a wrong nonce, several times, or not at all. With a
-    read barrier, a node asks the others for their highest quorum certificate, to find out how far the log is committed."""
+    """Answers read barriers wrongly: with an old quorum certificate or none, with a wrong nonce, several times, or not at all.
+    With a read barrier, a node asks the others for their highest quorum certificate, to find out how far the log is committed."""
 
     name = "lies about reads"
 
@@ -136,8 +136,8 @@ class LiesAboutReads(Strategy):
         if type(message) is not ReadReply:
             return [(dest, message)]
         known = list(self.known.qcs)
-        old = known[0] if known else b""
         draw = self.rng.random()
+        old = known[0] if known and draw >= 0.3 else b""  # without a certificate, it claims to know no more than the asker
         if draw < 0.6:
             return [(dest, ReadReply(message.nonce, old))] * self.rng.choice((1, 3))
         if draw < 0.8:

@@ -70,7 +70,7 @@ class Rejoins(Oracle):
             self._check_round(name, kind.__name__, self._reader.block(message.block).round)
         elif kind is CheckpointVote:
             self._check_round(name, kind.__name__, msgpack.unpackb(message.checkpoint, raw=False)[1])
-        if name in self._nonce_round and (kind is Timeout or kind is ReadReply):
+        if name in self._nonce_round and (kind is Timeout or kind is ReadReply) and message.high_qc:
             self._check_certificate(name, kind.__name__, message.high_qc)
         if kind is Vote and name in self._without_vote:
             self._without_vote.remove(name)

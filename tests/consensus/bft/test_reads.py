@@ -53,6 +53,32 @@ def test_a_read_waits_until_this_node_has_committed_up_to_the_highest_certificat
     assert solo.reads == [(1, 1)]
 
 
+def test_a_reply_omits_the_certificate_only_if_the_asker_has_named_its_block() -> None:
+    solo = Solo("n1")
+    solo.chain(1, 2, 3)
+    own = solo.core.state.last_signed.high_qc
+
+    solo.give("n2", ReadRequest(1, solo.core.high_qc.block))
+    solo.give("n2", ReadRequest(2, solo.genesis.digest))
+    solo.give("n2", ReadRequest(3))  # as a member of 0.7.0 asks
+
+    assert solo.said(ReadReply, "now") == [ReadReply(1, b""), ReadReply(2, own), ReadReply(3, own)]
+
+
+def test_a_request_names_the_highest_certified_block_and_replies_without_a_certificate_count() -> None:
+    solo = Solo("n1")
+    solo.chain(1, 2, 3)
+    solo.sync()
+    ask(solo, 1)
+    (request,) = solo.said(ReadRequest, "now")
+
+    solo.give("n2", ReadReply(request.nonce, b""))
+    solo.give("n3", ReadReply(request.nonce, b""))
+
+    assert request.known_block == solo.core.high_qc.block
+    assert solo.reads == [(1, 0)]
+
+
 def test_a_read_does_not_wait_for_certified_blocks_without_entries() -> None:
     solo = Solo("n1")
     solo.chain(1, 2, 3)

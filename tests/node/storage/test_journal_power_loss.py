@@ -168,7 +168,7 @@ def test_no_durable_record_is_lost_or_reordered_and_no_dropped_record_returns(ar
 @pytest.mark.parametrize("in_flight", [False, True])
 def test_a_power_cut_at_any_point_of_a_rotation_loses_no_durable_record(archive: bool, in_flight: bool) -> None:
     outcomes = set()
-    for fuse in range(12):
+    for fuse in range(14):
         for seed in range(25):
             node = Node(archive)
             node.append(3, 2)
@@ -239,7 +239,7 @@ def test_power_cuts_do_tear_and_drop_journal_writes() -> None:
 def test_a_power_cut_at_any_point_of_a_recovery_after_a_kill_loses_no_durable_record(archive: bool) -> None:
     """After a process is killed, the kernel still has unsynced data and unfinished renames. They are lost only in the later power
     cut."""
-    for done in range(8):
+    for done in range(10):
         for fuse in range(10):
             for seed in range(12):
                 node = Node(archive)

@@ -148,6 +148,18 @@ def test_archived_segments_keep_all_records_and_are_not_used_for_recovery() -> N
         restart(disk, archive=True)
 
 
+def test_an_archived_segment_gives_its_reserved_space_back() -> None:
+    disk = fresh()
+    journal, _ = restart(disk, archive=True)
+    write(disk, journal, b"vote")
+    written = disk.read(FIRST).rstrip(b"\0")
+    assert disk.size(FIRST) > len(written) + 4000
+
+    disk.perform(journal.rotate([(1, b"state")])[0])
+
+    assert disk.read("archive-0000000000000001.seg") == written
+
+
 def test_an_archived_segment_proves_that_a_newer_one_is_missing() -> None:
     disk = fresh()
     journal, _ = restart(disk, archive=True)

@@ -2,6 +2,7 @@
 commands go through it, too."""
 
 import asyncio
+import gc
 import json
 import os
 import signal
@@ -12,6 +13,7 @@ import threading
 import time
 import tomllib
 import urllib.request
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
@@ -176,6 +178,19 @@ def test_two_clusters_outlive_the_threads_that_started_them_and_close_leaves_not
     one.close()
     with pytest.raises(ClusterError, match="exists only inside its `with` block"):
         one.verify()
+
+
+@pytest.mark.medium
+@pytest.mark.process
+def test_a_cluster_forgets_the_clients_that_are_closed_and_closes_the_others():
+    with standin() as cluster:
+        left_open, closed = cluster.client(), weakref.WeakSet()
+        for _ in range(10):
+            with cluster.client() as client:
+                closed.add(client)
+        gc.collect()
+        assert list(closed) == [client]
+    assert left_open.closed
 
 
 @pytest.mark.medium

@@ -18,7 +18,8 @@ from node.disk import Append, Create, DiskError, NoSpace, Remove, Rename, Sync, 
 from node.io.disk import durability_marks
 from node.io.disk import file_disk as module
 from node.io.disk.file_disk import FileDisk
-from node.storage.journal import segment_name
+from node.storage.journal import Journal, read_segments, segment_name
+from node.storage.segment import Identity
 from node.storage.snapshot import snapshot_name
 
 
@@ -37,6 +38,23 @@ def broken(code: int) -> object:
         raise OSError(code, os.strerror(code))
 
     return call
+
+
+@pytest.mark.parametrize("marks", [False, True])
+def test_archived_segments_hold_neither_reserved_space_nor_descriptors(tmp_path: Path, marks: bool) -> None:
+    identity, reserve = Identity("feed", "n1"), 1 << 20
+    disk = FileDisk(tmp_path / "data", tmp_path / "platter" if marks else None)
+    disk.perform(Journal.create_ops(identity, reserve))
+    journal, _ = Journal.open(disk, identity, archive=True, reserve=reserve)
+    descriptors = len(os.listdir("/proc/self/fd"))
+
+    for _ in range(20):
+        disk.perform([*journal.rotate([(1, b"state")])[0], *journal.reserve(next_segment=True)])
+
+    assert len(os.listdir("/proc/self/fd")) <= descriptors
+    assert sum(path.stat().st_blocks * 512 for path in tmp_path.glob("data/archive-*")) < reserve
+    assert [view.end for view in read_segments(disk)] == ["clean"] * 21
+    disk.close()
 
 
 def test_a_folder_belongs_to_one_process_at_a_time(tmp_path: Path, disk: FileDisk) -> None:

@@ -135,11 +135,12 @@ def test_an_interrupted_campaign_makes_no_run_twice(tmp_path, monkeypatch, limit
 @pytest.mark.parametrize(
     ("wanted", "stored"),
     [
+        ([], ["partition", "cut"]),
         ([], ["cut", "partition", "kill", "pause", "hang", "damage", "delay", "throttle"]),
         (["partition", "cut"], ["cut", "partition"]),
     ],
 )
-def test_a_campaign_of_0_6_0_is_resumed_with_the_kinds_that_it_has_stored(tmp_path, monkeypatch, wanted, stored):
+def test_a_campaign_is_resumed_with_the_kinds_that_it_has_stored(tmp_path, monkeypatch, wanted, stored):
     drills = Drills(monkeypatch)
     with monkeypatch.context() as earlier:
         earlier.setattr("sim.drill.explore.campaign.kinds_to_draw", lambda *_: stored)
