@@ -72,14 +72,14 @@ PYTEST = $(BIN)/pytest -n $(WORKERS) --maxprocesses 8 --dist $(DISTRIBUTION) -rf
 NO_HANGING := -o faulthandler_timeout=300 -o faulthandler_exit_on_timeout=true
 
 test-unit: $(QUICK_TESTS) ## the part of `test` that starts no process and simulates little
-	$(PYTEST) $(NO_HANGING) --quick -m "not (process or simulation)" $(TESTS)
+	$(PYTEST) $(NO_HANGING) --quick -m "not (end_to_end or simulation)" $(TESTS)
 
 test: check ## lint, types, the quick tests, a real cluster that loses a domain, and short campaigns (a few minutes)
 	@echo "running the quick tests; collecting them takes up to half a minute"
 	$(PYTEST) $(NO_HANGING) --no-loadscope-reorder --quick $(TESTS)
 
-test-medium: $(READY) ## the tests of up to ten seconds that `test` leaves out; CI always runs them
-	$(PYTEST) $(NO_HANGING) -m "medium and not slow" $(TESTS)
+test-medium: $(READY) ## the tests with processes, and others of up to ten seconds that `test` leaves out; CI always runs them
+	$(PYTEST) $(NO_HANGING) -m "(process or medium) and not slow" $(TESTS)
 
 test-slow: $(READY) ## exhaustive searches, the compiled build, the site, incidents, the manual's commands, what needs root or other programs
 	$(PYTEST) --no-loadscope-reorder -m slow $(TESTS)

@@ -335,8 +335,8 @@ class Core(Protocol):
         and `CoreView.certified_snapshot`, and normally also the previous one and those that are in transfer."""
 
     def snapshot_installed(self, meta: SnapshotMeta, now: int, out: Out) -> None:
-        """Called when a snapshot that `Out.install` or `Out.lender` has requested is durable and restored, if it ends after the
-        last entry that was handed out. From now on, hand out only the entries after it."""
+        """Called when a snapshot that `Out.install`, `Out.lender` or a repair of the state has requested is durable and restored,
+        if it ends after the last entry that was handed out. From now on, hand out only the entries after it."""
 
     def resign(self, now: int, out: Out) -> None:
         """Stop leading, and do not try to lead again until `rejoin`. The node still votes and follows. Safe to call at any

@@ -21,13 +21,13 @@ settings.register_profile("untimed", settings(), deadline=None, suppress_health_
 settings.load_profile("untimed")
 
 CORES = pytest.StashKey[Cores]()
-LONGER_TIERS = ("medium", "slow")
+LONGER_TIERS = ("process", "medium", "slow")
 WHOLE_FILE_IS_LONGER = re.compile(rf"^pytestmark = .*pytest\.mark\.({'|'.join(LONGER_TIERS)})\b", re.M)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="update the cores' transcripts and the dashboard's screenshot")
-    parser.addoption("--quick", action="store_true", help="only the tests of `make test`: those that are not medium or slow")
+    parser.addoption("--quick", action="store_true", help="only the tests of `make test`: not process, medium or slow")
     parser.addoption("--slowest", type=int, default=0, metavar="N", help="at the end, list the N slowest files and tests")
 
 
@@ -64,7 +64,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         longer = {item for item in items if any(item.get_closest_marker(tier) for tier in LONGER_TIERS)}
         config.hook.pytest_deselected(items=[item for item in items if item in longer])
         # The end-to-end tests take longest. If they came last, the other workers would have nothing to do meanwhile.
-        items[:] = sorted((item for item in items if item not in longer), key=lambda item: item.path.name != "test_end_to_end.py")
+        quick = [item for item in items if item not in longer]
+        items[:] = sorted(quick, key=lambda item: item.get_closest_marker("end_to_end") is None)
 
 
 @pytest.hookimpl(wrapper=True)

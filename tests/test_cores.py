@@ -32,7 +32,6 @@ def test_it(number, cores):
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_no_other_worker_runs_a_test_while_one_is_alone(tmp_path: Path) -> None:
     shutil.copy(HERE / "conftest.py", tmp_path)

@@ -14,7 +14,7 @@ import pytest
 from ridethrough import Consistency, LocalCluster
 from sim.native import kind_of_nodes
 
-pytestmark = pytest.mark.process
+pytestmark = pytest.mark.end_to_end
 
 HANG_S = 240
 SCENARIO = Path(__file__).parent / "support" / "no-time-limits.toml"

@@ -102,7 +102,6 @@ def test_the_project_itself_uses_no_old_path():
     assert old == []
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_importing_a_package_does_not_import_the_simulator():
     """Compiled modules and mutants are chosen later."""

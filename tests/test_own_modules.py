@@ -42,7 +42,6 @@ def python(folder, *words, path=(), code=0):
     return done.stdout + done.stderr
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("layout", ["{}.py", "{}/__init__.py"])
 def test_pytest_runs_the_users_modules_and_only_our_fixture_says_what_hides_it(layout, tmp_path):
     write(tmp_path, {layout.format(name): "OWN = True" for name in OURS} | {"test_user.py": USER_TESTS})
@@ -56,7 +55,6 @@ def test_the_pytest_plugin_has_its_old_name(tmp_path):
     assert "1 passed" in python(tmp_path, "-m", "pytest", "-W", "error", "-p", "sim.local.pytest_plugin")
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("name", OURS)
 def test_an_import_names_the_file_that_hides_a_package_and_does_not_run_it(name, tmp_path):
     write(tmp_path, {f"{name}.py": "raise SystemExit(7)"})
@@ -122,7 +120,6 @@ assert own_code.collect(names) == {} and sources.fingerprint(names) == as_on_a_n
     python(tmp_path, "-c", program)
 
 
-@pytest.mark.medium
 def test_a_users_module_with_the_old_name_of_an_example_is_loaded_and_sent_to_workers(tmp_path):
     write(tmp_path, {"docs/__init__.py": "", "docs/examples/bank.py": "Bank = 'own'"})
     program = """

@@ -31,7 +31,6 @@ def test_allowed():
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(("setting", "code", "summary"), [("", 0, "5 skipped in"), ("1", 1, "1 failed, 1 skipped, 3 errors in")])
 def test_every_way_to_skip_is_an_error_in_ci_unless_it_is_listed(tmp_path, setting, code, summary):

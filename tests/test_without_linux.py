@@ -52,7 +52,6 @@ assert "node.ranking.compiling.linked" not in sys.modules
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_simulations_of_the_key_value_store_need_neither_linux_nor_a_compiler(tmp_path: Path) -> None:
     environment = os.environ | {

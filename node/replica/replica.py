@@ -8,8 +8,9 @@ arrived (`receive_peer`, `receive_client`, `job_done`). Then it calls `turn` onc
 the messages, performs the disk jobs, and reports each finished job. Everything that arrived before a turn is proposed, written
 and synced together. This gives group commit without a timer.
 
-The protocol core (`consensus.core.Core`) decides what to send, write and commit. Only `Replica` calls it, and carries out its
-output. The other parts know nothing of the core:
+The protocol core (`consensus.core.Core`) decides what to send, write and commit. `Replica` drives it, and carries out its
+output. Of the other parts, `committees` and `dry_runs` call the methods with which a committee changes, and `backups` reads the
+blocks and certificates of `BftCore`. The rest know nothing of the core:
 
 node.storage.durability_gate   journal writes and the ordering rules
 node.storage.compaction        snapshots on the disk, and their transfer

@@ -140,7 +140,7 @@ class StatusFields(OptionalFields):
     disk_scarce: bool
     full_members: list[str]
     writes_refused_for_space: bool
-    """This field and the one before are known to a leader only."""
+    """With Raft, this field and the one before are known to a leader only."""
     uptime_us: int
     stopping: bool
     on_battery: bool

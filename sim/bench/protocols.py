@@ -12,7 +12,7 @@ from textwrap import fill
 from typing import Final
 
 from node import escape
-from node.io.config.config import BFT, RAFT
+from node.io.config.config import RAFT
 from sim.bench import sections
 from sim.bench.loads import Load
 from sim.bench.page import shown
@@ -71,13 +71,15 @@ def rows(protocols: Sequence[str], runs: Sequence[Run], wan: Sequence[WanRun]) -
 
 
 def ratio_rows(protocols: Sequence[str], runs: Sequence[Run]) -> list[list[str]]:
-    """Returns rows for a page, which relate the speed of the protocols that are not built in to Raft's."""
+    """Returns rows for a page, which relate the speed of the protocols to Raft's."""
     groups = {(run.system, run.load): run.group for run in runs}
 
     def cell(protocol: str, load: Load, field: str) -> str:
         own, raft = groups.get((protocol, str(load))), groups.get((RAFT, str(load)))
-        if protocol in (RAFT, BFT) or own is None or raft is None:
-            return ""
+        if own is None or raft is None:
+            return sections.NOT_MEASURED
+        if protocol == RAFT:
+            return sections.BASELINE
         return sections.ratio(ratio_of(runs, field, own, raft))
 
     return [

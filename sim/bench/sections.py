@@ -17,7 +17,10 @@ from sim.bench.statistics import Interval
 from sim.bench.targets import ratio_text
 
 DASH: Final = "-"
-"""Replaces a figure that is too uncertain. The cell of a figure that was not measured is empty."""
+"""Replaces a figure that is too uncertain."""
+NOT_MEASURED: Final = "n/a"
+BASELINE: Final = "1"
+"""Among ratios, the cell of the system with which the others are compared."""
 WIDEST_INTERVAL: Final = 0.5
 """The widest confidence interval with which a figure is printed: from its low to its high end, as a share of the figure."""
 LINE_LENGTH: Final = 140
@@ -26,7 +29,7 @@ _UNBROKEN: Final = re.compile(r"`[^`]*`|\[[^\]]*\]\(")
 _NAMES: Final = {"raft": "Raft", "bft": "BFT", "nats": "NATS", "pysyncobj": "PySyncObj"}
 _COMPILED: Final = "[compiled nodes](../how-to/install.md#compiled-nodes)"
 _INSTALLATIONS: Final = {
-    "compiled": f"The figures need {_COMPILED}, from the wheel that `make wheel` builds or from `make native` in a clone.",
+    "compiled": f"The figures need {_COMPILED}.",
     "interpreted": f"The figures are of the interpreted nodes that a plain `pip install` gives you, and need no {_COMPILED}.",
 }
 
@@ -94,7 +97,7 @@ def _is_too_uncertain(found: Interval) -> bool:
 def mean(found: Interval | None) -> str:
     """Returns the cell of a mean, with three significant digits, such as `52,100 ± 900`. None: it was not measured."""
     if found is None:
-        return ""
+        return NOT_MEASURED
     if _is_too_uncertain(found):
         return DASH
     if not found.middle:
@@ -109,13 +112,13 @@ def mean(found: Interval | None) -> str:
 def ratio(found: Interval | None) -> str:
     """Returns the cell of a ratio, such as `7.7 (7.12 to 8.32)`. None: it was not measured."""
     if found is None:
-        return ""
+        return NOT_MEASURED
     return DASH if _is_too_uncertain(found) else ratio_text(found)
 
 
 def is_figure(cell: str) -> bool:
     """Returns whether `mean` or `ratio` has put a figure into the cell."""
-    return cell not in ("", DASH)
+    return cell not in (NOT_MEASURED, BASELINE, DASH)
 
 
 def figure_table(columns: Sequence[str], rows: Sequence[Sequence[str]], labels: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote
@@ -45,7 +46,9 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
     conditions, measured = page.conditions_of(result, runs), {run.system for run in runs}
     differences = [f"- **{sections.proper_name(name)}** {text}" for name, text in _DIFFERENCES.items() if name in measured]
     rows, remark = _competitor_rows(runs)
-    notes = [*result["missing"].values(), *result["problems"], *page.warnings(runs)]
+    notes = [*result["missing"].values(), *page.warnings(runs)]
+    if unmeasured := dict.fromkeys(map(_subject_of, result["problems"])):
+        notes.append(f"Some runs could not be made, of: {'; '.join(unmeasured)}. The command's output has the errors.")
     if failures := [f"{run.system}, {run.load}" for run in runs if run.failed]:
         count = sum(run.failed for run in runs)
         notes.append(f"{counted(count, 'operation')} failed, in these loads: {'; '.join(dict.fromkeys(failures))}.")
@@ -69,6 +72,11 @@ def render(result: BenchResult, runs: Sequence[Run], images: Sequence[str]) -> s
         *(f"![Throughput and latency percentiles of each load]({quote(image)})" for image in images),
         sections.bullets(*notes),
     )
+
+
+def _subject_of(problem: str) -> str:
+    """Returns the system and the load that a problem names before its error. A program's message helps no reader of the page."""
+    return re.sub(r"^on \S+: ", "", problem).partition(": ")[0]
 
 
 def _competitor_rows(runs: Sequence[Run]) -> tuple[list[Row], str]:
@@ -109,9 +117,9 @@ def _competitor_row(load: str, system: str, figure: Figure, ratios: LoadRatios |
         load,
         system,
         sections.mean(figure.interval("per_s")),
-        sections.ratio(ratios.per_s if ratios else None),
+        sections.ratio(ratios.per_s) if ratios else sections.BASELINE,
         sections.mean(figure.interval("p50_ms")),
-        sections.ratio(ratios.p50_ms if ratios else None),
+        sections.ratio(ratios.p50_ms) if ratios else sections.BASELINE,
     )
 
 

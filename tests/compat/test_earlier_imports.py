@@ -89,7 +89,6 @@ def imported(cluster, file: Path | str, *options: str, code: int = 0):
     return result, trio.run(recorded) - before
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("name", TABLES)
 def test_an_import_that_the_release_began_is_finished_as_it_read_the_file(cluster, files, name):
     for before in (2, ROWS[name]):
@@ -98,7 +97,6 @@ def test_an_import_that_the_release_began_is_finished_as_it_read_the_file(cluste
         assert "an earlier release" in result["warnings"][0]
 
 
-@pytest.mark.medium
 def test_an_import_that_the_release_finished_is_not_repeated(cluster, files, monkeypatch):
     assert imported(cluster, files / "finished")[1] == 0
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO((files / "finished").read_bytes())))
@@ -108,7 +106,6 @@ def test_an_import_that_the_release_finished_is_not_repeated(cluster, files, mon
         assert ("2 of 2 rows were imported before" in result["error"], grown) == (True, 0)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("has_notes", [True, False])
 def test_an_import_of_release_0_4_0_keeps_its_reading(tmp_path, has_notes):
     cases = {"Yelp's tips": (100, 2, []), "Snowplow": (300, 2, []), "coordinates": (200, 200, ["--again"])}
@@ -127,7 +124,6 @@ def test_an_import_of_release_0_4_0_keeps_its_reading(tmp_path, has_notes):
                 assert (result["before"], grown, "an earlier release" in result["warnings"][0]) == (before, rows - before, True)
 
 
-@pytest.mark.medium
 def test_again_repeats_once_what_a_reset_has_undone_or_a_frozen_model_has_not_learned(tmp_path):
     file, other = tmp_path / "log.csv", tmp_path / "other.csv"
     file.write_text("user,item\n1,1\n1,2\n2,1\n")

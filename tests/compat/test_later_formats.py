@@ -124,7 +124,6 @@ def later_configuration(home):
     path.write_text("format = 99\n" + path.read_text())
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("kind", "change"),

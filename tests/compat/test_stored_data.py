@@ -49,7 +49,6 @@ def test_a_truncation_in_the_marks_of_the_first_release_keeps_its_meaning():
     assert state.files["a"] == Extent(50, 50, [Cut(50, "kept-1", 70, 100)])
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("release", WRITERS)
 def test_configurations_marks_and_logs_are_read_as_they_were_written(release, tmp_path):
@@ -86,7 +85,6 @@ def events(cluster):
     return {json.loads(line)["event"] for line in lines if line.startswith("{")}
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("release", "kind"),
@@ -156,7 +154,6 @@ def test_a_run_folder_is_exported_compared_played_back_and_checked(release, tmp_
     assert run_inside("check_history.py", str(run / "history.jsonl"), "--model", "kv").returncode == 0
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("release", RELEASES[3:])
 def test_a_recovered_bft_backup_ranks_as_its_cluster_did(release, tmp_path):

@@ -47,7 +47,6 @@ def test_an_export_gives_the_rows_that_it_means_or_a_question(name, tmp_path):
     assert export.says in " ".join(survey.warnings)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_trusting_reading_is_that_of_release_0_4_0(tmp_path):
     command = ["git", "archive", "1f3032a7", "consensus", "node"]

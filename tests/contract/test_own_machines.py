@@ -50,7 +50,6 @@ def test_a_wrong_result_fails_a_simulated_run(protocol, name, method):
     assert f"{method} must return" in repr(result)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_real_node_names_a_wrong_result_to_the_client_and_in_its_status(tmp_path, monkeypatch):
     monkeypatch.chdir(FOLDER)
@@ -69,7 +68,6 @@ def test_a_workload_is_missed_only_when_it_is_used():
         subject.workload("c1", None)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_conform_demands_only_the_contract(tmp_path, monkeypatch):
     monkeypatch.setenv(plugins.PATH_VARIABLE, str(FOLDER))
@@ -88,7 +86,6 @@ def test_conform_notices_the_order_of_a_set_although_the_user_has_fixed_the_hash
         suite.test_processes_with_other_hash_seeds_get_the_same_results_and_digests("own_machines:PicksFromSet")
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_conform_passes_a_machine_whose_snapshots_differ_between_processes_with_a_warning():
     with pytest.warns(UserWarning, match="BFT"):

@@ -250,7 +250,6 @@ def test_a_page_that_times_real_nodes_prints_what_it_shows(page: Path, sandbox: 
         follow(page, sandbox)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("page", COMMANDS, ids=name_of)
 def test_every_command_is_accepted_by_its_own_parser(page: Path) -> None:

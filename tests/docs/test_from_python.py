@@ -12,7 +12,6 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = re.findall(r"^```python\n(.*?)^```$", (ROOT / "docs/tutorial/from-python.md").read_text(), re.M | re.S)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("program", PROGRAMS, ids=["partition", "in flight", "real", "machine", "pytest", "drill", "trio"])
 def test_a_program_of_the_tutorial_runs_and_leaves_no_temporary_folder(program, tmp_path):

@@ -79,7 +79,6 @@ def in_order(words: list[str]) -> str:
     return ".*".join(rf"(?<!\w){re.escape(word)}(?!\w)" for word in words)
 
 
-@pytest.mark.medium
 @every_page
 def test_the_same_run_passes_with_the_safeguard(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)

@@ -9,7 +9,6 @@ import pytest
 from raft_tutorial import CELLS, PAGE, RUNS, is_as_shown, save_files
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("arguments", RUNS)
 def test_a_program_prints_what_the_page_shows(arguments, tmp_path):

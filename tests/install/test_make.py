@@ -7,7 +7,7 @@ import sys
 import pytest
 from installing import ROOT, environment
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 LINK = "__editable__.ridethrough-0.5.0.pth"
 PIP = f"#!/bin/sh\ntouch installed .venv/lib/python3.11/site-packages/{LINK}\n"

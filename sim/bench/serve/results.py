@@ -183,9 +183,9 @@ def _section_rows(serving: ServingResults, limit: Limit) -> list[tuple[str, ...]
     for system in (OWN, SINGLE, SAME, NUMPY):
         rates = [run.answers_per_s for run in serving.of(limit.items, system, 16)]
         medians = [run.p50_ms for run in serving.of(limit.items, system, 1) if run.p50_ms is not None]
-        ratio = None if system in (OWN, SINGLE) else _paired(ours, rates)
-        rows.append((model, system, mean(rates), sections.ratio(ratio), mean(medians)))
-    return [*rows, (model, LIMIT, mean([limit.per_s]), "", mean([1000 / limit.per_s]))]
+        ratio = sections.BASELINE if system == OWN else sections.ratio(_paired(ours, rates))
+        rows.append((model, system, mean(rates), ratio, mean(medians)))
+    return [*rows, (model, LIMIT, mean([limit.per_s]), sections.NOT_MEASURED, mean([1000 / limit.per_s]))]
 
 
 def render(serving: ServingResults, conditions: Conditions, image: str) -> str:

@@ -27,7 +27,7 @@ _TARGETS: Final = (
     f"Raft and etcd get {WRITES_PER_S} writes a second. The target is that 99 % are in time (0.5 s), and that the median is at "
     "most twice that beside a dead domain, or 20 ms more. Both count from five seconds after the target was first broken. BFT "
     "gets one write after the other, and its target is 70 % of the writes a second beside a dead domain. etcd is "
-    "only there for comparison. A system's cells are empty if it was not measured; the harness cannot delay etcd's packets."
+    "only there for comparison. The harness cannot delay etcd's packets."
 )
 
 
@@ -94,7 +94,7 @@ def cells(system: str, runs: Sequence[Run]) -> list[str]:
     """Return the system's `COLUMNS` for the runs of one case."""
     runs = [run for run in runs if not run.problem]
     if not runs:
-        return [""] * len(COLUMNS[system])
+        return [sections.NOT_MEASURED] * len(COLUMNS[system])
     if system == BFT:
         worst = min((run.throughput for run in runs if run.throughput), key=lambda one: one.share_of_dead)
         return [f"{worst.writes_per_s:.0f}", _percent(worst.share_of_dead), _named(runs)]
@@ -151,7 +151,7 @@ def _missed_by(runs: Sequence[Run]) -> str:
         missed = [run.misses_target for run in runs if run.case == case and not run.problem]
         name = sections.proper_name(case.system)
         names.append(f"{name} in {sum(missed)} of {len(missed)} runs" if len(missed) > 1 else name)
-    return sections.series(names)
+    return sections.series(names) or "nobody"
 
 
 def legend(runs: Sequence[Run]) -> str:

@@ -139,7 +139,7 @@ def _write_page(
     notes: Sequence[str],
 ) -> None:
     """Write the section and its plot. A page gives each load one value: if it has the section of `targets`, which measures the
-    speed of Raft and BFT, this one only relates the speed of other protocols to Raft's."""
+    speed of Raft and BFT, this one only relates the speed of the protocols to Raft's."""
     ratios = []
     if RAFT in names and page.has_section(path, TARGETS_SECTION):
         rows = [row for row in rows if row.load not in (comparison.ONE, comparison.FULL)]

@@ -180,7 +180,6 @@ def test_the_guide_shows_the_shipped_example():
     assert code in (Path(__file__).parents[3] / "docs/how-to/bring-your-own.md").read_text()
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_client_calls_the_methods_on_a_real_node(tmp_path):
     with LocalCluster(tmp_path / "c", nodes=1, machine="sim.examples.locks:Locks") as cluster, cluster.client() as client:

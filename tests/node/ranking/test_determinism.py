@@ -245,7 +245,6 @@ def test_the_counter_based_generator_is_evenly_distributed_and_reproducible() ->
     assert counts.max() < 500
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_an_address_that_the_uncompiled_loops_load_can_be_added_to_an_int32() -> None:
     """The test of the uncompiled loops shows this only with a Python whose heap lies above 2 GiB."""

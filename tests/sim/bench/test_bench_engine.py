@@ -42,7 +42,6 @@ def bench(*arguments: str) -> Result:
     return CliRunner().invoke(command.main, [*arguments, "--json"])
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_workers_simulate_the_same_runs_as_this_process(scheduler: str) -> None:
     there, here = bench(*WAN, "--engine", scheduler), bench(*WAN)

@@ -78,7 +78,7 @@ def test_the_section_has_the_closed_loops_and_leaves_the_open_ones_to_the_plot()
     text = results.render(ServingResults(runs, [Limit(100, 600.0)]), Conditions(machine=MACHINE, repetitions=1), "plot.svg")
 
     rows = [line.split(" | ")[1:4] for line in text.splitlines() if line.startswith("|")]
-    assert rows[2:] == [[OWN, "300", ""], [SAME, "200", "1.5"], [results.LIMIT, "600", ""]]
+    assert rows[2:] == [[OWN, "300", "1"], [SAME, "200", "1.5"], [results.LIMIT, "600", "n/a"]]
     assert "10.0%" in text, "the share of our requests that did not count"
 
 
@@ -88,7 +88,6 @@ def test_a_file_that_is_no_such_result_is_refused(tmp_path: Path) -> None:
     assert (done.exit_code, "is not a result of `bench serve`" in done.stderr) == (2, True)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_all_systems_are_measured_and_the_page_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "LOCK", tmp_path / "lock")

@@ -14,7 +14,6 @@ def test_every_user_and_every_item_occurs() -> None:
     assert (len(users), set(users), set(items)) == (9000, set(range(5000)), set(range(70)))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_cluster_is_measured_in_every_step(tmp_path: Path) -> None:
     size = measure(3000, 1000, 3000, 0.5, tmp_path, lambda _: None)

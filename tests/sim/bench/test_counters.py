@@ -166,7 +166,6 @@ def reads_and_writes(pids: list[int]) -> int:
     return sum(int(count) for name, count in lines if name in ("syscr:", "syscw:"))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="this kernel does not count the system calls of a process")
 def test_real_nodes_make_no_system_call_in_vain_for_an_update(tmp_path: Path) -> None:

@@ -131,11 +131,10 @@ def test_a_page_with_the_section_of_targets_gets_no_second_value_for_a_load(tmp_
     page.write_text(with_section(page, throughput.SECTION, "the speed of Raft and BFT"))
     assert bench("protocols", "--from", stored, "--page", page).exit_code == 0
     rows = re.findall(r"^\| [^|]* (\|.*\d.*\|)$", page.read_text(), re.M)
-    assert rows == ["|  | 0.5 |  |", "|  | 1.5 |  |", "| 150 | 150 | 150 |"]
+    assert rows == ["| 1 | 0.5 | 0.125 |", "| 1 | 1.5 | 4.5 |", "| 150 | 150 | 150 |"]
     assert "updates/s" not in (tmp_path / "images/benchmarks-protocols.svg").read_text()
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_real_nodes_of_paxos_fill_their_column_and_the_page_can_be_written_again(tmp_path: Path) -> None:
     for name in ("reference", "images"):

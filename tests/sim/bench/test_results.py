@@ -195,11 +195,12 @@ def test_runs_can_be_written_to_json_csv_and_parquet_and_read_back(tmp_path: Pat
 @pytest.mark.simulation
 def test_the_page_and_its_plots_show_all_systems(tmp_path: Path) -> None:
     runs = [*make_runs("raft", 50_000.0, 51_000.0), *make_runs("etcd", 10_000.0, 10_100.0)]
-    problems = ["no power. Last log lines: n1: Traceback"]
+    problems = ["on host-1: etcd, 1 update in flight: code=400. Last log lines: n1: Traceback"]
     result = {"environment": MACHINE, "settings": SETTINGS, "machines": {}, "missing": {}, "problems": problems}
     text = targets_section.render(result, runs, ["../images/benchmarks.svg"])
     assert "| 1,000 updates in flight | our Raft | 50,500 ± 6,400 |" in text
-    assert "- no power" in text
+    assert "could not be made, of: etcd, 1 update in flight." in text
+    assert "code=400" not in text
     assert "Traceback" not in text
     for name in ("plot.svg", "plot.pdf"):
         plot(runs, tmp_path / name, page.caption(result, runs))

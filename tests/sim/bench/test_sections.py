@@ -62,7 +62,12 @@ def test_both_ends_of_a_ratios_interval_count() -> None:
 
 
 def test_a_row_without_a_figure_is_left_out_and_named_if_it_was_measured() -> None:
-    rows = [("load", "noisy", DASH, ""), ("load", "absent", "", ""), ("load", "steady", DASH, "5"), ("load", "next", "6", "7")]
+    rows = [
+        ("load", "noisy", DASH, sections.BASELINE),
+        ("load", "absent", sections.NOT_MEASURED, sections.NOT_MEASURED),
+        ("load", "steady", DASH, "5"),
+        ("load", "next", "6", "7"),
+    ]
 
     table, sentence = sections.figure_table(("a", "b", "c", "d"), rows, labels=2).split("\n\n")
 

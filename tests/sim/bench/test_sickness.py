@@ -78,7 +78,7 @@ def test_the_last_column_names_who_missed_the_target_and_with_several_seeds_how_
 
     marks = [table.table(runs)[1][0][-1] for runs in ([GOOD], [bad], [GOOD, bad])]
 
-    assert marks == ["", "Raft", "Raft in 1 of 2 runs"]
+    assert marks == ["nobody", "Raft", "Raft in 1 of 2 runs"]
 
 
 def test_every_case_is_a_valid_scenario() -> None:

@@ -137,7 +137,6 @@ def test_there_are_fewer_large_values_so_that_they_fit_into_memory() -> None:
         throughput.check_bytes(280, 60_000)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("system", ["raft", pytest.param("etcd", marks=pytest.mark.slow)])
 def test_a_short_run_of_a_real_node(system: str, tmp_path: Path) -> None:
     if system == "etcd" and shutil.which("etcd") is None:

@@ -27,7 +27,6 @@ def test_scripts_and_their_subcommands_accept_the_short_option_for_help(words: l
     check_help(run_inside(*words, "-h"), words)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_partition_accepts_the_short_option_for_help() -> None:
     """Runs in a new process, because this script may use compiled modules."""

@@ -214,7 +214,6 @@ print(sorted({"numba", "llvmlite"} & set(sys.modules)), file=sys.stderr)
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_help_of_a_group_imports_nothing_slow_and_no_help_compiles_the_model() -> None:
     done = subprocess.run([sys.executable, "-c", IMPORTS, *GROUPS], cwd=ROOT, capture_output=True, text=True, timeout=120)

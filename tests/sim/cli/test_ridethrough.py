@@ -56,7 +56,6 @@ def test_every_file_in_the_packages_is_installed() -> None:
     assert [path for path in data if not any(map(path.match, patterns))] == []
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("typed", "offered"),
@@ -69,7 +68,6 @@ def test_bash_completes_tools_commands_options_and_choices(typed: str, offered: 
     assert run("bash", "-c", script, PATH=f"{BIN}:{os.environ['PATH']}").stdout.split() == [offered]
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     "called",
@@ -88,7 +86,6 @@ def test_a_hint_names_the_command_as_it_was_called(called: str, tmp_path: Path) 
     assert f"`{called} init`" in done.stderr
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_replay_line_of_a_mutant_repeats_its_run(tmp_path: Path) -> None:
     words = ["partition", "replay", "1", "--mutant", "votes-twice", "--nodes", "3", "--fault", "partition", "--json"]
@@ -105,7 +102,6 @@ def test_a_users_own_script_is_not_taken_for_a_launcher(tmp_path: Path, monkeypa
     assert invocation.command("drill") == "ridethrough drill"
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_of_the_files_in_the_current_folder_only_a_named_plugin_is_imported(tmp_path: Path) -> None:
     for name in ("node", "sim", "consensus", "random", "trio"):

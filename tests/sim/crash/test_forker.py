@@ -7,7 +7,7 @@ import pytest
 
 from sim.crash.forker import Forker
 
-pytestmark = [pytest.mark.medium, pytest.mark.process]
+pytestmark = pytest.mark.process
 HANG_S = 120
 
 

@@ -55,7 +55,7 @@ def virtual(tmp_path):
     assert not world.violation
 
 
-@pytest.fixture(params=["virtual", pytest.param("real", marks=[pytest.mark.process, pytest.mark.medium])])
+@pytest.fixture(params=["virtual", pytest.param("real", marks=pytest.mark.process)])
 def world(request):
     return request.getfixturevalue(request.param)
 
@@ -233,7 +233,6 @@ def test_faults_of_a_link_slow_down_a_client_that_connects_later(world, plans, w
 
 
 @pytest.mark.process
-@pytest.mark.medium
 def test_the_requests_of_earlier_releases_do_the_same_as_those_of_today(real, monkeypatch):
     of_nodes = [plan for plan in OF_NODES if plan.kind in ("pause", "throttle", "hang", "slow_disk")]
     of_links = [plan for plan in OF_LINKS if plan.kind in ("partition", "delay", "rate", "loss")]
@@ -258,7 +257,6 @@ def test_the_requests_of_earlier_releases_do_the_same_as_those_of_today(real, mo
 
 
 @pytest.mark.process
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("kind", "keys", "words"), [("kill", {}, "'kill'"), ("delay", {}, "'delay'"), ("throttle", {"share": 2}, "share")]
 )

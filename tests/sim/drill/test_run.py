@@ -38,7 +38,6 @@ max_quality_change = 0.05
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("outage_ms", [1000, 5])
 def test_one_call_runs_a_drill_and_says_which_checks_failed(outage_ms: int, tmp_path: Path) -> None:

@@ -68,7 +68,6 @@ def traced(tmp_path_factory: pytest.TempPathFactory) -> tuple[dict[str, Any], Pa
     return run(made(base, LOST.format(nodes=3)), base / "run", seed=9, command="again"), base / "run"
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_run_depends_only_on_the_seed_also_in_another_process_and_without_a_trace(
     traced: tuple[dict[str, Any], Path], tmp_path: Path, without_trace: None

@@ -27,7 +27,6 @@ def begun(task: Future[str]) -> Future[str]:
     return task
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_workers_ignore_ctrl_c_and_are_killed_when_it_interrupts_the_caller(method: str) -> None:
     others = set(active_children())

@@ -307,7 +307,6 @@ def plant(folder: Path, old: str, new: str) -> str:
     return "mine:Simplex"
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_scenario_of_twins_is_saved_as_a_plan_that_fails_in_the_same_way(tmp_path):
     protocol = plant(tmp_path, "seat.committee.quorum", "seat.committee.honest")
@@ -321,7 +320,6 @@ def test_a_scenario_of_twins_is_saved_as_a_plan_that_fails_in_the_same_way(tmp_p
     assert partition(tmp_path, "replay", "plan.json", "--protocol", "repaired:Simplex").returncode == 0
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("words", "problem"),

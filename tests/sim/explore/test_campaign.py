@@ -171,7 +171,6 @@ def summary_of(*results: RunResult, options: Options | None = None, complete: bo
     return summary
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_campaign_whose_worker_dies_exits_as_a_crash_and_reports_what_was_run() -> None:
     request = Request(Options(nodes=3, clients=2))
@@ -283,7 +282,6 @@ def command(line: str) -> dict:
     return json.loads(subprocess.run(words, capture_output=True, timeout=120).stdout)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_one_call_runs_the_same_campaign_as_the_command() -> None:
     result = run_campaign(3, first=5, nodes=3, clients=2, faults="partition", jobs=1)
@@ -293,7 +291,6 @@ def test_one_call_runs_the_same_campaign_as_the_command() -> None:
     assert result.digest in printed.values()
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_failing_seed_is_a_result_with_a_command_that_repeats_it(monkeypatch: pytest.MonkeyPatch, request) -> None:
     monkeypatch.setenv("PYTHONPATH", str(request.config.rootpath / "tests" / "support"))

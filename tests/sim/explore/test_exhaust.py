@@ -346,7 +346,6 @@ def test_the_command_shows_a_run_that_leads_to_the_violation() -> None:
     assert "\nFAILED: " in done.stderr
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(("seconds", "code", "word"), [("600", 0, "PASSED"), ("0.001", 4, "VOID")])
 def test_the_command_ends_with_its_verdict(seconds: str, code: int, word: str) -> None:

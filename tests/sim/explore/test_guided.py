@@ -98,7 +98,6 @@ def test_a_campaign_begins_with_the_plans_of_its_corpus() -> None:
     assert found[3] not in known
 
 
-@pytest.mark.medium
 def test_plans_are_made_from_kept_ones() -> None:
     guide = Guide(Request())
     kept = guide.plans(range(1))[0]
@@ -112,7 +111,6 @@ def test_plans_are_made_from_kept_ones() -> None:
     assert copies > 10
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("protocol", ["raft", "bft"])
 def test_a_changed_plan_is_valid_and_damages_no_more_nodes_than_the_protocol_tolerates(protocol: str) -> None:
     guide = Guide(Request(Options(protocol=protocol, nodes=5 if protocol == "raft" else 4)))
@@ -129,7 +127,6 @@ def test_a_changed_plan_is_valid_and_damages_no_more_nodes_than_the_protocol_tol
         assert all(fault.until <= plan.duration for fault in plan.schedule)
 
 
-@pytest.mark.medium
 def test_a_corpus_is_a_folder_of_plans_that_can_be_merged_by_copying_files(tmp_path: Path) -> None:
     one, other = Request().plan(1), Request().plan(2)
     assert corpus.save(tmp_path / "one", [one, one]) == 1
@@ -183,7 +180,6 @@ def test_a_corpus_file_cannot_make_the_campaign_load_code(tmp_path: Path) -> Non
     assert corpus.load(tmp_path, Request())[0].oracles == ()
 
 
-@pytest.mark.medium
 def test_a_failure_of_a_guided_campaign_can_be_replayed_without_its_corpus(tmp_path: Path) -> None:
     (tmp_path / "never_leads.py").write_text(
         "from sim.virtual.oracles.oracle import Oracle\n"
@@ -228,7 +224,6 @@ def test_plans_of_a_corpus_have_only_the_faults_that_the_options_allow(tmp_path:
     assert (left.seed, left.weather.loss, left.weather.ordered) == (2, 0.0, True)
 
 
-@pytest.mark.medium
 def test_both_kinds_of_exploration_are_compared_until_they_catch_a_mutant(tmp_path: Path) -> None:
     told: list[object] = []
     (found,) = compare(["votes-twice"], "raft", Terms(stop=1, budget=20), 1, None, told.append)
@@ -264,7 +259,6 @@ def test_a_busy_plan_repeats_a_few_kinds_of_faults_and_damages_nothing_twice() -
     assert repeats > 40
 
 
-@pytest.mark.medium
 def test_thirty_busy_plans_have_every_kind_of_fault_and_of_cluster() -> None:
     rng, busy = Random(3), BusyPlans()
     found = [busy.make(rng, [Request().uniform_plan(seed) for seed in range(first, first + 16)]) for first in range(0, 480, 16)]
@@ -284,7 +278,6 @@ def test_a_campaign_with_the_usual_options_begins_with_the_stored_plans_and_runs
         assert starters.load(Request(options)) == []
 
 
-@pytest.mark.medium
 def test_the_stored_plans_still_reach_more_marks_than_random_ones_in_fewer_turns() -> None:
     """If this fails, choose them again: `python -m sim.explore.guided.starters`."""
     request = Request()
@@ -300,7 +293,6 @@ def test_runs_are_chosen_by_what_they_add_to_the_marks_for_their_time() -> None:
     assert [plan.seed for plan in starters.best_first(results, 3)] == [0, 2, 1]
 
 
-@pytest.mark.medium
 def test_most_busy_plans_have_few_nodes_unless_the_user_asks_for_a_certain_number(tmp_path: Path) -> None:
     sizes = {}
     for nodes in (5, 7):

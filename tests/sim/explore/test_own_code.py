@@ -114,7 +114,6 @@ def test_a_crash_is_a_finding_although_no_check_has_failed(tmp_path: Path) -> No
     assert any("a node crashes" in line for line in summary(table))
 
 
-@pytest.mark.medium
 def test_a_mutant_that_hangs_is_stopped_after_few_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "TIMEOUT_S", 0.5)
     mutant = own_mutant(tmp_path, "next(number for number in iter(int, 1) if number)")

@@ -117,7 +117,6 @@ def test_the_conformance_suite_demands_reads_at_followers(monkeypatch: pytest.Mo
         test(Paxos, subjects.protocol(PAXOS))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_conform_tests_a_file_in_the_current_folder_whatever_configuration_lies_there(tmp_path: Path) -> None:
     source = Path(paxos.__file__).read_text(encoding="utf-8")

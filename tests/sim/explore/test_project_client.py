@@ -82,7 +82,6 @@ def test_faults_that_the_project_client_cannot_have_are_not_required() -> None:
     assert not {*UNSUITED, "members"} & {*Summary(request=REQUEST).without_effect()}
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_long_campaign_with_the_project_client_need_not_reach_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[Campaign] = []
@@ -144,7 +143,6 @@ def test_an_interruption_reaches_the_caller_unwrapped(
         play(REQUEST, Plan(1, nodes=3, clients=1))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(("protocol", "mutant"), [("raft", "client-renumbers-retries"), ("bft", "client-counts-a-member-twice")])
 def test_the_seeds_of_a_default_campaign_catch_a_mutant_of_the_client(protocol: str, mutant: str) -> None:

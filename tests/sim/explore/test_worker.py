@@ -54,7 +54,6 @@ def hashes_of_a_fresh_process(hash_seed: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-@pytest.mark.medium
 def test_a_seed_has_one_trace_hash_in_any_process_alone_or_after_others_traced_or_not() -> None:
     here = hashes_of_a_fresh_process("1")
     assert len(set(here)) == COUNT
@@ -94,7 +93,6 @@ def no_collections() -> Iterator[None]:
     gc.enable()
 
 
-@pytest.mark.medium
 @pytest.mark.usefixtures("no_collections")
 def test_a_run_that_does_not_end_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     def hang(self: World) -> None:
@@ -286,14 +284,12 @@ def scheduler() -> Iterator[str]:
             yield cluster.scheduler_address
 
 
-@pytest.mark.medium
 def test_one_process_and_two_give_the_same_results(by_processes: tuple[Any, ...]) -> None:
     with worker.processes(1, CAMPAIGN.request) as engine:
         assert outcome(run(CAMPAIGN, engine, quiet)) == by_processes
     assert len(by_processes[0]) == CAMPAIGN.seeds
 
 
-@pytest.mark.medium
 @pytest.mark.filterwarnings("default")
 def test_a_cluster_gives_the_same_results_as_processes(by_processes: tuple[Any, ...], scheduler: str) -> None:
     with worker.cluster(scheduler, CAMPAIGN.request) as engine:
@@ -301,7 +297,6 @@ def test_a_cluster_gives_the_same_results_as_processes(by_processes: tuple[Any, 
         assert outcome(run(CAMPAIGN, engine, quiet)) == by_processes
 
 
-@pytest.mark.medium
 @pytest.mark.filterwarnings("default")
 def test_a_cluster_whose_workers_run_other_code_is_refused(scheduler: str) -> None:
     with worker.cluster(scheduler, CAMPAIGN.request) as engine:
@@ -310,7 +305,6 @@ def test_a_cluster_whose_workers_run_other_code_is_refused(scheduler: str) -> No
             run(CAMPAIGN, engine, quiet)
 
 
-@pytest.mark.medium
 @pytest.mark.filterwarnings("default")
 def test_the_time_limit_works_on_a_cluster(scheduler: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "endless.py").write_text(ENDLESS)
@@ -327,7 +321,6 @@ def test_the_error_without_the_optional_extra_names_it(monkeypatch: pytest.Monke
         pass
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "nonsense://x"])
 @pytest.mark.filterwarnings("default")
 def test_an_address_where_no_scheduler_answers_is_refused(address: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,6 @@ def many() -> tuple[Plan, ...]:
     return tuple(draw(seed) for seed in range(2000))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_same_seed_gives_the_same_plan_whatever_the_hash_seed() -> None:
     assert [draw(seed) for seed in range(50)] == list(many()[:50])

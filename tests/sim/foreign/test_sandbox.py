@@ -114,7 +114,6 @@ def test_pause_and_kill_reach_a_child_that_left_the_process_group(
     assert not any(map(is_alive, everyone))
 
 
-@pytest.mark.medium
 def test_a_program_outlives_the_thread_that_started_it(log: Path) -> None:
     programs: list[Program] = []
     thread = threading.Thread(target=lambda: programs.append(started(FAMILY, log, cwd=Path("/"))))

@@ -77,7 +77,6 @@ async def witnesses(cluster: LocalClusterFolder, client: Client, blamed: str, st
     return sum(bool(who) for who in held.values()) >= 2
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_others_record_evidence_against_a_node_that_equivocates_and_continue(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c", {"n2": "equivocate"})

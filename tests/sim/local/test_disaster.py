@@ -302,7 +302,6 @@ def test_wrong_options_of_recover_are_refused(tmp_path: Path, words: tuple[str, 
     assert error in done.stdout
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_writes_of_a_node_that_has_raised_the_alarm_are_recovered_while_the_others_serve(tmp_path: Path) -> None:
     old = stopped_cluster(tmp_path / "c", n1=[1, 2, 2], n2=[1, 2, 2])
@@ -328,7 +327,6 @@ def test_the_writes_of_a_node_that_has_raised_the_alarm_are_recovered_while_the_
 # Commands that are killed
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("command", ["backup", "recover", "recover to hosts"])
 def test_a_killed_command_leaves_no_folder_or_a_complete_one_and_can_be_repeated(

@@ -20,7 +20,6 @@ pytestmark = [pytest.mark.process, WITH_THREADS]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[3])}
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(("protocol", "nodes"), [("raft", 1), ("bft", 4)])
 def test_each_write_of_a_parent_its_children_and_a_grandchild_is_applied_once(protocol, nodes):
     def write(who):
@@ -82,7 +81,6 @@ print(folder.exists())
 """
 
 
-@pytest.mark.medium
 def test_however_a_child_ends_the_parents_cluster_and_feed_go_on():
     command = [sys.executable, "-W", "error", "-c", LEAVING]
     done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=180)
@@ -100,7 +98,6 @@ def test_forks(local_cluster):
 """
 
 
-@pytest.mark.medium
 def test_a_child_that_reaches_the_teardown_of_a_fixture_leaves_its_cluster_alone(tmp_path):
     (tmp_path / "test_user.py").write_text(FORKING_TEST)
     command = [sys.executable, "-m", "pytest", "-p", "ridethrough.pytest_plugin", "--basetemp=base"]

@@ -59,7 +59,6 @@ def wait_for(marks_folder: Path, state: str) -> bool:
     return False
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_power_cut_between_a_write_and_its_fsync_loses_no_record_that_was_reported_as_durable(tmp_path: Path) -> None:
     data, marks_folder = tmp_path / "data", tmp_path / "platter"

@@ -132,7 +132,6 @@ def test_a_member_without_its_key_is_refused_before_its_disk_is_touched(tmp_path
         cluster.replace("n2")
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_backup_without_a_member_whose_key_is_lost_keeps_the_writes(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "old", protocol="bft", machine="kv") as old:

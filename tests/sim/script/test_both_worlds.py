@@ -10,10 +10,7 @@ from ridethrough import ClientError, ClusterError, Consistency, LocalCluster, St
 from sim.examples.simplex import Simplex
 
 PROTOCOLS = {"raft": ("raft", 3), "bft": ("bft", 4), "simplex": (Simplex, 4)}
-WORLDS = [
-    pytest.param(VirtualCluster, id="virtual"),
-    pytest.param(LocalCluster, id="real", marks=[pytest.mark.process, pytest.mark.medium]),
-]
+WORLDS = [pytest.param(VirtualCluster, id="virtual"), pytest.param(LocalCluster, id="real", marks=pytest.mark.process)]
 
 
 @pytest.fixture(scope="module", params=WORLDS)

@@ -152,7 +152,6 @@ def test_an_interrupt_in_a_notebook_cancels_the_blocking_call():
 # With processes
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_pytest_plugin_imports_nothing_but_the_front_door():
     plugin = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"]["pytest11"]["ridethrough"]
@@ -161,7 +160,6 @@ def test_the_pytest_plugin_imports_nothing_but_the_front_door():
     assert done.stdout.split() == ["ridethrough", "ridethrough.pytest_plugin"]
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_two_clusters_outlive_the_threads_that_started_them_and_close_leaves_nothing():
     with ThreadPoolExecutor(2) as threads:
@@ -180,7 +178,6 @@ def test_two_clusters_outlive_the_threads_that_started_them_and_close_leaves_not
         one.verify()
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_cluster_forgets_the_clients_that_are_closed_and_closes_the_others():
     with standin() as cluster:
@@ -193,7 +190,6 @@ def test_a_cluster_forgets_the_clients_that_are_closed_and_closes_the_others():
     assert left_open.closed
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_partitions_take_nodes_and_domains_and_an_attached_cluster_is_left_running(tmp_path):
     with standin(tmp_path, domains=2) as owner:
@@ -214,7 +210,6 @@ def test_partitions_take_nodes_and_domains_and_an_attached_cluster_is_left_runni
     assert (owner.running, owner.exists) == (False, True)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_new_cluster_moves_if_another_program_takes_one_of_its_ports(monkeypatch):
     create = layout.create
@@ -232,7 +227,6 @@ def test_a_new_cluster_moves_if_another_program_takes_one_of_its_ports(monkeypat
             assert layout.load(cluster.folder).base_port != taker.getsockname()[1]
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_cluster_with_a_plugin_starts_again_with_its_data_and_works_inside_trio(tmp_path, monkeypatch):
     (tmp_path / "beside_the_test.py").write_text("from node.kv import KvMachine as Mine\n")
@@ -264,7 +258,6 @@ def test_a_cluster_with_a_plugin_starts_again_with_its_data_and_works_inside_tri
     trio.run(again)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize("then", ["pass", "cluster.down()"])
 def test_nothing_is_left_of_a_temporary_cluster_whose_program_is_killed(then):
@@ -287,7 +280,6 @@ def test_nothing_is_left_of_a_temporary_cluster_whose_program_is_killed(then):
     assert not folder.parent.exists()
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_die_with_parent_follows_the_process_that_called_up(tmp_path):
     up = [sys.executable, "scripts/cluster.py", "up", tmp_path, "--nodes=1", "--wait=0", "--die-with-parent", "--json"]
@@ -360,7 +352,6 @@ def test_bad(make_local_cluster):
 """
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_fixture_stops_the_cluster_of_a_failed_test_keeps_its_logs_and_says_where(tmp_path):
     (tmp_path / "test_user.py").write_text(USER_TESTS)

@@ -53,7 +53,6 @@ def test_a_script_finds_a_planted_bug_that_loses_writes(mutant, tmp_path):
     assert "seed=1" in done.stderr
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_write_is_missed_although_all_real_disks_agree(tmp_path):
     with LocalCluster(tmp_path / "cluster", nodes=3, machine="kv") as cluster:
@@ -166,7 +165,6 @@ def test_a_virtual_cluster_is_verified_without_a_real_file(protocol, monkeypatch
     assert result.checks["writes_in_log"].counted == 1
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_without_the_module_of_the_machine_the_disks_are_compared_and_the_replay_is_left_out(tmp_path, monkeypatch):
     with LocalCluster(tmp_path / "cluster", nodes=2, domains=2, machine="sim.examples.locks:Locks") as cluster:

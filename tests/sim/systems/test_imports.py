@@ -6,7 +6,6 @@ import sys
 import pytest
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_drill_and_the_crash_test_start_without_the_ranking_model() -> None:
     program = "import sys, sim.cli.drill.run, sim.crash.run; print({'numba', 'llvmlite'} & set(sys.modules))"

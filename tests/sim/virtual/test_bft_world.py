@@ -171,7 +171,6 @@ def test_an_equivocator_is_found_out() -> None:
     assert blamed == {"n1"}
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_same_seed_gives_the_same_trace_in_a_fresh_process_whatever_the_hash_seed() -> None:
     program = (

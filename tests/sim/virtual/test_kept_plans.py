@@ -1,5 +1,5 @@
-"""Tests with plans of simulated runs that once failed and must pass now. Each file's name says what happened. The test that
-mentions a file explains the cause."""
+"""Tests with plans of simulated runs that once failed and must pass now. Any change of the messages can make a plan miss its
+situation, so a cause also needs a test that provokes it directly."""
 
 from __future__ import annotations
 
@@ -23,56 +23,79 @@ from sim.virtual.oracles.raft_evidence import AnnouncedCommits
 from sim.virtual.records.result import LIVENESS, OK, RunResult
 from sim.virtual.world import observed
 
-# bft-snapshots-that-nobody-else-has-signed: nodes kept only their two newest snapshots, and no node had the one that a quorum had
-# signed. tests/node/replica/test_snapshots.py tests that it is kept. Since clients ask for one entry at a time, this plan
-# passes even if that snapshot is not kept. half-cut-leader-with-a-dead-voter: a leader that could commit nothing kept its place.
-# A test below sets up the same situation. a-short-session-*: sessions live for 1.2 s, clients act once a second, and two of five
-# nodes are dark. A client opened a new session only in its next turn and wrote in the turn after that. If it had asked a dark
-# node first, the session had expired by then. Any change of the messages can hide this; tests/sim/virtual/test_world.py tests the
-# cause. candidacy-and-the-end-of-its-log-in-one-sync: clients now open sessions with more patience, so this plan passes even
-# without the oracle's rule for which it was kept. No seed that needs the rule is known yet.
-# a-diverged-node-leads-after-the-repair: a node whose memory had failed became the leader when all faults were over. Clients
-# ignore its answers. It had written over the wrong values, so the nodes found no difference. The simulator took that for a
-# standstill. a-damaged-snapshot-and-an-idle-cluster: n2 needed the leader's snapshot, which was damaged. The leader took the next
-# one only when its log had grown enough, which never happened without new writes. a-late-reply-of-a-node-with-wrong-memory: n5
-# replied while its state was wrong. The reply was delayed until n5 had repaired its state, so the client no longer ignored it,
-# and the run failed although the nodes were correct. a-full-disk-and-a-greedy-reservation: disks were almost full for good. The
-# reservation for the next snapshot took all that was free, so the journal had no space left, and two nodes never caught up.
-# a-short-settle-and-a-successor-with-slow-links: the pause after a failed handover grew only up to `settle`. Three nodes on
-# battery power took turns in asking a node that could not win, and the elections never ended.
-# an-older-disk-of-a-member-that-is-added-again: the leader had forgotten a removed member and its acknowledgements. The oracle
-# still expected an alarm. an-older-disk-that-is-also-damaged: the node knew that it had lost entries, so the leader did not
-# remind it. But it had acknowledged more than its older journal said, and would have voted for a candidate without them.
-# bft-a-session-is-evicted-before-it-is-confirmed: the real client repeated its request forever, and nobody answered the copies.
-# bft-a-twin-evicts-an-unconfirmed-session: the simulated client had the same fault.
-# bft-a-former-liar-rejoins-late: the others ignored its nonce for ten seconds, as they should. The check allowed only six.
-# bft-a-liar-alters-the-first-command: a Byzantine joiner changed a bit of it in its own batch. Nodes accept any well-formed first
-# command, and ignore it once the log has begun. The oracle allowed only the true one.
-# bft-a-member-fetches-deleted-snapshots: checkpoints came so often that the others had deleted each snapshot before n1 asked for
-# it. All of them said so, but n1 waited three seconds each time before it turned to a newer one.
-# bft-a-new-checkpoint-just-before-the-last-denial: n1 heard of each new checkpoint a millisecond before it learned that the old
-# snapshot was gone. It turned to the new one only 200 ms later, when that was gone as well, and so it never caught up.
-# bft-a-new-checkpoint-just-after-a-denial: the same, but n1 heard of the checkpoint after one denial, and waited for another.
-# a-slow-model-and-a-read-behind-other-queries: a false alarm. The clients had stopped, but the leader was still working off
-# their queries, at 30 ms each, when the last read came.
-# an-older-disk-that-another-fault-starts-early: a false alarm. The node was reminded, and voted, while the fault `older disk`
-# believed it to be down. The fault then gave it its newest disk back, which lacked the vote.
-# a-slow-piece-of-a-snapshot-outlasts-the-repair: a false alarm. A piece that had begun at 2.5 KiB a second was still under way
-# when the time for catching up was over.
-# a-successor-that-no-survey-has-asked: the leader counted its surveys of n5 for n3, too. So it took n3 for a node of a release
-# that answers none, and asked it to take over, although it reached no quorum.
-# bft-copies-of-a-query-fill-the-queue: a false alarm. The network delivered queries twice, and each copy took a place in the
-# queue. The oracle counted both as one, which left with the first reply.
-# a-recovered-leader-on-links-with-jitter: n5 was called slow until all of its debt was paid, and the jitter kept adding to it.
-# late-copies-of-echoes: copies that came two seconds late counted as round trips, so the followers waited long for a lost leader.
-# lost-entries-behind-a-slow-piece: a false alarm. A piece of a snapshot, sent before the repair, needed longer than the limit.
-# bft-a-certified-snapshot-after-a-fault-of-memory: a false alarm. New members counted as diverged because they had installed a
-# snapshot, although a quorum had signed it. So the client ignored their answers.
-# bft-a-late-consent-to-a-switch: a member in the second epoch took a message of the first one for a forgery.
-# bft-a-turncoat-joins-the-next-committee: a false alarm. Two nodes turned Byzantine after the next roster had been drawn.
-# bft-a-liar-guesses-the-nonce-of-a-read: a false alarm. Its answer came in the turn that made the request, and was not counted.
-# stragglers-on-the-link-to-a-voter-with-three-votes: n5 was called slow, because each of its quorums needed that one link.
-# tests/sim/virtual/phases/test_sick_rounds.py provokes the cause.
+GUARDED = {
+    "a-damaged-snapshot-and-an-idle-cluster": (
+        "A leader whose snapshot is damaged takes a new one for a peer, even without new writes."
+    ),
+    "a-diverged-node-leads-after-the-repair": "It is no standstill if clients ignore a leader whose memory had failed.",
+    "a-full-disk-and-a-greedy-reservation": (
+        "On an almost full disk, the reservation for a snapshot leaves space for the journal."
+    ),
+    "a-late-reply-of-a-node-with-wrong-memory": "A wrong reply is ignored even if it arrives after its node's repair.",
+    "a-recovered-leader-on-links-with-jitter": "Jitter does not keep a leader that has recovered marked as slow.",
+    "a-short-session-and-a-client-that-wanders": "A client writes as soon as it has a session, which would otherwise expire.",
+    "a-short-session-and-a-leader-that-is-paused": "The same, if the client asks a paused node first.",
+    "a-short-settle-and-a-successor-with-slow-links": (
+        "The pause after a failed transfer grows beyond `settle`, so elections end."
+    ),
+    "a-slow-model-and-a-read-behind-other-queries": (
+        "A read is not late if it waits behind the queries of clients that have stopped."
+    ),
+    "a-slow-piece-of-a-snapshot-outlasts-the-repair": (
+        "The time for catching up allows for a piece that is still on a slow link."
+    ),
+    "a-successor-that-no-survey-has-asked": (
+        "Surveys are counted for each node, so a leader asks no successor that it has not surveyed."
+    ),
+    "a-wrong-leaders-snapshot-in-a-report": (
+        "The simulator knows that a snapshot is wrong before a node reports the state from it."
+    ),
+    "all-disks-are-full-and-sessions-cannot-expire": "Idle sessions need not expire while nothing can be written.",
+    "an-older-disk-of-a-member-that-is-added-again": (
+        "No alarm is due for acknowledgements that the leader forgot with a removed member."
+    ),
+    "an-older-disk-that-another-fault-starts-early": (
+        "The fault `older disk` does not swap the disk of a node that has voted since."
+    ),
+    "an-older-disk-that-is-also-damaged": (
+        "A node that knows of lost entries is still reminded of later ones that it acknowledged."
+    ),
+    "bft-a-certified-snapshot-after-a-fault-of-memory": (
+        "A new member that installs a certified snapshot does not count as diverged."
+    ),
+    "bft-a-former-liar-rejoins-late": (
+        "The time for rejoining allows for the ten seconds in which the others ignore a liar's nonce."
+    ),
+    "bft-a-good-block-before-garbage": "A requested block joins the chain although garbage follows it in the message.",
+    "bft-a-late-consent-to-a-switch": "A member does not take a message of the previous epoch for a forgery.",
+    "bft-a-liar-alters-the-first-command": "The oracle accepts any well-formed first command from a liar, as the nodes do.",
+    "bft-a-liar-guesses-the-nonce-of-a-read": "An answer counts although it arrives in the turn that makes the request.",
+    "bft-a-member-fetches-deleted-snapshots": "A member turns to a newer snapshot as soon as all peers have denied having one.",
+    "bft-a-member-that-waits-for-what-is-ordered": (
+        "After installing a snapshot, a member does not wait for the batches that it covers."
+    ),
+    "bft-a-new-checkpoint-just-after-a-denial": "After one denial, a member turns to a checkpoint of which it hears next.",
+    "bft-a-new-checkpoint-just-before-the-last-denial": "The same, if it hears of that checkpoint just before the last denial.",
+    "bft-a-peers-state-from-ahead-of-the-log": "A diverged replica takes no peer's state from ahead of its own log.",
+    "bft-a-session-is-evicted-before-it-is-confirmed": (
+        "The real client gives up a session that was evicted before it was confirmed."
+    ),
+    "bft-a-turncoat-joins-the-next-committee": (
+        "Nodes that turn Byzantine after the next roster was drawn cause no false alarm."
+    ),
+    "bft-a-twin-evicts-an-unconfirmed-session": "The simulated client gives up such a session, too.",
+    "bft-copies-of-a-query-fill-the-queue": "The oracle counts a place in the queue for each copy of a duplicated query.",
+    "conflicting-tail-under-a-snapshot-and-a-kill": "After a kill, an unsynced snapshot may have replaced a conflicting tail.",
+    "half-cut-leader-with-a-dead-voter": "A leader that can commit nothing steps down.",
+    "late-copies-of-echoes": "A late copy of an echo does not count as a round trip, which would delay the next election.",
+    "lost-entries-behind-a-slow-piece": (
+        "The time for fetching lost entries allows for a piece that was sent before the repair."
+    ),
+    "stragglers-on-the-link-to-a-voter-with-three-votes": (
+        "A node is not slow just because each of its quorums needs one bad link."
+    ),
+}
+"""Name of a plan -> what holds since its failure was mended. A plan that is about an oracle once raised a false alarm."""
 PLANS = sorted((Path(__file__).parent / "plans").glob("*.json"))
 
 
@@ -100,7 +123,11 @@ def run_as_it_failed(name: str) -> RunResult:
 @pytest.mark.parametrize("path", PLANS, ids=lambda path: path.stem)
 def test_a_plan_that_once_failed_passes(path: Path) -> None:
     result = run(path.stem)
-    assert result.outcome == OK, f"{result.oracle}: {result.text}"
+    assert result.outcome == OK, f"{result.oracle}: {result.text}. The plan is kept for this: {GUARDED[path.stem]}"
+
+
+def test_each_plan_says_what_it_guards() -> None:
+    assert {path.stem for path in PLANS} == GUARDED.keys()
 
 
 @pytest.mark.medium
@@ -141,17 +168,6 @@ def test_after_a_kill_a_snapshot_may_replace_a_conflicting_tail_before_it_is_syn
     result = run_as_it_failed("conflicting-tail-under-a-snapshot-and-a-kill")
     assert result.outcome == OK, result.text
     assert result.marks["a snapshot is installed, and a conflicting tail is dropped"] >= 1
-
-
-@pytest.mark.medium
-def test_a_candidate_may_ask_for_votes_although_the_same_sync_has_truncated_its_log() -> None:
-    """n5's disk is slow. One sync makes three things durable: the entries up to 278, n5's vote for itself, and the truncation to
-    228 by the leader that has won the same term. The vote request had waited only for the first two, but the oracle also took the
-    truncation into account."""
-    result = run_as_it_failed("candidacy-and-the-end-of-its-log-in-one-sync")
-    assert result.outcome == OK, result.text
-    assert result.marks["a candidate becomes a follower: another one has won the term"] >= 1
-    assert result.marks["durable entries are dropped from the log"] >= 1
 
 
 @pytest.mark.medium

@@ -61,7 +61,6 @@ def test_a_run_goes_well_and_the_same_plan_gives_the_same_hash_traced_or_not(see
     assert (one.messages, one.turns, one.bites) == (traced.messages, traced.turns, traced.bites)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_the_hash_is_the_same_in_a_fresh_process_whatever_its_hash_seed() -> None:
     plan = replace(draw(3), duration=2_000_000, operations=40)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 PATCH = "from gevent import monkey; monkey.patch_all()"
 IMPORT = "from ridethrough import SyncClient"

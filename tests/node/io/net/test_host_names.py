@@ -94,7 +94,6 @@ async def test_all_addresses_of_a_name_are_tried(server: NameServer) -> None:
         await host_names.open_stream("n1.test", port, 20)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_a_client_connects_although_each_lookup_outlasts_an_attempt(server: NameServer, tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path / "c", 1)) as made:

@@ -25,7 +25,7 @@ from node.io.security.revocation import REVOKED, write_revoked
 from node.kv import put
 from sim.local.folder.ports import HOST
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 PAST = datetime.now(UTC) - timedelta(days=30)
 

@@ -41,7 +41,6 @@ async def value_of(client: Client, key: bytes) -> bytes:
     return answer.result
 
 
-@pytest.mark.medium
 def test_writes_can_be_proven_and_survive_a_silent_node_and_a_restart_of_all_nodes(tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path, 4, protocol="bft", timing=TIMING)) as made:
         nodes = {name: made.start(name) for name in made.names}

@@ -31,7 +31,7 @@ from node.protocol import (
     StatusRequest,
 )
 
-pytestmark = [pytest.mark.process, pytest.mark.medium]
+pytestmark = pytest.mark.process
 
 MIB = 1 << 20
 

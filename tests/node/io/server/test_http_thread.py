@@ -86,7 +86,6 @@ async def wait_for_leader(node: Node) -> None:
             await trio.sleep(0.01)
 
 
-@pytest.mark.medium
 async def test_a_node_that_was_stopped_leaves_no_threads_and_no_open_files(tmp_path: Path) -> None:
     made = RealCluster(tmp_path / "c", 1)
     open_files: list[int] = []

@@ -64,7 +64,6 @@ async def test_http_requests_are_answered_as_soon_as_the_node_serves(alone: tupl
     assert body["version"] == node.events("serving")[0]["version"] == VERSION
 
 
-@pytest.mark.medium
 async def test_connections_that_break_the_protocol_are_closed_and_the_node_goes_on(alone: tuple[RealCluster, RealNode]) -> None:
     made, node = alone
     hello = wire.encode(Hello(wire.VERSION, made.cluster, "client"))
@@ -118,7 +117,6 @@ async def test_connections_that_break_the_protocol_are_closed_and_the_node_goes_
     assert [line["term"] for line in node.events("role")][-1] < 99
 
 
-@pytest.mark.medium
 async def test_connections_that_send_nothing_do_not_keep_clients_out(alone: tuple[RealCluster, RealNode]) -> None:
     made, node = alone
     silent = [socket.create_connection((HOST, made.ports["n1"])) for _ in range(100)]
@@ -213,7 +211,6 @@ async def test_sigterm_ends_a_node_with_exit_code_0_while_all_sorts_of_clients_a
     assert code == 0
 
 
-@pytest.mark.medium
 def test_a_signal_before_the_node_serves_ends_it_with_exit_code_0(tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path / "c", 1)) as made:
         node = made.start("n1")
@@ -260,7 +257,6 @@ async def test_a_node_whose_disk_fails_stops_and_loses_no_acknowledged_write(tmp
         assert (await trio.to_thread.run_sync(node.stop))[0] == 0
 
 
-@pytest.mark.medium
 async def test_three_nodes_lose_no_write_while_each_in_turn_is_stopped_and_started(tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path / "c", 3)) as made:
         nodes = {name: made.start(name, shutdown_deadline=False) for name in made.names}

@@ -71,7 +71,6 @@ async def test_refusals_of_a_former_certificate_do_not_count(member, autojump_cl
     assert await member.is_ready_after({})
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_a_real_member_answers_the_question_of_another_and_logs_no_warning(tmp_path):
     with contextlib.closing(RealCluster(tmp_path, 4, protocol="bft")) as cluster:

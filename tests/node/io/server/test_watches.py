@@ -80,7 +80,6 @@ def test_a_node_whose_own_log_does_not_name_it_is_outside_from_its_start() -> No
     assert "not a member" in status[NOT_A_MEMBER]
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_a_member_that_was_removed_while_it_was_down_does_not_come_back_ready(tmp_path: Path) -> None:
     with contextlib.closing(RealCluster(tmp_path / "c", 3, operator="test")) as made:

@@ -27,7 +27,6 @@ from node.ranking.compiling import compiled, compiler, groups, object_code, pack
 from node.ranking.compiling.groups import Group, group_of
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_node_loads_its_model_without_the_compiler() -> None:
     code = "import sys, node.ranking.machine; print('numba' in sys.modules)"
@@ -158,7 +157,6 @@ def test_packaged_code_is_not_used_for_other_sources(package, monkeypatch):
     assert packaged.read(Group.BASIC) is None
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_workers_compile_each_loop_of_a_group_once():
     files = workers.make(Group.FIRST_MODEL, object_code.THIS_PROCESSOR)

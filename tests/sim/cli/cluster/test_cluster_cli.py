@@ -202,12 +202,10 @@ def test_invalid_input_is_reported_in_one_line_with_its_exit_code(cli: Cli, args
     assert answer["code"] == answer["exit_code"] == code
 
 
-@pytest.mark.medium
 def test_a_rank_request_that_no_node_answers_has_its_own_exit_code_and_says_why(cli: Cli) -> None:
     assert "n1: " in cli.inside("rank", "--user", "1", code=3).stderr
 
 
-@pytest.mark.medium
 def test_up_reports_if_there_is_no_leader_in_time_and_stops_the_cluster(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     done = cli.inside("up", "--nodes", "1", "--domains", "1", "--wait", "1", "--node-command", STANDIN, code=3)
@@ -220,7 +218,6 @@ def test_with_fewer_nodes_than_domains_each_node_has_its_own_domain(tmp_path: Pa
     assert made["nodes"]["n1"]["domain"] == "A"
 
 
-@pytest.mark.medium
 def test_a_cluster_comes_up_without_the_node_whose_journal_is_damaged(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cluster = layout.create(cli.folder, 3, 3, "kv")
@@ -239,7 +236,6 @@ def test_a_cluster_comes_up_without_the_node_whose_journal_is_damaged(tmp_path: 
         cli.inside("down")
 
 
-@pytest.mark.medium
 def test_up_says_how_to_replace_a_node_whose_disk_was_wiped_and_which_options_had_no_effect(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cluster = layout.create(cli.folder, 3, 3, "kv")
@@ -253,7 +249,6 @@ def test_up_says_how_to_replace_a_node_whose_disk_was_wiped_and_which_options_ha
         cli.inside("down")
 
 
-@pytest.mark.medium
 def test_up_reports_the_last_output_of_a_node_that_ended(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     last = json.dumps([sys.executable, "-c", "import sys; sys.exit('no room on the disk')"])
@@ -285,7 +280,6 @@ def test_a_cluster_whose_supervisor_file_is_invalid_counts_as_not_running(tmp_pa
     assert "cluster.py up`" in cli.inside("down", code=3).stderr
 
 
-@pytest.mark.medium
 def test_down_stops_a_cluster_even_if_its_configuration_has_become_invalid(tmp_path: Path) -> None:
     cli = Cli(tmp_path / "c")
     cli.inside("init", "--nodes", "1", "--domains", "1")

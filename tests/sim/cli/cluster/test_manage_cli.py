@@ -194,7 +194,6 @@ def holders(folder, text):
     return sorted(path.name.split("-")[0] for path in folder.iterdir() if text in path.read_bytes())
 
 
-@pytest.mark.medium
 def test_a_forgotten_user_leaves_the_disk_when_the_page_says(tmp_path):
     size, name = 1 << 16, "a-user-to-forget"
     settings = {"storage": {"archive": False, "snapshot_bytes": size, "reserve_bytes": size}}
@@ -231,7 +230,6 @@ def test_a_finished_import_changes_nothing_until_a_reset_undoes_it(cluster):
         assert [run(cluster, "import", "t.csv")["imported"] for _ in range(2)] == [3, 0]
 
 
-@pytest.mark.medium
 def test_a_cluster_keeps_model_1_and_recovery_keeps_model_and_settings(tmp_path):
     with LocalCluster(tmp_path / "old", nodes=1, settings={"ranking": {"model": 1}}) as old, old.feed() as feed:
         run(old, "backup", str(tmp_path / "empty"))

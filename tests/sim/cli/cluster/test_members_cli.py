@@ -83,7 +83,6 @@ def test_repeating_a_removal_that_was_killed_before_its_last_step_stops_the_node
     assert place.id not in control.call("status")["nodes"]
 
 
-@pytest.mark.medium
 def test_a_cluster_starts_again_after_an_interrupted_change(cluster: Cluster) -> None:
     _, place = layout.add_node(layout.load(cluster.folder), "B")  # and then the command was killed
     cluster.run("down")
@@ -96,7 +95,6 @@ def test_a_cluster_starts_again_after_an_interrupted_change(cluster: Cluster) ->
     assert "there is no node 'n1'" in cluster.run("replace", "n1", code=2)
 
 
-@pytest.mark.medium
 def test_an_interrupted_add_is_finished_and_a_learner_counts_in_warnings_once_it_votes(cluster: Cluster) -> None:
     def interrupt(line: str) -> None:
         if line.startswith("members:"):

@@ -86,7 +86,6 @@ def verdict_of(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return verdict
 
 
-@pytest.mark.medium
 def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_path: Path) -> None:
     plan = tmp_path / "small.toml"
     plan.write_text(SMALL.format(cuts=1, bites="true") + CUT, encoding="utf-8")
@@ -110,7 +109,6 @@ def test_a_drill_with_one_cut_passes_and_leaves_its_evidence_and_no_process(tmp_
     assert left_behind(out) == []
 
 
-@pytest.mark.medium
 def test_a_short_drill_of_real_bft_nodes_passes(tmp_path: Path) -> None:
     plan = tmp_path / "small.toml"
     text = SMALL.format(cuts=1, bites="true").replace("nodes = 3\ndomains = 3", 'protocol = "bft"\nnodes = 4\ndomains = 4')
@@ -231,7 +229,6 @@ max_progress_ms = 2000
 """
 
 
-@pytest.mark.medium
 def test_a_drill_with_a_partition_counts_the_dropped_bytes_and_is_checked_with_and_without_the_log(tmp_path: Path) -> None:
     plan = tmp_path / "cut.toml"
     plan.write_text(PARTITION, encoding="utf-8")

@@ -51,7 +51,6 @@ def fault(kind: str, **params: Any) -> str:
     return json.dumps({"format": 1, "seed": 1, "schedule": [row]})
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("what", ["replay", "shrink"])
 @pytest.mark.parametrize(
     ("text", "words"),
@@ -134,7 +133,6 @@ def test_an_output_folder_that_cannot_be_made_is_reported_before_anything_runs(
     assert "file" in result.stderr
 
 
-@pytest.mark.medium
 def test_a_campaign_whose_reports_cannot_be_written_still_prints_its_result(monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: Any) -> Any:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -148,7 +146,6 @@ def test_a_campaign_whose_reports_cannot_be_written_still_prints_its_result(monk
     assert len(json.loads(result.stdout)["violations"]) == 2
 
 
-@pytest.mark.medium
 def test_no_more_processes_are_started_than_there_are_seeds(monkeypatch: pytest.MonkeyPatch) -> None:
     started: list[int] = []
     real = worker.processes
@@ -167,7 +164,6 @@ def script(*arguments: str, stdout: Any) -> subprocess.Popen[str]:
     return subprocess.Popen([sys.executable, str(SCRIPT), *arguments], env=here, stdout=stdout, stderr=subprocess.PIPE, text=True)
 
 
-@pytest.mark.medium
 def test_a_closed_output_pipe_ends_the_command_without_a_message() -> None:
     process = script("list", stdout=subprocess.PIPE)
     assert process.stdout is not None
@@ -176,7 +172,6 @@ def test_a_closed_output_pipe_ends_the_command_without_a_message() -> None:
     assert (process.returncode, err) == (141, "")
 
 
-@pytest.mark.medium
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs Linux's /dev/full")
 @pytest.mark.parametrize("words", [("list",), ("--help",)])
 def test_an_error_while_writing_to_standard_output_is_reported(words: tuple[str, ...]) -> None:

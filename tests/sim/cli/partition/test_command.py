@@ -61,7 +61,6 @@ def found_in(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.medium
 def test_a_campaign_without_failures_prints_one_object_and_a_replay_in_a_new_process_has_the_same_hash(tmp_path: Path) -> None:
     done = partition("explore", "--seeds", "6", "--first", "30", "--jobs", "2", "--json", "--out", "out", *SMALL, cwd=tmp_path)
     found = found_in(done)
@@ -90,7 +89,6 @@ def test_a_campaign_without_failures_prints_one_object_and_a_replay_in_a_new_pro
     assert saved["trace_hash"] == hashes["35"]
 
 
-@pytest.mark.medium
 def test_after_a_violation_the_exit_status_is_one_and_there_are_a_report_and_a_command_to_replay_it(tmp_path: Path) -> None:
     done = partition("explore", "--seeds", "9", "--jobs", "1", "--plugin", "early_commit", "--stop-after", "2", cwd=tmp_path)
     assert done.returncode == 1, done.stderr
@@ -141,7 +139,6 @@ def test_missing_progress_and_crashes_have_their_own_exit_codes(tmp_path: Path) 
     assert "ZeroDivisionError" in found_in(crashed)["crashes"][0]["text"]
 
 
-@pytest.mark.medium
 def test_a_campaign_whose_faults_never_have_an_effect_is_void(tmp_path: Path) -> None:
     asked = ("--plugin-fault", "picky_oracle:IDLE", "--fault", "idle", *SMALL)
     done = partition("explore", "--seeds", "2", "--jobs", "1", *asked, cwd=tmp_path)
@@ -221,7 +218,6 @@ def children_of(pid: int) -> list[int]:
     return found
 
 
-@pytest.mark.medium
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="needs Linux's /proc")
 def test_an_interrupted_campaign_prints_its_results_so_far_and_leaves_no_process(tmp_path: Path) -> None:
     process = subprocess.Popen(

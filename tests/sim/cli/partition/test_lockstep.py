@@ -159,7 +159,6 @@ def test_exit_codes_distinguish_violations_crashes_missing_progress_and_void_cam
     assert idle.void(byzantine=False) == ["nothing was ever committed before the links were healed"]
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     words = ["--nodes", "5", "--rounds", "2", "--plain", "--scenario", "786", "--mutant", "quorum-of-three-f-plus-one-only"]
@@ -170,7 +169,6 @@ def test_a_mutant_fails_and_the_replay_command_has_its_name() -> None:
     assert report["replay"].endswith("--mutant quorum-of-three-f-plus-one-only --scenario 786")
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_an_unknown_mutant_is_bad_input() -> None:
     command = [sys.executable, "scripts/partition.py", "byzzfuzz", "--mutant", "quorum-one-shot"]

@@ -67,7 +67,6 @@ def test_a_long_campaign_compiles_first_and_then_runs_compiled(compiler: Compile
     assert compiler.asked == 1
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     "words", ["--seeds 20", "--seeds 10000 --interpreted", "--seeds 10000 --no-such", "--seeds 10000 --fault no-such"]

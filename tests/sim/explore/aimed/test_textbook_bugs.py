@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import tendermint
 
-pytestmark = [pytest.mark.medium, pytest.mark.process]
+pytestmark = pytest.mark.process
 
 AGREEMENT = "agreement and validity"
 

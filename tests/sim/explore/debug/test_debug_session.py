@@ -198,7 +198,6 @@ def test_a_second_ctrl_c_ends_an_event_that_never_ends() -> None:
 # ----------------------------------------------------------------------------------------------------------- command line
 
 
-@pytest.mark.medium
 @pytest.mark.process
 def test_other_commands_do_not_import_the_timeline_that_stops() -> None:
     """It inherits from a class that these commands may use compiled, which Python refuses."""

@@ -103,7 +103,6 @@ CHANGES: dict[str, Callable[[Path], object]] = {
 }
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("change", CHANGES)
 def test_up_starts_nodes_whose_files_match_cluster_toml(
     change: str, local: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -123,7 +122,6 @@ def test_up_starts_nodes_whose_files_match_cluster_toml(
     assert changed == {False, True}
 
 
-@pytest.mark.medium
 def test_a_node_that_is_added_to_a_deployment_has_all_its_files_or_none(
     remote: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -161,7 +159,6 @@ def is_revoked(certificate: Path, revocations: Path) -> bool:
     return info.not_before.timestamp() <= read_revoked(revocations)[0].get(f"{info.kind}/{info.name}", 0)
 
 
-@pytest.mark.medium
 def test_a_revoked_key_stays_revoked_whatever_is_killed_later(remote: Path, tmp_path: Path) -> None:
     def go_on(folder: Path) -> None:
         renewing.renew(folder, ["n1"])
@@ -181,7 +178,6 @@ def test_a_revoked_key_stays_revoked_whatever_is_killed_later(remote: Path, tmp_
         assert is_revoked(folder / "clients" / "default" / "cert.pem", home / "revoked.txt")
 
 
-@pytest.mark.medium
 def test_the_secret_for_kubernetes_has_the_key_of_a_renewal_that_was_killed(tmp_path: Path) -> None:
     start = tmp_path / "start"
     deployment.create(start, kubernetes.members(1, 7101), kubernetes.Kubernetes("image:1"), machine="kv", http_port=8101)
@@ -195,7 +191,6 @@ def test_the_secret_for_kubernetes_has_the_key_of_a_renewal_that_was_killed(tmp_
         assert certificates.load_key(folder / "key").public_key() == certificates.load_certificate(folder / "cert").public_key()
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("first", [lambda folder: renewing.revoke(folder, "n2"), renewing.renew], ids=["revoke", "renew"])
 def test_a_revocation_waits_for_a_command_that_has_read_the_list(
     first: Callable[[Path], object], local: Path, monkeypatch: pytest.MonkeyPatch

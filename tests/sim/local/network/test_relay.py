@@ -79,7 +79,6 @@ async def test_rule_2_neither_a_fin_nor_a_reset_leaves_a_silent_domain(world: Re
     assert world.relay.counts[f"{source}>n2"].swallowed_ends == 2
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_rule_2_the_reset_of_a_killed_process_does_not_leave_a_silent_domain(world: RelayWorld) -> None:
     """The child process ends with unread data in its socket, so its kernel sends a reset."""

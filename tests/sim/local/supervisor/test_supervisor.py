@@ -60,7 +60,6 @@ def child_of(cluster: LocalClusterFolder, node: str) -> int:
     return next(int(line["pid"]) for line in map(json.loads, log) if line["event"] == "family")
 
 
-@pytest.mark.medium
 async def test_a_cut_first_silences_the_domain_then_kills_its_processes_and_then_drops_data(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     disks = NotingDisks()
@@ -88,7 +87,6 @@ async def test_a_cut_first_silences_the_domain_then_kills_its_processes_and_then
         assert await echoes(cluster.node("n1").client_port, 10)
 
 
-@pytest.mark.medium
 async def test_all_domains_can_lose_power_at_once_and_each_is_restored_separately(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
@@ -108,7 +106,6 @@ async def test_all_domains_can_lose_power_at_once_and_each_is_restored_separatel
         await supervisor.restore("A", wait=10)
 
 
-@pytest.mark.medium
 async def test_a_new_node_is_reachable_although_an_earlier_domain_of_this_name_had_no_power_and_no_network(
     tmp_path: Path,
 ) -> None:
@@ -123,7 +120,6 @@ async def test_a_new_node_is_reachable_although_an_earlier_domain_of_this_name_h
         assert await echoes(place.client_port, 10)
 
 
-@pytest.mark.medium
 async def test_a_cut_that_waits_for_a_change_of_the_members_also_cuts_the_new_nodes(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor, trio.open_nursery() as nursery:
@@ -153,7 +149,6 @@ async def test_a_node_that_was_removed_while_its_start_waited_is_not_started(tmp
                 await trio.testing.wait_all_tasks_blocked()
 
 
-@pytest.mark.medium
 async def test_the_seed_the_node_and_the_number_of_its_cuts_determine_what_is_lost(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     disks = NotingDisks()
@@ -166,7 +161,6 @@ async def test_the_seed_the_node_and_the_number_of_its_cuts_determine_what_is_lo
         assert disks.draws == expected
 
 
-@pytest.mark.medium
 async def test_a_cut_counts_the_unsynced_bytes_of_a_real_disk_and_its_seed_determines_which_are_lost(tmp_path: Path) -> None:
     after: list[bytes] = []
     for run in ("one", "two"):
@@ -182,7 +176,6 @@ async def test_a_cut_counts_the_unsynced_bytes_of_a_real_disk_and_its_seed_deter
     assert after[0] == after[1]
 
 
-@pytest.mark.medium
 async def test_a_cut_with_a_trap_waits_for_a_node_between_write_and_fsync_and_names_it(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     disks = NotingDisks()
@@ -197,7 +190,6 @@ async def test_a_cut_with_a_trap_waits_for_a_node_between_write_and_fsync_and_na
         assert disks.looks <= 305, "it looks at most once in a millisecond, and gives up after 300"
 
 
-@pytest.mark.medium
 async def test_child_processes_of_a_node_die_with_the_power(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     set_mode(cluster, "n1", "family")
@@ -208,7 +200,6 @@ async def test_child_processes_of_a_node_die_with_the_power(tmp_path: Path) -> N
         assert not is_alive(child)
 
 
-@pytest.mark.medium
 async def test_child_processes_that_a_crashed_node_left_behind_are_killed(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     set_mode(cluster, "n1", "orphans")
@@ -217,7 +208,6 @@ async def test_child_processes_that_a_crashed_node_left_behind_are_killed(tmp_pa
         assert not is_alive(child_of(cluster, "n1"))
 
 
-@pytest.mark.medium
 async def test_no_disk_is_touched_before_every_process_of_the_domain_is_known_to_be_dead(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -241,7 +231,6 @@ async def test_no_disk_is_touched_before_every_process_of_the_domain_is_known_to
         assert seen == [2, 2]
 
 
-@pytest.mark.medium
 async def test_the_disk_of_a_node_whose_processes_will_not_die_is_left_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,7 +245,6 @@ async def test_the_disk_of_a_node_whose_processes_will_not_die_is_left_alone(
         assert disks.seen == []
 
 
-@pytest.mark.medium
 async def test_impossible_requests_are_refused_and_change_nothing(tmp_path: Path) -> None:
     async with running(make(tmp_path / "c")) as supervisor:
         for op, argument, text in (
@@ -279,7 +267,6 @@ async def test_impossible_requests_are_refused_and_change_nothing(tmp_path: Path
             await supervisor.kill("n1")
 
 
-@pytest.mark.medium
 async def test_silence_without_a_cut_leaves_the_processes_alive_and_unsilence_undoes_it(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
@@ -295,7 +282,6 @@ async def test_silence_without_a_cut_leaves_the_processes_alive_and_unsilence_un
         assert all(is_alive(pid) for pid in pids.values())
 
 
-@pytest.mark.medium
 async def test_restoring_power_does_not_lift_a_silence(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
@@ -307,7 +293,6 @@ async def test_restoring_power_does_not_lift_a_silence(tmp_path: Path) -> None:
         assert await echoes(cluster.node("n3").client_port, 10)
 
 
-@pytest.mark.medium
 async def test_a_node_that_ends_by_itself_is_reported_with_its_last_words_and_stays_down(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     set_mode(cluster, "n3", "crash")
@@ -320,7 +305,6 @@ async def test_a_node_that_ends_by_itself_is_reported_with_its_last_words_and_st
         await wait_for_phase(supervisor, "serving")
 
 
-@pytest.mark.medium
 async def test_a_node_that_needs_long_to_start_is_reported_once_and_serves_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -331,7 +315,6 @@ async def test_a_node_that_needs_long_to_start_is_reported_once_and_serves_later
             assert [(await events.receive())["event"] for _ in range(2)] == ["not_ready", "ready"]
 
 
-@pytest.mark.medium
 async def test_peers_notice_a_killed_process_at_once_unlike_a_power_cut(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
@@ -344,7 +327,6 @@ async def test_peers_notice_a_killed_process_at_once_unlike_a_power_cut(tmp_path
         assert supervisor.nodes["n3"].phase == "stopped"
 
 
-@pytest.mark.medium
 async def test_events_are_sent_in_order_of_time_except_that_a_cut_follows_the_exits_that_it_caused(tmp_path: Path) -> None:
     async with running(make(tmp_path / "c")) as supervisor:
         with supervisor.events.subscribe() as events:
@@ -358,7 +340,6 @@ async def test_events_are_sent_in_order_of_time_except_that_a_cut_follows_the_ex
         assert told[1]["at_us"] == told[1]["cut_at"] < told[0]["at_us"]
 
 
-@pytest.mark.medium
 async def test_a_node_that_ignores_sigterm_is_killed_by_down_and_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock
 ) -> None:

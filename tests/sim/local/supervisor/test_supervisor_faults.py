@@ -19,7 +19,6 @@ from sim.local.supervisor.supervisor import Supervisor
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.medium
 async def test_a_partition_drops_bytes_in_its_directions_until_it_is_healed_and_counts_them(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:
@@ -77,7 +76,6 @@ async def test_a_paused_node_keeps_its_connections_and_continues_when_it_is_resu
             await supervisor.resume("n1")
 
 
-@pytest.mark.medium
 async def test_a_cluster_with_a_paused_node_shuts_down_without_killing_it(tmp_path: Path) -> None:
     cluster = make(tmp_path / "c")
     async with running(cluster) as supervisor:

@@ -55,7 +55,6 @@ def wait_dead(pids: list[int]) -> None:
         time.sleep(0.005)
 
 
-@pytest.mark.medium
 def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: LocalClusterFolder) -> None:
     client = Control(cluster.folder)
     pid = control.start(cluster.folder, node_command=STANDIN)
@@ -72,7 +71,6 @@ def test_up_and_down_leave_no_process_no_socket_and_no_port_behind(cluster: Loca
     assert refusal.value.code == NOT_RUNNING
 
 
-@pytest.mark.medium
 def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_used_again(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
@@ -84,7 +82,6 @@ def test_nothing_outlives_a_supervisor_that_was_killed_and_the_folder_can_be_use
     wait_serving(client)
 
 
-@pytest.mark.medium
 def test_a_program_whose_supervisor_was_killed_ends_without_a_warning(cluster: LocalClusterFolder) -> None:
     program = (
         "import os, signal; from pathlib import Path; from sim.local.supervisor import control;"
@@ -107,7 +104,6 @@ def test_the_file_of_a_dead_supervisor_counts_for_nothing_even_if_another_proces
     (cluster.folder / "supervisor.json").unlink()
 
 
-@pytest.mark.medium
 def test_with_die_with_parent_all_processes_end_with_the_program_that_started_them(cluster: LocalClusterFolder) -> None:
     program = (
         "import sys, time; from pathlib import Path; from sim.local import control;"
@@ -123,7 +119,6 @@ def test_with_die_with_parent_all_processes_end_with_the_program_that_started_th
     wait_dead(pids)
 
 
-@pytest.mark.medium
 def test_a_second_supervisor_is_refused_with_the_pid_of_the_first(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     with pytest.raises(ClusterError, match=rf"already running \(supervisor's pid: {pid}\)"):
@@ -131,7 +126,6 @@ def test_a_second_supervisor_is_refused_with_the_pid_of_the_first(cluster: Local
     assert len(wait_serving(Control(cluster.folder))) == 3
 
 
-@pytest.mark.medium
 def test_a_port_in_use_prevents_the_start_and_is_named(cluster: LocalClusterFolder) -> None:
     port = cluster.links[3][2]
     with socket.create_server((HOST, port)), pytest.raises(ClusterError, match=f"port {port} is in use"):
@@ -139,7 +133,6 @@ def test_a_port_in_use_prevents_the_start_and_is_named(cluster: LocalClusterFold
     control.start(cluster.folder, node_command=STANDIN)
 
 
-@pytest.mark.medium
 def test_a_folder_with_a_long_path_gets_a_socket_elsewhere(tmp_path: Path) -> None:
     made = make(tmp_path / ("long" * 30), nodes=1, domains=1)
     control.start(made.folder, node_command=STANDIN)
@@ -152,7 +145,6 @@ def test_a_folder_with_a_long_path_gets_a_socket_elsewhere(tmp_path: Path) -> No
     assert not path.parent.exists()
 
 
-@pytest.mark.medium
 def test_bad_requests_get_an_error_and_the_cluster_continues(cluster: LocalClusterFolder) -> None:
     control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
@@ -173,7 +165,6 @@ def test_bad_requests_get_an_error_and_the_cluster_continues(cluster: LocalClust
     wait_serving(client)
 
 
-@pytest.mark.medium
 async def test_a_trio_client_can_cut_and_restore_power_and_receives_the_events(cluster: LocalClusterFolder) -> None:
     control.start(cluster.folder, node_command=STANDIN)
     client = Control(cluster.folder)
@@ -189,7 +180,6 @@ async def test_a_trio_client_can_cut_and_restore_power_and_receives_the_events(c
     assert kept[-5:] == received
 
 
-@pytest.mark.medium
 def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: LocalClusterFolder) -> None:
     pid = control.start(cluster.folder, node_command=STANDIN)
     pids = wait_serving(Control(cluster.folder))
@@ -200,7 +190,6 @@ def test_sigterm_to_the_supervisor_stops_all_nodes_normally(cluster: LocalCluste
     assert [event["code"] for event in kept if event["event"] == "exit"] == [0, 0, 0]
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("name", ["renamed", "long" * 40])
 def test_a_renamed_cluster_can_be_stopped_and_leaves_a_new_one_at_its_old_path_alone(
     cluster: LocalClusterFolder, name: str

@@ -85,7 +85,6 @@ def test_a_condition_whose_evaluation_may_do_more_matters_whatever_its_value_is(
     assert removed.only_if is only_if
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_random_mutant_changes_one_place_and_compiles(protocol: str) -> None:
     for mutant in pick([f"random:{protocol}:5:{number}" for number in range(1, 31)], protocol):
@@ -110,7 +109,6 @@ def test_a_draw_repeats_exactly_and_does_not_depend_on_line_numbers(tmp_path: Pa
     conditions.draw.cache_clear()
 
 
-@pytest.mark.medium
 def test_the_name_of_a_random_mutant_must_be_complete() -> None:
     for name in ("random:7:1", "random:raft:7", "random:raft:x:1", "random:raft:7:0", "random:raft:7:999999"):
         with pytest.raises(MutantError, match=r"random mutants are named random:PROTOCOL:DRAW:NUMBER|there are the numbers 1 to"):
@@ -122,7 +120,6 @@ def test_the_name_of_a_random_mutant_must_be_complete() -> None:
 # ------------------------------------------------------------------------------------------------- runs
 
 
-@pytest.mark.medium
 def test_a_watched_condition_reports_its_values_and_the_run_stays_the_same() -> None:
     names = [f"random:raft:0:{number}" for number in range(1, 21)]
     plain, watched = (list(run_order(Order(protocol="raft", runs={"": [1]}, budget=60, watched=what))) for what in ([], names))
@@ -148,7 +145,6 @@ def test_a_harmful_change_is_caught_and_the_result_says_how() -> None:
     assert fate.cpu_s > 0
 
 
-@pytest.mark.medium
 def test_a_mutant_that_hangs_ends_after_its_processor_time() -> None:
     name = named("written_bytes", "end > 0 and data.endswith(zeros, 0, end)", "True")
     (row,) = run_order(Order(protocol="raft", mutants=[name], runs={"": range(9)}, stop=1, purpose=ANY, budget=60, timeout_s=2))
@@ -174,7 +170,6 @@ def test_a_mutant_runs_only_the_seeds_in_which_its_change_can_have_an_effect() -
     assert control.relevant(CHANGE) == ({"": [2, 3]}, 3)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("values", "outcome", "trace", "test", "result"),
     [
@@ -289,7 +284,6 @@ def test_random_mutants_cannot_be_combined_with_named_ones() -> None:
 # ------------------------------------------------------------------------------------------------- equivalent changes
 
 
-@pytest.mark.medium
 def test_every_equivalent_change_is_still_possible() -> None:
     possible = defaultdict(list)
     for protocol in PROTOCOLS:

@@ -68,7 +68,6 @@ def own(folder: Path, file: str, old: str, new: str) -> str:
     return str(path)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 @pytest.mark.parametrize(
     ("file", "old", "verdict", "code"),

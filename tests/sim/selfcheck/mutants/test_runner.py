@@ -38,7 +38,6 @@ def run_harness_mutant(mutant: Mutant, terms: Terms) -> Finding:
     return pursue(Finding(mutant=mutant), [by_lost_ability], terms)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "oracle"),
     [
@@ -60,7 +59,6 @@ def test_an_easy_mutant_is_caught_by_an_oracle_within_few_seeds(name: str, oracl
     assert f"{name}" in line(finding)
 
 
-@pytest.mark.medium
 @pytest.mark.parametrize(
     ("name", "oracle", "seed"),
     [
@@ -77,7 +75,6 @@ def test_a_mutant_that_needs_more_seeds_is_caught_on_a_known_seed(name: str, ora
     assert (row["outcome"], row["oracle"]) == ("violation", oracle)
 
 
-@pytest.mark.medium
 def test_the_unchanged_source_passes_on_the_same_seeds() -> None:
     control = run_control("", 0, 4)
     assert control.seeds == 4
@@ -85,7 +82,6 @@ def test_the_unchanged_source_passes_on_the_same_seeds() -> None:
     assert control.details["run: acknowledged writes"] > 100
 
 
-@pytest.mark.medium
 def test_running_a_mutant_does_not_change_this_process() -> None:
     from consensus.quorum import reached_by_majority
 
@@ -102,7 +98,6 @@ def test_a_blinded_oracle_is_noticed() -> None:
     assert finding.message == "raft log detects candidate-does-not-wait: on 10 of 10 seeds, with the mutant on 0"
 
 
-@pytest.mark.medium
 def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the intact harness instead of the mutant. It still detects everything."""
 
@@ -115,7 +110,6 @@ def test_a_harness_mutant_without_effect_is_not_called_caught(monkeypatch: pytes
     assert finding.message.endswith("with the mutant on 4")
 
 
-@pytest.mark.medium
 def test_a_mutant_without_effect_is_not_called_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Run the control instead of the mutant. No check fails, and the result must say so."""
 
@@ -159,7 +153,6 @@ def test_an_unknown_mutant_gives_the_error_of_the_worker() -> None:
         list(seeds("raft", ["nobody"], "", 0, 1))
 
 
-@pytest.mark.medium
 def test_the_command_prints_one_object_and_its_exit_code_tells_whether_all_were_caught() -> None:
     runner = CliRunner()
     done = runner.invoke(mutants, ["--only", "vote-does-not-wait", "--seeds", "2", "--jobs", "1", "--json"])
@@ -202,7 +195,6 @@ def test_a_replay_of_a_seed_from_the_mutation_table_uses_the_same_plan() -> None
     assert plans.loads(plan_text(mutant.protocol, focus, 7)) == plan_of(focus, 7)
 
 
-@pytest.mark.medium
 def test_a_replay_with_a_mutant_runs_the_script_in_a_new_process(monkeypatch: pytest.MonkeyPatch) -> None:
     ran: list[list[str]] = []
 

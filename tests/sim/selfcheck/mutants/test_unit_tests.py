@@ -31,7 +31,6 @@ def swept(folder: Path, tests: str, *arguments: str) -> tuple[int, dict[str, Any
     return done.returncode, json.loads(done.stdout)
 
 
-@pytest.mark.medium
 def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: Path) -> None:
     code, first = swept(tmp_path, "def test_all():\n    assert has_majority('abc', {'a', 'b', 'c'})")
     rows = {row["after"]: row for row in first["changes"] if row["before"] == ENOUGH}
@@ -47,12 +46,10 @@ def test_a_change_survives_until_a_test_fails_or_hangs_because_of_it(tmp_path: P
     assert [row["result"] for row in second["changes"] if row["before"] == ENOUGH] == [NOTICED]
 
 
-@pytest.mark.medium
 def test_a_file_may_be_named_by_its_path_in_an_earlier_release() -> None:
     assert {change.file for change in _chosen("raft", ["node/answers.py"], None)} == {"node/requests/queries.py"}
 
 
-@pytest.mark.medium
 def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "link").symlink_to(ROOT)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path / "link"))
@@ -60,7 +57,6 @@ def test_code_that_is_imported_through_a_link_is_changed_too(tmp_path: Path, mon
     assert found["counts"][NOTICED] > 0
 
 
-@pytest.mark.medium
 def test_code_is_changed_for_the_projects_own_tests_too() -> None:
     # Unlike a file in another folder, they load tests/conftest.py, which hides objects from the garbage collector.
     arguments = ["sweep", QUORUM, "--tests", "tests/consensus/test_quorum.py", "--json"]
@@ -68,14 +64,12 @@ def test_code_is_changed_for_the_projects_own_tests_too() -> None:
     assert json.loads(done.stdout)["counts"][NOTICED] > 0
 
 
-@pytest.mark.medium
 def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     code, found = swept(tmp_path, "def test_wrong():\n    assert has_majority('abc', {'a'})")
     assert code == 2
     assert found["error"].endswith("::test_wrong fails although nothing is changed")
 
 
-@pytest.mark.medium
 def test_a_test_that_passes_only_after_another_one_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
     tests = "ran = []\ndef test_a():\n    ran.append(1)\ndef test_b():\n    assert has_majority('a', {'a'}) and ran"
     code, found = swept(tmp_path, tests, "--jobs", "1")
@@ -88,7 +82,6 @@ def test_a_failing_test_refutes_the_argument_that_a_change_is_no_bug() -> None:
     assert [result_of(Verdict(change, test, 1, 1)) for test in ("", "test_it")] == [EQUIVALENT, REFUTED]
 
 
-@pytest.mark.medium
 def test_wrong_arguments_are_explained(tmp_path: Path) -> None:
     for arguments, text in (
         (["node/io/server/server.py"], "has no conditions that are changed; these have: consensus/*.py"),

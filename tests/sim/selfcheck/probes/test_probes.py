@@ -52,7 +52,6 @@ def _probe(attack: Callable[[Target], Awaitable[str]], seconds: float = 30) -> P
     return Probe(attack, seconds=seconds)
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_a_probe_that_does_not_end_is_stopped_together_with_its_nodes() -> None:
     pids = []
@@ -67,7 +66,6 @@ async def test_a_probe_that_does_not_end_is_stopped_together_with_its_nodes() ->
     assert not any(map(is_alive, pids))
 
 
-@pytest.mark.medium
 @pytest.mark.process
 async def test_an_exception_in_a_probe_does_not_count_as_a_detection() -> None:
     seen: list[Path] = []

@@ -9,7 +9,7 @@ import pytest
 
 from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records as raft
-from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply
+from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote
 from sim.check.history import Operation
 from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.oracles.oracle import Violation
@@ -55,6 +55,24 @@ def test_a_log_that_lacks_durable_entries_without_a_replacement_is_a_violation(u
 def test_an_entry_that_was_replaced_durably_must_not_come_back() -> None:
     with pytest.raises(Violation, match="n1 comes back with another log up to 3 than it had"):
         restart([*log(1, 2, 2), *log(3, 3, first=2)], [], log(1, 2, 2))
+
+
+def ask_for_votes(last_index: int) -> None:
+    """One sync makes three entries durable, then n1's vote for itself, and then the winner's entry that replaces the last two.
+    Only then does the request leave, which has waited for the vote."""
+    host: Any = SimpleNamespace(name="n1", started_with_damage=False)
+    oracle = RaftLog(SimpleNamespace(names=["n1"], first_members=["n1"]))  # type: ignore[arg-type]
+    oracle.formatted(host)
+    oracle.recorded(host, [*log(1, 1, 1), raft.hard_state(2, "n1"), *log(2, first=2)])
+    oracle.written(host, 0)
+    oracle.synced(host, 0)
+    oracle.said(host, "n2", RequestVote(2, last_index, 1))
+
+
+def test_a_candidate_may_name_the_log_that_it_had_when_its_vote_became_durable_but_no_longer_one() -> None:
+    ask_for_votes(last_index=3)
+    with pytest.raises(Violation, match="n1 asks for votes with a log up to 4; its disk held 3"):
+        ask_for_votes(last_index=4)
 
 
 def host(life: int = 1, quarantined: str = "") -> Any:
