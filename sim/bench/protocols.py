@@ -96,7 +96,8 @@ def render(
     means = [[row.title, *(sections.mean(row.values.get(protocol)) for protocol in protocols)] for row in found]
     return sections.joined(
         "## Protocols",
-        f"`ridethrough bench protocols --page FILE` measures this and writes this section. {conditions.paragraph()}",
+        f"`ridethrough bench protocols --protocol {','.join(protocols)} --page FILE` measures this and writes this section. "
+        f"{conditions.paragraph()}",
         f"{escape.markdown(method)} {conditions.legend()}",
         sections.figure_table(columns, [*ratios, *means], labels=1),
     )
