@@ -140,6 +140,7 @@ def test_a_backup_is_recovered(release, tmp_path):
     assert machine[0] == machine[1]
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_run_folder_is_exported_compared_played_back_and_checked(release, tmp_path):
     run = unpack(release, tmp_path) / "run"

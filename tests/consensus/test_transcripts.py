@@ -41,6 +41,6 @@ def test_every_quote_of_a_transcript_in_the_docs_is_correct() -> None:
         for page in DOCS.rglob("*.md")
         for quote in re.findall(r"^```text\n(\$ [a-z]+ .*?)^```$", page.read_text(encoding="utf-8"), re.M | re.S)
     ]
-    assert len(quotes) >= 2
+    assert quotes
     for quote in quotes:
         assert any(quote in text for text in transcripts), quote

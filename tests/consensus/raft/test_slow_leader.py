@@ -360,6 +360,7 @@ def test_a_leader_on_battery_hands_over_to_a_sick_node_only_if_no_healthy_one_ha
     assert cluster.leaders == ["n1", successor]
 
 
+@pytest.mark.medium
 def test_priority_brings_the_leadership_back_after_a_minute_and_after_two_for_a_relapse():
     cluster = Cluster()
     cluster.cores["n1"].set_priority(9)
@@ -372,6 +373,7 @@ def test_priority_brings_the_leadership_back_after_a_minute_and_after_two_for_a_
     assert cluster.elected_at[4] - cluster.elected_at[3] == pytest.approx(120 * SECOND, rel=0.1)
 
 
+@pytest.mark.medium
 def test_each_replacement_that_has_not_helped_makes_the_next_wait_longer():
     cluster = Cluster()
 

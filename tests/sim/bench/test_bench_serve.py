@@ -40,6 +40,7 @@ RUN = Run(
 )
 
 
+@pytest.mark.medium
 def test_only_whole_responses_with_the_mark_count_and_waiting_is_latency(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(generator, "DRAIN_S", 30.0)
     replies = [(200, b"good"), (200, b"poor"), (503, b"good"), (200, b"good")]

@@ -76,13 +76,13 @@ def test_a_row_without_a_figure_is_left_out_and_named_if_it_was_measured() -> No
     assert "absent" not in sentence
 
 
-@pytest.mark.parametrize(("nodes", "command"), [("compiled", "make wheel"), ("interpreted", "pip install")])
-def test_the_conditions_name_the_installation_and_the_versions_but_no_kernel(nodes: str, command: str) -> None:
+@pytest.mark.parametrize(("nodes", "words"), [("compiled", "The figures need"), ("interpreted", "pip install")])
+def test_the_conditions_name_the_installation_and_the_versions_but_no_kernel(nodes: str, words: str) -> None:
     conditions = Conditions(machine={**MACHINE, "nodes": nodes}, repetitions=4, length="3 s", competitors={"nats": "2.10"})
 
     text = conditions.paragraph()
 
-    for fact in (command, "#compiled-nodes", "2026-01-01", "0.1.0", "3.11.2", "2 cores", "216 µs", "4 times", "3 s", "NATS 2.10"):
+    for fact in (words, "#compiled-nodes", "2026-01-01", "0.1.0", "3.11.2", "2 cores", "216 µs", "4 times", "3 s", "NATS 2.10"):
         assert fact in text
     assert MACHINE["system"] not in text + conditions.caption()
 

@@ -320,6 +320,7 @@ def test_the_picture_of_a_run_shows_the_end_of_a_pause(tmp_path):
     assert [(span.begin, span.end) for span in story.pauses] == [(0, 250_000)]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_of_overlapping_faults_only_the_one_without_effect_makes_a_drill_void(tmp_path):
     faults = """faults = [

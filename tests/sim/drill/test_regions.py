@@ -20,6 +20,7 @@ def calm(**cluster):
     }
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize(
     "world", [pytest.param("virtual", marks=pytest.mark.simulation), pytest.param("local", marks=pytest.mark.slow)]
 )

@@ -199,6 +199,7 @@ def test_writes_are_owed_and_go_on_while_clients_reach_one_member(tmp_path, faul
     assert json.loads((tmp_path / "run/run.json").read_text())["faults"][0]["progress"]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_verdict_report_and_grid_show_that_a_cluster_was_dark_for_half_of_its_run(tmp_path):

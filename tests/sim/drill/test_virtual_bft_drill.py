@@ -198,6 +198,7 @@ def test_votes_that_are_sent_before_they_are_durable_are_caught_by_the_oracles_a
     assert ("round on its disk is" if watched else "that is not in its own journal") in found["detail"]
 
 
+@pytest.mark.medium
 def test_messages_that_were_signed_for_another_epoch_fail_the_checks_of_signatures(
     tmp_path: Path, without_trace: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -229,6 +229,7 @@ def test_if_too_few_requests_are_answered_the_drill_ends_early_and_restores_the_
     assert sentence(verdict).endswith("The hypothesis is refuted: Nobody notices.")
 
 
+@pytest.mark.medium
 def test_if_the_load_is_not_served_well_before_the_first_cut_there_is_no_cut_and_the_run_is_void(tmp_path: Path) -> None:
     plan = made(tmp_path, EXPERIMENT.format(capacity=2).replace("[steady]", "[protections]\ncheaper = false\n[steady]"))
     verdict = run(plan, tmp_path / "run", stream=synthetic(seed=1, events=5_000))

@@ -136,6 +136,7 @@ def test_delays_rates_pauses_kills_and_partitions_from_clients_have_effects_that
     assert kill["counts"] == {"killed_us": 1_500_000}
 
 
+@pytest.mark.medium
 def test_a_domain_in_which_only_the_network_loses_power_loses_no_data_and_returns(tmp_path: Path, without_trace: None) -> None:
     cut = '[[cuts]]\nat_s = 1\ndark_s = 1\ndomain = "A"\nnetwork = true\n'
     allowed = "min_cuts = 1\nleader_cut = false\ncut_between_write_and_fsync = false\n"

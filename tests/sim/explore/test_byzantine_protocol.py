@@ -96,6 +96,7 @@ def test_a_core_that_asks_for_a_snapshot_is_told_that_there_is_no_state_transfer
     assert "has no state transfer" in result.text
 
 
+@pytest.mark.medium
 def test_campaigns_draw_twins_and_amnesia_for_a_plugin_and_only_on_request_for_the_built_in_protocol():
     assert {"twins", "amnesia", "byzantine"} <= set(drawable(Options(protocol=SIMPLEX, nodes=4)))
     assert not {"twins", "amnesia"} & set(drawable(Options(protocol="bft", nodes=4)))

@@ -131,6 +131,7 @@ def test_a_spent_budget_leaves_what_was_found_until_then(monkeypatch: pytest.Mon
     assert found.result.outcome == VIOLATION
 
 
+@pytest.mark.medium
 def test_a_real_run_is_shrunk_to_one_fault_and_compared_with_the_nearest_passing_plan() -> None:
     """The oracle reports every end of a process. So one `kill` is enough to fail, and without it a run passes."""
     request = Request(Options(nodes=3, clients=2, kinds=("kill", "loss", "delay"), oracles=("picky_oracle:NobodyDies",)))

@@ -65,6 +65,7 @@ def test_no_more_nodes_are_damaged_than_the_protocol_survives(nodes: int) -> Non
     assert most == budget(nodes) or nodes > 5
 
 
+@pytest.mark.medium
 def test_all_features_of_raft_occur_together_and_every_plan_demands_progress() -> None:
     def features(plan: Plan) -> tuple[bool, ...]:
         learners = any("learners" in fault.params for fault in plan.schedule)
@@ -110,6 +111,7 @@ def bft_plans() -> tuple[Plan, ...]:
     return tuple(draw(seed, Options(protocol="bft", nodes=0)) for seed in range(1500))
 
 
+@pytest.mark.medium
 def test_every_byzantine_strategy_is_drawn_and_byzantine_nodes_count_as_damaged() -> None:
     told: Counter[str] = Counter()
     sizes: Counter[int] = Counter()
@@ -185,6 +187,7 @@ class Chain(FixedLeader):
     budget = staticmethod(lambda nodes: 0)
 
 
+@pytest.mark.medium
 def test_plans_can_be_drawn_for_a_protocol_that_tolerates_no_damaged_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "brought", sys.modules[__name__])
     for seed in range(300):

@@ -151,6 +151,7 @@ def test_an_interrupted_grid_has_tables_of_its_finished_runs_and_goes_on(grid: G
     assert f"{finished} of them were finished earlier" in lines
 
 
+@pytest.mark.medium
 def test_runs_of_another_world_or_other_code_are_not_mixed_in(
     scenario: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

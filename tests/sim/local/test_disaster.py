@@ -248,6 +248,7 @@ def test_a_recovered_deployment_has_the_state_and_the_settings_and_gives_these_t
     assert [len(list(made.node_folder(node).glob("data/*.snap"))) for node in ("n1", "n2", "n3", "n4")] == [1, 1, 1, 0]
 
 
+@pytest.mark.medium
 def test_a_deployed_cluster_is_recovered_from_copies_of_its_disks_and_never_from_its_first_journals(tmp_path: Path) -> None:
     made, _ = deployment.create(tmp_path / "c", deployment.read_hosts(HOSTS[3::2], 7101), Systemd(), machine="kv", http_port=8101)
     for node, terms in {"n1": [1, 1, 1], "n3": [1, 2]}.items():

@@ -44,6 +44,7 @@ class Interrupted:
         self._call("change_members")
 
 
+@pytest.mark.medium
 def test_an_invitation_that_was_interrupted_before_its_first_request_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,6 +66,7 @@ def test_in_a_cluster_that_is_down_the_loss_is_declared_before_the_start(tmp_pat
     assert [path.name for path in (cluster.folder / "nodes/n2/data").iterdir()] == ["lost-1"]
 
 
+@pytest.mark.medium
 def test_for_a_deployed_member_the_commands_for_its_machine_are_given(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts = deployment.read_hosts([f"127.0.0.{number}=D{number}" for number in range(1, 5)], 7000)
     bft: Any = {"machine": "kv", "http_port": 7001, "protocol": "bft", "stop": 1, "lie": 1}

@@ -95,6 +95,7 @@ def test_only_the_cores_of_the_drill_count_and_only_while_they_are_not_idle(tmp_
     assert cores.usage(now_us=8_000_000) == (0, 2 * 2_000_000)
 
 
+@pytest.mark.medium
 def test_a_node_that_starts_later_is_watched_and_one_that_ends_is_forgotten(tmp_path: Path) -> None:
     def start(_: object) -> None:
         thread(tmp_path, 1, 1, 0, children="2 ")

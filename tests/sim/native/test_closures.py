@@ -33,6 +33,7 @@ def test_a_cycle_takes_a_second_nested_function(rest, expected):
     assert functions_in_cycles(f"def outer(x):\n def inner(): return x\n {rest}") == expected
 
 
+@pytest.mark.medium
 def test_no_compiled_module_of_a_node_makes_such_cycles_while_it_runs():
     of_a_node = [module for module in MODULES if not module.startswith("sim.")]
     texts = {module: (ROOT / source(module)).read_text(encoding="utf-8") for module in of_a_node}

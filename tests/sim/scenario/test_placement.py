@@ -50,6 +50,7 @@ def test_a_placement_in_a_grid_replaces_the_numbers_of_the_scenario(tmp_path, va
     assert [made(tmp_path, cell.text).cluster.nodes for cell in cells] == [5, 4, 3]
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_the_verdict_says_that_the_cut_of_a_domain_with_most_nodes_left_no_quorum(tmp_path):
     text = 'cluster.placement = [3, 1, 1]\nworkload.machine = "kv"\ncuts = [{ at_s = 1, dark_s = 3, domain = "A" }]'

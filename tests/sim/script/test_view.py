@@ -83,6 +83,7 @@ def test_a_node_without_power_shows_its_last_moment_and_restarts_without_what_wa
         assert cluster.view().nodes["n1"].entries[-1].command == "put x=0"
 
 
+@pytest.mark.medium
 def test_entries_that_a_node_got_in_a_snapshot_are_marked():
     settings = {"storage": {"snapshot_bytes": 1 << 16}}
     with VirtualCluster(nodes=3, machine="kv", settings=settings) as cluster, cluster.client() as client:

@@ -181,6 +181,7 @@ def test_a_bft_member_rejoins():
         assert cluster.verify()
 
 
+@pytest.mark.medium
 def test_a_bft_member_may_catch_up_slowly_behind_a_narrow_link():
     with VirtualCluster(protocol="bft", machine="kv") as cluster, cluster.client() as client:
         cluster.kill("n4")

@@ -197,6 +197,7 @@ def test_without_three_fixes_a_member_would_wait_forever_for_batches_that_are_al
     assert any(result.outcome == LIVENESS for result in runs)
 
 
+@pytest.mark.medium
 def test_a_member_uses_a_block_that_is_followed_by_garbage() -> None:
     """A Byzantine node sends a member that is behind the block that it had requested, followed by garbage. The member stored the
     block and did not request it again, but did not add it to its chain because of the garbage. So it never caught up."""

@@ -112,6 +112,7 @@ async def test_one_faulty_member_neither_stops_a_backup_nor_shortens_it(autojump
     assert trio.current_time() < 2 * bft_download.MEMBER_S
 
 
+@pytest.mark.medium
 async def test_the_only_member_that_sends_blocks_is_asked_again_after_each_compaction_but_not_for_ever(
     autojump_clock: MockClock,
 ) -> None:
@@ -126,6 +127,7 @@ async def test_there_is_no_backup_without_a_quorum(autojump_clock: MockClock) ->
         await fetch(ScriptedMember(), ScriptedMember(), ScriptedMember("down"), ScriptedMember("boasts"))
 
 
+@pytest.mark.medium
 async def test_there_is_no_backup_if_nobody_proves_the_newest_writes(autojump_clock: MockClock) -> None:
     with pytest.raises(ClusterError, match="a: it is too slow, or its log does not reach the newest writes"):
         await fetch(ScriptedMember(committed=WRITES), behind(), behind(), ScriptedMember("down"))

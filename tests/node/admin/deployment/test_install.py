@@ -170,6 +170,7 @@ def test_an_installation_adds_committees_and_never_takes_away_or_changes_those_o
     assert kept.stat().st_uid == host.home.stat().st_uid
 
 
+@pytest.mark.medium
 def test_a_bft_member_that_has_lost_its_data_is_declared_lost_and_gets_no_journal(host, tmp_path):
     hosts = [word for number in (2, 3, 4) for word in ("--host", f"10.0.0.{number}=D{number}")]
     node = deployed(tmp_path / "c", "--protocol", "bft", *hosts)
@@ -269,6 +270,7 @@ def test_nothing_is_rehearsed_while_the_node_runs_as_another_user_than_the_servi
     assert rehearsed == []
 
 
+@pytest.mark.medium
 def test_the_rehearsal_has_the_settings_of_the_service_but_none_of_its_other_commands(host, node, rehearsed):
     host.install(node)
 
@@ -308,6 +310,7 @@ def go_back(refusal):
     subprocess.run(["sh", "-c", f"systemctl() {{ :; }}; sync() {{ :; }}; {script}"], check=True)
 
 
+@pytest.mark.medium
 def test_the_way_back_leads_to_the_last_node_that_served(host, node, monkeypatch, tmp_path):
     served = install.PROGRAM.resolve(), (host.home / "config.toml").read_bytes()
     host.ports = frozenset({7101, 8101})

@@ -272,6 +272,7 @@ def make_limits_small(rng, patch):
     patch.setattr(reader, "REMEMBERED_NAMES", rng.choice([3, 1000]))
 
 
+@pytest.mark.medium
 @settings(max_examples=100, derandomize=True, phases=[Phase.generate])  # a smaller seed gives no smaller table
 @given(seed=st.integers(0, 1 << 32))
 def test_a_messy_table_gives_the_same_by_columns_as_row_by_row(tmp_path_factory, seed):

@@ -220,6 +220,7 @@ async def test_a_command_that_was_lost_without_a_lost_connection_is_sent_again(
         assert 0.2 < trio.current_time() - start < 0.4
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 async def test_retries_stay_within_their_budget_during_an_outage(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:

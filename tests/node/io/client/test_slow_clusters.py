@@ -222,6 +222,7 @@ async def test_a_raft_client_learns_from_an_outcome_that_arrives_just_after_its_
     assert attempts == [2] + 9 * [1]
 
 
+@pytest.mark.medium
 async def test_a_bft_client_sends_few_of_its_rare_slow_writes_twice(autojump_clock: MockClock, signed_world: SignedWorld) -> None:
     async with signed_peers.client_of(signed_world) as client:
         delay_all(signed_world, 1.5, SignedOpen, SignedSubmit)  # longer than the configured time-out

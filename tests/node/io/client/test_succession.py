@@ -123,6 +123,7 @@ async def test_a_larger_committee_needs_more_equal_answers(cluster) -> None:
             await client.query(b"q")
 
 
+@pytest.mark.medium
 async def test_an_answer_from_before_the_change_does_not_count_after_it(cluster) -> None:
     async def change_later() -> None:
         await trio.sleep(1)

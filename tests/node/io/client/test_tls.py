@@ -325,6 +325,7 @@ async def test_a_refused_certificate_is_recognised_whatever_the_message_says(
 # ---------------------------------------------------------------------------------------------------------- forks
 
 
+@pytest.mark.medium
 @WITH_THREADS
 def test_a_write_that_is_under_way_at_a_fork_stays_the_parents(served: Served) -> None:
     async def begin(client: Client) -> PendingCommand:

@@ -269,6 +269,7 @@ def test_a_news_site_goes_on_forgetting_at_once_after(pause):
     assert pull(machine) < before / 100
 
 
+@pytest.mark.medium
 def test_a_calm_past_delays_forgetting_only_for_a_limited_time():
     machine = shop(forgetting=2)
     observe(machine, steady(150 * 512))  # a period has 512 interactions here

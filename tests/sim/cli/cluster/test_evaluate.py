@@ -25,6 +25,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cli:
     return Cli(tmp_path / "cluster")
 
 
+@pytest.mark.medium
 def test_models_are_compared_in_the_order_of_time_and_only_the_plot_is_written(cli: Cli) -> None:
     options = ("--user", "who", "--compare", "model=1", "--compare", "factors=4, rate=100", "--json")
     result = json.loads(cli.inside("evaluate", "clicks.csv", *options).stdout)

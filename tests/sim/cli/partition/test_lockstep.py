@@ -86,6 +86,7 @@ def test_a_single_scenario_is_printed_message_by_message() -> None:
     assert "commits" in result.stdout
 
 
+@pytest.mark.medium
 def test_byzzfuzz_finds_a_planted_bug_and_replays_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain, "why_invalid", lambda *block: "")
     campaign.player_of.cache_clear()
@@ -105,6 +106,7 @@ def test_a_campaign_of_byzzfuzz_ends_at_its_time_limit() -> None:
     assert report["played"] >= campaign.BATCH
 
 
+@pytest.mark.medium
 def test_a_campaign_whose_worker_dies_exits_as_a_crash_and_reports_what_was_played(monkeypatch: pytest.MonkeyPatch) -> None:
     real = campaign.play_batch
 

@@ -231,6 +231,7 @@ def test_three_seeds_of_another_program_keep_each_node_away_for_long(kinds):
     assert away == {"n1", "n2", "n3"}
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 @pytest.mark.usefixtures("without_trace")
 def test_the_command_runs_a_seed(tmp_path):

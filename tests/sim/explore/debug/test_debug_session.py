@@ -57,6 +57,7 @@ def test_a_run_with_stops_is_the_same_as_one_without(options: Options) -> None:
     assert run.result.trace_hash == result.trace_hash
 
 
+@pytest.mark.medium
 def test_going_back_leads_to_the_same_state_as_stopping_there_the_first_time(session: Session) -> None:
     first = [do(session, f"goto 400; {command}").data for command in ("show", "messages", "events 50", "show n2", "entry 2")]
     do(session, "step 200")

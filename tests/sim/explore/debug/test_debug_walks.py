@@ -60,6 +60,7 @@ def test_a_walk_without_steps_passes(failure):
     assert World(replace(failure.plan, walk=()), []).run().passed
 
 
+@pytest.mark.medium
 def test_each_step_is_an_event_and_the_last_one_fails(session, failure):
     end = do(session, "run").data
 
@@ -67,6 +68,7 @@ def test_each_step_is_an_event_and_the_last_one_fails(session, failure):
     assert end["event"] == 1 + failure.turns  # the first one starts the nodes
 
 
+@pytest.mark.medium
 def test_going_back_shows_what_was_there_before(session):
     looks = ("show", "show n1", "messages", "entry 1")
     first = [do(session, f"goto 15; {look}") for look in looks]
@@ -99,6 +101,7 @@ def test_the_messages_in_flight_arrive_and_the_lost_ones_do_not(session):
     assert not any(arrival(**message) in later for message in listed["lost"])
 
 
+@pytest.mark.medium
 def test_a_seed_opens_the_walk_that_has_failed(failure):
     seed = str(failure.plan.seed)
     replayed = CliRunner().invoke(main, ["replay", seed, "--machine", "kv"])

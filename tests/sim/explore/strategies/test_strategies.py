@@ -128,6 +128,7 @@ class Counted(WorldMachine):
         self.seen["restarts"] += sum(host.life for host in self.world.hosts.values()) - len(self.world.hosts)
 
 
+@pytest.mark.medium
 def test_raft_survives_whatever_steps_are_drawn() -> None:
     run_state_machine_as_test(Counted, settings=settings(few, max_examples=40, stateful_step_count=25))
     assert Counted.seen["runs"] >= 40

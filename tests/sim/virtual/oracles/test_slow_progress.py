@@ -68,6 +68,7 @@ def test_each_kind_of_missing_progress_is_found(fault: Fault, finding: str) -> N
     assert finding in result.text
 
 
+@pytest.mark.medium
 @pytest.mark.simulation
 def test_fixed_time_outs_fail_on_late_links() -> None:
     plan = slow_disks({"longest": 0})
