@@ -228,7 +228,11 @@ def _number_of(name: int) -> int:
 
 
 def _ascending(seqs: list[int]) -> bool:
-    return all(seqs[place - 1] < seqs[place] for place in range(1, len(seqs)))
+    # Every write comes here, and an interpreted loop takes half as long as `all` with a generator.
+    for place in range(1, len(seqs)):  # noqa: SIM110
+        if seqs[place - 1] >= seqs[place]:
+            return False
+    return True
 
 
 def _merged(answers: list[Outcome | Refused]) -> list[Outcome | Refused]:
