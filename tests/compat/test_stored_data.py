@@ -31,7 +31,7 @@ LOSSES = {"bad_snapshot", "diverged", "healed", "installed", "crashed", "cannot_
 
 @pytest.mark.medium
 def test_the_samples_have_what_they_are_to_test_and_nothing_that_ages():
-    for release, journal in zip(WRITERS, (1, 3, 3, 3, 3, 3, 3, 2), strict=True):
+    for release, journal in zip(WRITERS, (1, 3, 3, 3, 3, 3, 3, 3, 2), strict=True):
         found = {name: data for name, (data, _) in files(release).items()}
         assert {segment.decode_header(data)[0].version for name, data in found.items() if "/journal-" in name} == {journal}
         for kind, nodes in zip(CLUSTERS, (3, 3, 4), strict=True):

@@ -10,7 +10,7 @@ from node.io import certificates
 from sim.local import layout
 
 SAMPLES = Path(__file__).parents[1] / "compat" / "samples"
-RELEASES = ("13f445f9", "360b5e8b", "31bbd3b0", "1f3032a7", "2ac7050b", "0bc71828", "679293b8")
+RELEASES = ("13f445f9", "360b5e8b", "31bbd3b0", "1f3032a7", "2ac7050b", "0bc71828", "679293b8", "e6a87f5b")
 WRITERS = (*RELEASES, "36b58541")
 """The last one was no release. It is the only one that wrote journals of version 2."""
 
