@@ -1,4 +1,4 @@
-# Everything a fresh machine needs is python3 (3.11 or newer, with venv), make and git; each target sets itself up.
+# Everything a fresh machine needs is python3 (3.15 or newer, with venv), make and git; each target sets itself up.
 PYTHON ?= $(shell python3 scripts/fastest_python.py 2>/dev/null || echo python3)
 BIN := .venv/bin
 READY := .venv/.ready
@@ -32,8 +32,8 @@ help: ## say what there is
 .venv/.tests: MEANWHILE := $(BIN)/mypy --num-workers 2 >/dev/null 2>&1;
 $(READY): PACKAGES := -e '.[data,dev]'
 .venv/.drills .venv/.docs .venv/.tests $(READY): pyproject.toml constraints.txt $(wildcard .venv/pyvenv.cfg) $(REPAIR)
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-	  || { echo "ridethrough needs Python 3.11 or newer; $(PYTHON) is $$($(PYTHON) --version). Try: make PYTHON=python3.12 ..."; exit 2; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' \
+	  || { echo "ridethrough needs Python 3.15 or newer; $(PYTHON) is $$($(PYTHON) --version). Try: make PYTHON=python3.15 ..."; exit 2; }
 	@$(PYTHON) -c 'import ensurepip' 2>/dev/null \
 	  || { echo "$(PYTHON) has no venv; on Debian: apt-get install python3-venv"; exit 2; }
 	@echo "setting up .venv (once; a minute or two)"

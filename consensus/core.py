@@ -517,8 +517,8 @@ class SnapshotsAtCheckpoints(Protocol):
 
 
 def offering(part: object, member: str) -> Any:
-    """Return `part` if it has this optional member, else None. `isinstance` with a runtime protocol is no substitute: from Python
-    3.12 on, it misses the members that a wrapper passes on with `__getattr__`."""
+    """Return `part` if it has this optional member, else None. `isinstance` with a runtime protocol is no substitute: it
+    misses the members that a wrapper passes on with `__getattr__`."""
     return None if getattr(part, member, None) is None else part
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Collection, Mapping
 from types import CodeType
-from typing import Any, Final, TypeVar, cast, get_args, get_origin
+from typing import Any, Final, cast, get_args, get_origin
 
 import msgpack
 
@@ -53,7 +53,6 @@ The limit is higher than `SHORT_BYTES`, because such data is rarer."""
 LONGEST_LIST: Final = 1 << 16
 """Maximum number of elements of a list in an untrusted message of a built-in kind. For plugins see `consensus.nesting`."""
 
-T = TypeVar("T")
 _ONLY_BYTES: Final = {bytes}
 
 
@@ -181,7 +180,7 @@ def _decoder(cls: type, hints: list[Any], checks: tuple[Check, ...]) -> Decoder:
     return nesting.compile_fields("cls({}) if " + is_valid + " else None", fields, names)
 
 
-def register(
+def register[T](
     kind: int, exactly: Mapping[str, Any] | None = None, added: Mapping[str, int] | None = None, since: int = OLDEST
 ) -> Callable[[type[T]], type[T]]:
     """Return a class decorator that adds a message class to the table under `kind`. It raises ValueError if the kind is

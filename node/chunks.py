@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from node import system
-
-Element = TypeVar("Element")
 
 REST: Final[ContextVar[Callable[[], None]]] = ContextVar("rest", default=lambda: None)
 """What `rest` calls in this thread."""
@@ -19,7 +17,7 @@ def rest() -> None:
     REST.get()()
 
 
-class Lazy(Sequence[Element]):
+class Lazy[Element](Sequence[Element]):
     """`count` elements, each of which is made by `make(number)` whenever it is asked for."""
 
     def __init__(self, count: int, make: Callable[[int], Element]) -> None:
@@ -40,7 +38,7 @@ class Lazy(Sequence[Element]):
         return self._make(numbers)
 
 
-def joined(first: Sequence[Element], second: Sequence[Element]) -> Sequence[Element]:
+def joined[Element](first: Sequence[Element], second: Sequence[Element]) -> Sequence[Element]:
     """Return the elements of `first` and then those of `second`. If one of them is `Lazy`, so is the result."""
     if not isinstance(first, Lazy) and not isinstance(second, Lazy):
         return [*first, *second]

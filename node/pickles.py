@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from consensus.formats import NewerFormat
 
-T = TypeVar("T")
 
-
-def loads_old_pickles(cls: type[T]) -> type[T]:
+def loads_old_pickles[T](cls: type[T]) -> type[T]:
     """Decorate a frozen dataclass with slots. Its pickle has only the values of the fields, in their order, and Python would
     leave later fields unset. So a new field must come last, and its default must mean what the class meant without it."""
     setattr(cls, "__setstate__", _set_fields)  # noqa: B010 (type checkers refuse an assignment to a method)

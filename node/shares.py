@@ -8,9 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class Shares:
@@ -55,7 +52,7 @@ class Shares:
         return greediest if self.held[greediest] > own + 1 else None
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """A queue with a separate line for each owner. Each line is first in, first out, and the lines take turns."""
 
     __slots__ = ("_lines", "shares")

@@ -99,7 +99,7 @@ if sys.platform != "win32":
         """Return the resident memory of this process. A system without /proc reports only the peak so far."""
         try:
             return int(Path("/proc/self/statm").read_bytes().split()[1]) * mmap.PAGESIZE
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 else:

@@ -143,7 +143,7 @@ def local_cluster(request: pytest.FixtureRequest, make_local_cluster: Callable[.
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # outermost, to see the outcome after `xfail` has changed it
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     report = (yield).get_result()
     if report.failed and (simulated := item.stash.get(_SIMULATED, None)) is not None:
         report.sections += [(_VIRTUAL_SECTION, _draw(cluster, simulated.temporary)) for cluster in simulated.clusters]

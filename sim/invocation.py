@@ -122,5 +122,5 @@ def _relative(path: Path) -> str:
     whole = Path(os.path.abspath(path))
     try:
         return str(whole.relative_to(Path.cwd()))
-    except (ValueError, FileNotFoundError):  # it is elsewhere, or the current folder was removed
+    except ValueError, FileNotFoundError:  # it is elsewhere, or the current folder was removed
         return str(whole)

@@ -21,7 +21,7 @@ jobs:
         part: ${{ fromJSON(github.event_name == 'schedule' && '["hunt"]' || '["gate", "manual", "deployed", "systems", "rest"]') }}
     # .ci/run installs Debian 12's packages. The tests mount loop devices and make network namespaces.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
@@ -48,15 +48,11 @@ jobs:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     # The wheel runs compiled wherever the C library is at least as new as that of Debian 12.
-    container: python:${{ matrix.python }}-bookworm
+    container: python:3.15-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: make wheel PYTHON=python${{ matrix.python }}
+      - run: make wheel
       - name: Try the wheel in a new environment
         working-directory: /tmp
         run: |
@@ -66,5 +62,5 @@ jobs:
           trial/bin/ridethrough partition explore --seeds 20
       - uses: actions/upload-artifact@v4
         with:
-          name: wheel-${{ matrix.python }}
+          name: wheel
           path: dist/*.whl

@@ -201,7 +201,7 @@ def _stated_version(data: bytes) -> int:
     """Return the first element of an encoded block, or 0 if that is no number."""
     try:
         fields = msgpack.unpackb(data, strict_map_key=False)
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return 0
     return fields[0] if type(fields) is list and fields and type(fields[0]) is int else 0
 

@@ -7,12 +7,8 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
-from typing import TypeVar, TypeVarTuple
 
 import trio
-
-T = TypeVar("T")
-Arguments = TypeVarTuple("Arguments")
 
 _POLL_SECONDS = 0.05
 
@@ -31,7 +27,7 @@ def _in_asyncio() -> bool:
     return False
 
 
-def result_of(future: Future[T]) -> T:
+def result_of[T](future: Future[T]) -> T:
     """Like `future.result()`, but Ctrl-C always ends the wait. A thread that blocks on a lock is not woken by a signal that came
     just before, or that went to another thread. So this wakes up by itself, and lets Python run the signal's handler."""
     while not future.done():
@@ -40,7 +36,7 @@ def result_of(future: Future[T]) -> T:
     return future.result()
 
 
-def run(function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
+def run[*Arguments, T](function: Callable[[*Arguments], Awaitable[T]], *arguments: *Arguments) -> T:
     """Like `trio.run`. That refuses to run inside trio, and takes away asyncio's signal handling, so another thread is used
     there."""
     if not (in_trio() or _in_asyncio()):

@@ -241,7 +241,7 @@ def _claimed(unfinished: Path, target: Path) -> Iterator[None]:
             locked = stack.enter_context(system.locked(unfinished, wait=False, opener=fork.private_descriptor))
             # Its owner may have renamed it between our open and our lock. A link in its place is not ours either.
             ours = os.path.samestat(locked, unfinished.lstat())
-        except (BlockingIOError, FileNotFoundError):
+        except BlockingIOError, FileNotFoundError:
             ours = False
         if not ours:
             raise OSError(errno.EBUSY, "Another command is writing this folder", str(target))
@@ -258,7 +258,7 @@ def _list_moves(unfinished: Path, last: str | None) -> None:
 def _listed_moves(unfinished: Path) -> list[str]:
     try:
         names = os.fsdecode((unfinished / _MOVES).read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     return names.split("\0") if names else []
 

@@ -21,14 +21,12 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Union, get_args, get_origin, get_type_hints
 
 MAX_SHOWN: Final = 80
 """Maximum number of characters of a wrong value in an error message."""
 MAX_SUMMARISED: Final = 5
 """Maximum number of problems in `Reader.summary`."""
-
-_T = TypeVar("_T")
 
 
 # ---------------------------------------------------------------------------------------------------------------- messages
@@ -38,7 +36,7 @@ def shown(value: Any) -> str:
     """Returns a wrong value as text for an error message, shortened if necessary."""
     try:
         text = repr(value)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # `repr` fails for numbers with thousands of digits and for very deep nesting.
         return "a value that cannot be shown"
     return text if len(text) <= MAX_SHOWN else f"{text[: MAX_SHOWN - 3]}..."
@@ -230,15 +228,15 @@ class Reader:
         more = len(self.problems) - MAX_SUMMARISED
         return "; ".join(self.problems[:MAX_SUMMARISED]) + (f"; and {more} more" if more > 0 else "")
 
-    def read(
+    def read[T](
         self,
-        kind: type[_T],
+        kind: type[T],
         values: Mapping[str, Any],
         key: str = "",
         *,
         given: Mapping[str, Any] | None = None,
         apart: Collection[str] = (),
-    ) -> _T:
+    ) -> T:
         """Returns the dataclass `kind`, made from a table. `key`: the full name of the table. `given`: the values of fields that
         are not read from it. `apart`: further keys that it may have, which the caller reads."""
         dataclass_: Any = kind

@@ -5,9 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass
-from typing import Any, ClassVar, Final, TypeVar
-
-F = TypeVar("F", bound=Callable[..., Any])
+from typing import Any, ClassVar, Final
 
 COMMAND: Final = "command"
 QUERY: Final = "query"
@@ -39,17 +37,17 @@ class StateMachine:
     limit gets slower. The limit decides what the commands in the log do, so it must not change in an existing cluster."""
 
 
-def command(method: F) -> F:
+def command[F: Callable[..., Any]](method: F) -> F:
     """Mark a method of a `StateMachine` as a command, which may change the state. If it raises an exception, nothing changes."""
     return _marked(method, COMMAND)
 
 
-def query(method: F) -> F:
+def query[F: Callable[..., Any]](method: F) -> F:
     """Mark a method of a `StateMachine` as a query. It runs on a copy of the state, so whatever it changes is discarded."""
     return _marked(method, QUERY)
 
 
-def _marked(method: F, role: str) -> F:
+def _marked[F: Callable[..., Any]](method: F, role: str) -> F:
     if not inspect.isfunction(method) or inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
         raise TypeError(f"@{role} needs an ordinary method, without async, yield, @staticmethod or @property; got {method!r}")
     if getattr(method, _ROLE, role) != role:

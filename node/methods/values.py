@@ -69,7 +69,7 @@ def decode(data: bytes, what: str, *, state: bool = False) -> Any:
     try:
         tree = msgpack.unpackb(data[2:], ext_hook=_read_big_integer, unicode_errors="surrogatepass")
         return _build(tree, [] if state else None, 0)
-    except (ValueError, TypeError, LookupError, OverflowError, msgpack.UnpackException):
+    except ValueError, TypeError, LookupError, OverflowError, msgpack.UnpackException:
         # Without the library's words, because this text can become a result, which must be the same on all replicas.
         raise ValueError(f"{what} is malformed") from None
 

@@ -242,7 +242,7 @@ def from_json(text: str | bytes) -> Proof:
         blocks = tuple(bytes.fromhex(block) for block in value["blocks"])
         handovers = tuple(bytes.fromhex(handover) for handover in value.get("handovers", ()))
         payload, certificate = bytes.fromhex(value["payload"]), bytes.fromhex(value["certificate"])
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise NoProof("not a proof: JSON with version, cluster, epoch, index, kind, payload, blocks and certificate") from None
     return Proof(
         cluster=value["cluster"], epoch=epoch, index=index, kind=kind, payload=payload, blocks=blocks, certificate=certificate,

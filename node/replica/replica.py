@@ -73,7 +73,7 @@ from node.replica.repair import Repair
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, OptionalFields, StatusFields
 from node.replica.tunnels import Forwarder, TunnelEnds
-from node.requests.queries import QueryScheduler, Read, T
+from node.requests.queries import QueryScheduler, Read
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
 from node.settings import Settings
@@ -370,7 +370,7 @@ class Replica:
                 self._carry_out(now)
             self._effects.clients.append((connection, answer))
 
-    def read_now(self, read: Read[T], now: int) -> tuple[Answer, list[T]] | None:
+    def read_now[T](self, read: Read[T], now: int) -> tuple[Answer, list[T]] | None:
         """Answer queries with `Consistency.ANY` outside of a turn (`QueryScheduler.read_now`). Returns None if they must go
         through `receive_client`, which knows how to refuse them or to let them wait."""
         if self.stopping or self._repair.reason or self.state.witness:

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from heapq import heapify, heappop, heappush
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from consensus.core import NEVER, NodeId, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
@@ -51,8 +51,7 @@ MAX_BLOCKING: Final = 64
 OWN: Final = "node"
 """The owner of queries that a node sends to its own replica."""
 
-T = TypeVar("T")
-Read = Callable[[Any], list[T]]
+type Read[T] = Callable[[Any], list[T]]
 """Called with the state machine, which it must not change. Returns one result for each query that it has answered."""
 Refusals = list[tuple[Connection, Any]]
 """Pairs (connection, QueryRefused), in the format of `Effects.clients`."""
@@ -459,7 +458,7 @@ class QueryScheduler:
             effects.clients.append((item.connection, self._run(item, item.query.query, state, node, now, effects)))
         return len(offered.taken)
 
-    def read_now(self, read: Read[T], state: ReplicatedState, now: int) -> tuple[Answer, list[T]] | None:
+    def read_now[T](self, read: Read[T], state: ReplicatedState, now: int) -> tuple[Answer, list[T]] | None:
         """Call `read` without a queue. Returns an answer without a result, which describes the state, and the results of `read`.
         Returns None if other queries come first, if the model is simulated, or if `read` fails."""
         if self.answerable or self.settings.model:

@@ -116,7 +116,7 @@ def decode_header(data: bytes) -> tuple[Header, int] | None:
         if start + cluster + node + _CRC.size != size:
             return None
         identity = Identity(data[start : start + cluster].decode(), data[start + cluster : start + cluster + node].decode())
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return None
     return Header(identity, number, incarnation, previous_end, previous_chain, version), size
 

@@ -240,7 +240,7 @@ def _used(pid: int, data: Path | None) -> tuple[int, int, int] | None:
         memory = int(status.partition("VmRSS:")[2].split()[0]) << 10
         open_files = len(os.listdir(f"/proc/{pid}/fd"))
         disk = sum(512 * entry.stat().st_blocks for entry in os.scandir(data) if entry.is_file()) if data else 0
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
     return memory, open_files, disk
 

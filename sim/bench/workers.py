@@ -16,14 +16,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import as_completed
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from sim import engine
 from sim.bench.systems.system import BenchError
 from sim.installation import ROOT
 from sim.local.process import tie_to_this_process
-
-T = TypeVar("T")
 
 LOCK: Final = Path("/tmp/ridethrough-bench.lock")
 """Locked while real clusters are measured. It is not in `TMPDIR`, because all workers and users of a machine must find it."""
@@ -52,7 +50,7 @@ def machine_reserved(lock: Path, say: Callable[[str], None]) -> Iterator[None]:
         yield
 
 
-def on_workers(
+def on_workers[T](
     address: str,
     measure: Callable[[int], T],
     repeat: int,
@@ -87,7 +85,7 @@ def _load(measure: object) -> None:
     """Unpickling the argument imports what it needs. So a worker that lacks a library is refused before its first repetition."""
 
 
-def _run_task(measure: Callable[[int], T], number: int, lock: Path | None) -> tuple[str, T]:
+def _run_task[T](measure: Callable[[int], T], number: int, lock: Path | None) -> tuple[str, T]:
     """Run one repetition on a worker. Returns the machine's name and the result."""
     if lock is None:
         return machine_name(), measure(number)
@@ -103,7 +101,7 @@ def _check_sources(sources: str) -> None:
         )
 
 
-def _in_new_process(measure: Callable[[int], T], number: int, sources: str) -> T:
+def _in_new_process[T](measure: Callable[[int], T], number: int, sources: str) -> T:
     """Call `measure(number)` in a new process, which uses the compiled modules and holds nothing of earlier repetitions. Raises
     BenchError."""
     # Dask sets this variable for its workers. The nodes must manage their memory as they do without dask.

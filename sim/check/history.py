@@ -171,13 +171,13 @@ def _decode_optional(operation: Operation, row: dict[str, Any]) -> None:
         if value is not None:
             try:
                 setattr(operation, name, base64.b64decode(value, validate=True))
-            except (TypeError, ValueError, binascii.Error):
+            except TypeError, ValueError, binascii.Error:
                 raise ValueError(f"{name}: expected base64, got {value!r:.40}") from None
     chain = row.get("chain")
     if chain is not None:
         try:
             operation.chain = bytes.fromhex(chain)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             operation.chain = b""
         if len(operation.chain) != 32:
             raise ValueError(f"chain: expected 64 hexadecimal digits, got {chain!r:.70}")

@@ -66,7 +66,7 @@ def initial_value(written: str | None, loaded: LoadedHistory) -> Any:
     try:
         (value,) = [value for _, value in read_all(written)] if written else [""]
         hash(value)
-    except (EdnError, ValueError, TypeError):
+    except EdnError, ValueError, TypeError:
         raise FormatError(
             f"""--initial {written!r:.60}: expected one value, such as 0, nil, '"some text"' or '[1 2]'"""
         ) from None

@@ -12,14 +12,14 @@ from abc import abstractmethod
 from collections import Counter
 from collections.abc import Callable, Iterable
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from consensus import wire
-from consensus.core import NEVER, EntryKind, SnapshotMeta, entry_payload, entry_position
-from sim.virtual.cores import C, CoreHost, Driver, Input, Write
+from consensus.core import NEVER, Core, EntryKind, SnapshotMeta, entry_payload, entry_position
+from sim.virtual.cores import CoreHost, Driver, Input, Write
 
 
-class FaultyHost(CoreHost[C]):
+class FaultyHost[C: Core](CoreHost[C]):
     def __init__(self, name: str) -> None:
         super().__init__(name)
         self.index = 0
@@ -37,10 +37,7 @@ class FaultyHost(CoreHost[C]):
         self.reads = {}
 
 
-H = TypeVar("H", bound=FaultyHost[Any])
-
-
-class FaultyDriver(Driver[H]):
+class FaultyDriver[H: FaultyHost[Any]](Driver[H]):
     """Control it with `run`, `crash` and `boot`. Times are in microseconds. `loss`: share of lost messages."""
 
     def __init__(self, hosts: Iterable[H], rng: Random, loss: float, start: int = 1_000_000) -> None:

@@ -163,9 +163,8 @@ class CrashTest:
             cut_step=cut_step,
             not_traced=self.not_traced,
         )
-        recorded: RecordedRun
         try:
-            ((recorded, additions),) = self.workers.run([job], self.deadline)
+            (answer,) = self.workers.run([job], self.deadline)
         except ProgramTraces as reason:
             remove_recording(folder)
             self.not_traced = str(reason)
@@ -176,7 +175,8 @@ class CrashTest:
                 advice = "If the program can run only once, give --no-write-back and --advice-seconds 0"
                 raise CrashTestError(f"in the second run, on a new disk: {error}\n{advice}") from None
             raise
-        if additions:
+        recorded: RecordedRun = answer[0]
+        if additions := answer[1]:
             self.additions.append(additions)
         return recorded
 

@@ -44,7 +44,7 @@ class _Worker:
         with theirs:
             try:
                 self._pid = forker.fork(theirs)
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 self._code = forker.close()  # the connection ends at once, which is reported like the end of any worker
 
     def close(self) -> int:
@@ -52,7 +52,7 @@ class _Worker:
         if self._code is None:
             try:
                 self._code = self._forker.end(self._pid)
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 self._code = self._forker.close()
         self.connection.close()
         return self._code
@@ -70,7 +70,7 @@ class Workers:
         if self._forker:
             self._forker.close()
 
-    def run(self, jobs: Sequence[Callable[[], Iterator[object]]], deadline: float) -> Generator[Any, None, None]:
+    def run(self, jobs: Sequence[Callable[[], Iterator[object]]], deadline: float) -> Generator[Any]:
         """Run each job in a worker, and yield what they yield. Raises OutOfTime at the `deadline` of the monotonic clock."""
         try:
             pickles = [cloudpickle.dumps(job) for job in jobs]  # also takes a class that a test function or a script has defined
@@ -101,7 +101,7 @@ class Workers:
     def _receive(self, worker: _Worker) -> object:
         try:
             message = worker.connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             text = f"a worker process ended with code {worker.close()}"
             raise CrashTestError(with_output(text, tail(self._log, 0, 10))) from None
         if isinstance(message, CrashTestError):

@@ -160,5 +160,5 @@ def _title(run: Path) -> str:
         result = {PASSED: "passed", VOID: "void", FAILED: "failed"}[exit_code(verdict)]
         system = f" of {verdict['system']['name']}" if "system" in verdict else ""
         return f"{verdict['scenario']}{system}, seed {verdict['seed']}: {result}"
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return run.resolve().name

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final, Generic, TextIO, TypeVar
+from typing import Any, Final, TextIO
 
 import trio
 
@@ -56,8 +56,6 @@ CHECK_S: Final = 0.1
 """Interval of the checks."""
 MIN_ANSWERS: Final = 5
 """If fewer requests than this ended within a time window, the threshold counts as missed."""
-
-AnyWorld = TypeVar("AnyWorld", bound=DrillWorld)
 
 
 class Guard:
@@ -143,7 +141,7 @@ class DrillOrder:
     """Whether the cluster may have a user's data, which the load must leave as it is."""
 
 
-class Drill(ABC, Generic[AnyWorld]):
+class Drill[AnyWorld: DrillWorld](ABC):
     """One run on a started cluster. `run` writes three files to `folder`: `history.jsonl` (the clients' operations),
     `metrics.jsonl` (samples of each node's status, and events) and `run.json` (facts about the run). With real processes,
     it also writes `stalls.jsonl` (when they could not run).
@@ -432,7 +430,7 @@ class Drill(ABC, Generic[AnyWorld]):
     def _new_failovers(self) -> Failovers:
         """Return what recognizes a failover of these nodes."""
 
-    async def _wait_until_ready(self) -> None:
+    async def _wait_until_ready(self) -> None:  # noqa: B027  # most loads write nothing when they are opened
         """Wait until the nodes have taken in what the load wrote when it was opened."""
 
     def _new_poisoner(self, recorder: OperationRecorder) -> Poisoner | None:

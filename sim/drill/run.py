@@ -27,10 +27,11 @@ from sim.check.verdict import PASSED, Check, RunVerdict, exit_code, sentence
 from sim.drill.drawing import draw_messages
 from sim.drill.judge import judge
 from sim.drill.live import Live, Watcher
-from sim.drill.program import AnyWorld, Drill, DrillOrder
+from sim.drill.program import Drill, DrillOrder
 from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.settings import check_settings
 from sim.drill.systems.plan import Subject, fit
+from sim.drill.world import DrillWorld
 from sim.exception_groups import leaves
 from sim.linux import require_linux
 from sim.local.folder.layout import NAMESPACES, NETWORKS, RELAY
@@ -121,7 +122,9 @@ def run(
     return judge(folder, scenario, stream, say)
 
 
-def run_program(kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyWorld], order: DrillOrder) -> None:
+def run_program[AnyWorld: DrillWorld](
+    kind: type[Drill[AnyWorld]], running: AbstractContextManager[AnyWorld], order: DrillOrder
+) -> None:
     """Run the scenario on a cluster. Raises KeyboardInterrupt after an interruption, and ClusterError if the run failed."""
     order.watcher(Live())
     drill: Drill[AnyWorld] | None = None

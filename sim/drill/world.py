@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from random import Random
-from typing import Any, Protocol, TypeVar, cast, runtime_checkable
+from typing import Any, Protocol, cast, runtime_checkable
 
 from node.io.client.client import Client
 from node.io.client.types import EventHook
@@ -24,8 +24,6 @@ from sim.faults.effects import AttackEffects, CutEffects, LinkEffects, MemoryUse
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.shapes import Pair
 from sim.scenario.scenario import ScenarioError
-
-Ability = TypeVar("Ability")
 
 
 class DrillNode(Protocol):
@@ -209,7 +207,7 @@ class RidethroughWorld(DrillWorld, Batteries, NetworkOutages, DiskDamage, Upgrad
         """Return whether nodes take time to start and to apply entries, so that a load has to wait for the slowest."""
 
 
-def require(world: DrillWorld, ability: Callable[..., Ability]) -> Ability:
+def require[Ability](world: DrillWorld, ability: Callable[..., Ability]) -> Ability:
     """Return the world as one that has this ability. Raises ScenarioError if it lacks it: a fault must never be skipped."""
     protocol = cast("type", ability)  # mypy takes no protocol for `type[Ability]`
     if not isinstance(world, protocol):

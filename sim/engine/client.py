@@ -13,13 +13,11 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, InvalidStateError
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sim.engine import own_code, relay, sources
 from sim.engine.pool import Engine, WorkerDied, nothing
 from sim.engine.sources import EngineError
-
-T = TypeVar("T")
 
 TIMEOUT: Final = "10s"
 """How long to wait for an answer of the dask scheduler."""
@@ -80,7 +78,7 @@ class _Tasks(Executor):
         self._ended = threading.Event()
         threading.Thread(target=self._watch_workers, daemon=True).start()
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         scope = {**self._scope, "arguments": (*self._arguments, pickle.dumps(partial(fn, *args, **kwargs)))}
         try:
             sent = self._dask.submit(partial(eval, "exec(start) or answer", scope), key=f"ridethrough-{uuid.uuid4().hex}")

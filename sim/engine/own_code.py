@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 from sim.engine.sources import PACKAGES, EngineError, is_our_example
 
@@ -63,7 +64,7 @@ def _find(name: str) -> ModuleSpec | None:
         folders = package.submodule_search_locations if package else None
         # Under its full name, a namespace package could only be found with its parent imported.
         spec = PathFinder.find_spec(name.rpartition(".")[2], list(folders)) if folders else None
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
     if spec is not None:
         spec.name = name
@@ -111,8 +112,9 @@ class _Finder(importlib.abc.MetaPathFinder):
             return local
         if module.path is None:
             return ModuleSpec(fullname, None, is_package=True)
+        loader: Any = _Loader(module)  # the stubs ask for `load_module`, which Python no longer has
         return importlib.util.spec_from_file_location(
-            fullname, module.path, loader=_Loader(module), submodule_search_locations=[] if module.is_package else None
+            fullname, module.path, loader=loader, submodule_search_locations=[] if module.is_package else None
         )
 
 

@@ -52,7 +52,7 @@ def fingerprint(modules: Sequence[str] = ()) -> str:
     for name in modules:
         try:
             spec = importlib.util.find_spec(name)
-        except (ImportError, ValueError):
+        except ImportError, ValueError:
             spec = None
         if spec is not None and is_our_example(name, spec):
             spec = None

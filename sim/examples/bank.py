@@ -24,7 +24,7 @@ class Bank:
         """Return (from, to, amount), or the reason why the command is malformed."""
         try:
             source, dest, amount = msgpack.unpackb(command)
-        except (ValueError, TypeError, msgpack.UnpackException):
+        except ValueError, TypeError, msgpack.UnpackException:
             return "a command must be the msgpack array [from, to, amount]"
         if not all(type(value) is int for value in (source, dest, amount)):
             return "from, to and amount must be integers"
@@ -74,7 +74,7 @@ class Bank:
         self.accounts = accounts
 
     @staticmethod
-    def workload(client: str, rng: Random) -> "Customers":
+    def workload(client: str, rng: Random) -> Customers:
         return Customers(rng)
 
 

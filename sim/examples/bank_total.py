@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 class BankTotal(Oracle):
     name = "bank total"
 
-    def applied(self, host: "Host", index: int, chain: bytes) -> None:
+    def applied(self, host: Host, index: int, chain: bytes) -> None:
         assert host.replica is not None
         total = int(host.replica.state.query(TOTAL))
         if total != ACCOUNTS * EACH:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from ridethrough import World
 
 
-def brown_out(world: "World", running: ActiveFault) -> Course:
+def brown_out(world: World, running: ActiveFault) -> Course:
     """Parameters: `place`: the power domain. `cost`: microseconds that a node needs each time it handles the messages that have
     arrived. `times`: factor by which syncs take longer. `ppm`: microseconds that clocks lose per second. `restart`: probability
     that a node restarts at the end."""

@@ -385,7 +385,7 @@ class Paxos(Core):
         out.wait.append((candidate, Promise(self.ballot, self.chosen, ballots, entries, message.after + len(batch) < self.last)))
 
     def _on_promise(self, sender: str, message: Promise, now: int, out: Out) -> None:
-        self._note(map(Slot, message.ballots, message.entries))
+        self._note(map(Slot, message.ballots, message.entries, strict=True))
         if message.more:
             self._postpone_election(now)
             out.wait.append((sender, Prepare(self.ballot, entry_position(message.entries[-1])[0])))

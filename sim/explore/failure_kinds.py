@@ -4,7 +4,7 @@ so that many stalls cannot hide one violation."""
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from sim.virtual.records.result import CRASH, LIVENESS, VIOLATION, RunResult
 
@@ -14,8 +14,6 @@ GRAVEST_FIRST: Final = (VIOLATION, CRASH, LIVENESS)
 Signature = tuple[str, str]
 """A kind of failure: (outcome, oracle)."""
 
-T = TypeVar("T")
-
 
 def signature(result: RunResult) -> Signature:
     """Returns what two equal failures have in common: outcome and oracle; for a crash also the exception and its source file."""
@@ -24,7 +22,7 @@ def signature(result: RunResult) -> Signature:
     return result.outcome, result.oracle
 
 
-def by_kind(failures: Iterable[T], kind_of: Callable[[T], Signature]) -> dict[Signature, list[T]]:
+def by_kind[T](failures: Iterable[T], kind_of: Callable[[T], Signature]) -> dict[Signature, list[T]]:
     """Returns kind -> its failures. Graver kinds come first; otherwise the order stays."""
     kinds: dict[Signature, list[T]] = {}
     for failure in failures:
@@ -32,7 +30,7 @@ def by_kind(failures: Iterable[T], kind_of: Callable[[T], Signature]) -> dict[Si
     return dict(sorted(kinds.items(), key=lambda item: GRAVEST_FIRST.index(item[0][0])))
 
 
-def examples(kinds: Mapping[Signature, list[T]], limit: int) -> list[T]:
+def examples[T](kinds: Mapping[Signature, list[T]], limit: int) -> list[T]:
     """Returns the first failures of each kind, kind by kind. The kinds take turns until there are `limit` in all, but each gets
     one even if that makes more."""
     turns = [(place, kind) for kind, failures in kinds.items() for place in range(min(len(failures), limit))]

@@ -8,8 +8,8 @@ printed for replaying a run contain these options instead of `--own`.
 
 from __future__ import annotations
 
+import annotationlib
 import inspect
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -52,13 +52,9 @@ def read_folder(folder: Path) -> OwnCode:
 
 def _return_type(function: Callable[..., object]) -> object:
     """Returns what a function's annotation says that it returns: a type, the text in the source, or None."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        # Annotations are evaluated only now, and may use names that were imported only for a type checker.
-        returned = annotationlib.get_annotations(function, format=annotationlib.Format.FORWARDREF).get("return")
-        return getattr(returned, "__forward_arg__", returned)
-    return inspect.get_annotations(function).get("return")
+    # Annotations are evaluated only now, and may use names that were imported only for a type checker.
+    returned = annotationlib.get_annotations(function, format=annotationlib.Format.FORWARDREF).get("return")
+    return getattr(returned, "__forward_arg__", returned)
 
 
 def _definitions(module: ModuleType) -> Iterator[tuple[str, type]]:

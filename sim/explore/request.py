@@ -194,7 +194,7 @@ def check_plan(request: Request, plan: Plan) -> None:
         raise SubjectError(f"nodes: {plan.protocol} needs at least {least} nodes, not {plan.nodes}")
     try:
         observed(plan)
-    except (SubjectError, FaultError):
+    except SubjectError, FaultError:
         raise
     except Exception as error:
         brought = [*request.modules(), *(spec for spec in (plan.protocol, plan.machine) if ":" in spec), *plan.oracles]
@@ -228,7 +228,7 @@ def play(
         result = world.run()
         if result.oracle == CRASH and world.protocol.byzantine and plugins.is_plugin(plan.protocol):
             _look_for_a_fork(result)
-    except (SubjectError, FaultError):
+    except SubjectError, FaultError:
         raise
     except Hung as limit:
         limit.cause = world.network.describe_storm() if world else ""

@@ -223,7 +223,7 @@ def _run(request: Request, plan: Plan, trace: Trace | None = None) -> RunResult 
     try:
         with worker.limited_run(plan, timeline):
             return play(request, plan, trace, timeline)[0]
-    except (ValueError, Hung):
+    except ValueError, Hung:
         return None
 
 

@@ -12,7 +12,7 @@ import sys
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from sim import system_calls as calls
 from sim.foreign.recorded_disk.device import Unsupported, mke2fs
@@ -21,8 +21,6 @@ from sim.linux import require_linux
 from sim.local.network import namespaces
 from sim.local.network.links import LinksError
 from sim.local.process import die_with
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True, frozen=True)
@@ -51,7 +49,7 @@ def isolate() -> Isolation:
     return Isolation(refused or _no_network(), (refused or _no_disks()) if root else "only root can mount a disk; use sudo")
 
 
-def in_isolation(work: Callable[[Isolation], T]) -> T:
+def in_isolation[T](work: Callable[[Isolation], T]) -> T:
     """Call `work` in an isolated fork of this process, which itself stays as it is: for a caller that has threads or more to do,
     such as a test. Returns or raises what `work` does, which must be fit for pickle. Ctrl-C is passed on, and the fork's end is
     awaited. Raises ChildProcessError if the fork was killed."""

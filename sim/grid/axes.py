@@ -124,7 +124,7 @@ def _axis(name: str, values: Iterable[Any], other_processes: bool) -> Axis:
                 f"{name}: {label_of(step)} must be one value for all keys, or one for each of the {len(keys)}{hint}"
             )
     convert = partial(_cell_value, other_processes=other_processes)
-    steps = [tuple(map(convert, step, keys)) for step in steps]
+    steps = [tuple(map(convert, step, keys, strict=True)) for step in steps]
     for step in steps:
         if steps.count(step) > 1:
             raise ScenarioError(f"{name} has the value {label_of(step)} twice")

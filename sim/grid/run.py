@@ -146,7 +146,7 @@ class PreparedGrid:
                 verdict = f"{run.verdict} (missed a limit that is not applied)" if run.missed else run.verdict
                 progress(f"{len(self.finished)}/{len(tasks)}  {run.cell.label} seed {run.seed}: {verdict}{estimate}")
 
-    def _carry_out(self, tasks: Sequence[Task]) -> Generator[GridRun, None, None]:
+    def _carry_out(self, tasks: Sequence[Task]) -> Generator[GridRun]:
         """Yield each run when it has ended."""
         if self.options.world != VIRTUAL:
             # Clusters that run at the same time would measure each other.
@@ -249,7 +249,7 @@ def _open_folder(out: Path | None, label: str, settings: Mapping[str, object]) -
         return make_folder(out, label, {SETTINGS_FILE: json.dumps(settings) + "\n"})
     try:
         earlier = dict(read_json(out / SETTINGS_FILE))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ScenarioError(f"{out / SETTINGS_FILE} is damaged; give another --out") from None
     if differing := [key for key, value in settings.items() if earlier.get(key) != value]:
         raise ScenarioError(f"the runs in {out} differ from these in: {', '.join(differing)}; give another --out")

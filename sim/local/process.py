@@ -159,7 +159,7 @@ def _last_message(lines: Sequence[str]) -> str:
     for line in reversed(lines):
         try:
             event = json.loads(line)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             event = None
         if not isinstance(event, dict):
             if line.strip():

@@ -292,7 +292,8 @@ class ReplicaStatus(JsonResult):
     def read(cls, values: Mapping[str, Any]) -> Self:
         """Convert a node's answer."""
         named: dict[str, Any] = {item.name: values.get(item.name) for item in dataclasses.fields(cls)}
-        return cls(**named | {"witness": bool(named["witness"]), "fields": values})
+        named.update(witness=bool(named["witness"]), fields=values)
+        return cls(**named)
 
     @property
     def rejoining(self) -> bool:

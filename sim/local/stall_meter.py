@@ -67,7 +67,7 @@ class Threads:
         """Return how long a thread has run and waited since it was last asked."""
         try:
             ran_ns, waited_ns = map(int, os.pread(self._files[thread], 128, 0).split()[:2])
-        except (OSError, ValueError):  # the thread has ended
+        except OSError, ValueError:  # the thread has ended
             os.close(self._files.pop(thread))
             self._totals_ns.pop(thread, None)
             return 0, 0

@@ -11,7 +11,7 @@ import dataclasses
 import os
 import re
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from consensus.bft.committee import committee_counts
 from node.formats import take_version
@@ -70,7 +70,6 @@ FORMAT: Final = 1
 """Version of scenario files, under the optional key `format`."""
 UNNAMED: Final = "scenario"
 """Stands for the file of a scenario that has none."""
-_T = TypeVar("_T")
 
 
 def names() -> list[str]:
@@ -155,7 +154,7 @@ def read_file(path: Path) -> dict[str, Any]:
         raise ScenarioError(f"{path}: {error}") from None
 
 
-def read_as(kind: type[_T], values: dict[str, Any], where: Path | str, **given: Any) -> _T:
+def read_as[T](kind: type[T], values: dict[str, Any], where: Path | str, **given: Any) -> T:
     """Returns a table as the dataclass `kind`. `where`: the beginning of error texts. `given`: the fields that are no keys of
     the table. Raises ScenarioError."""
     reader = Reader()

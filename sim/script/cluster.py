@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from consensus.raft.membership import read_texts
 from node.admin.errors import FAILED, ClusterError
@@ -24,8 +24,6 @@ from sim.script.groups import Group
 from sim.script.options import require_seconds
 from sim.script.recording import Recording
 from sim.values import plain
-
-T = TypeVar("T")
 
 START_SECONDS: Final = 10.0
 """How long `restore` and `start` wait by default until nodes serve."""
@@ -79,7 +77,7 @@ class ScriptedCluster(ABC):
         """Return the processes and the active faults, without asking any node."""
 
     @abstractmethod
-    def _act(self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
+    def _act[T](self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
         """Do something to the world in which the nodes run."""
 
     @abstractmethod

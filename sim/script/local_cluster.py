@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
 import trio
 
@@ -40,7 +40,7 @@ from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder
 from sim.local.process import now_us
 from sim.local.results import ClusterStatus
-from sim.local.supervisor.control import CALL_SECONDS, Answer, Arguments, Control, Operation
+from sim.local.supervisor.control import CALL_SECONDS, Control, Operation
 from sim.local.supervisor.daemon import LOCK_FILE
 from sim.local.supervisor.supervisor import Supervisor
 from sim.script import groups
@@ -60,7 +60,6 @@ from sim.values import plain, plugin_folders
 if TYPE_CHECKING:
     from sim.script.verification import Verification
 
-T = TypeVar("T")
 
 _PORT_ATTEMPTS: Final = 3
 """How many sets of ports `up` tries for a new cluster."""
@@ -425,7 +424,9 @@ class LocalCluster(ScriptedCluster):
         """Start a node that does not run, and wait up to `wait` seconds until it serves. Raises ClusterError if it ends."""
         return self._ask(Supervisor.start, node=node, wait=wait)
 
-    def _ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **arguments: Arguments.kwargs) -> Answer:
+    def _ask[**Arguments, Answer](
+        self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **arguments: Arguments.kwargs
+    ) -> Answer:
         """Call a method of the supervisor in its process, after checking the arguments that come from the user."""
         require_seconds("wait", arguments.get("wait", 0))
         for name in ("node", "domain"):
@@ -436,7 +437,7 @@ class LocalCluster(ScriptedCluster):
     def _state(self) -> ClusterStatus:
         return self._ask(Supervisor.status)
 
-    def _act(self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
+    def _act[T](self, action: Callable[[DrillWorld], Awaitable[T]]) -> T:
         world = LocalDrillWorld(self._load(), now_us(), self.folder, attached=True)
 
         async def act() -> T:

@@ -92,7 +92,7 @@ def choice_of(when: Any, protocol: str) -> Choice:
 
     try:
         inspect.signature(when).bind("sender", "receiver", "message")
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ClusterError(problem) from None
     if inspect.iscoroutinefunction(when):  # its result would always count as true
         raise ClusterError(f"{problem} that is not async")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from node.io import fork
 from node.io.client.client import Client
@@ -16,8 +16,6 @@ from node.ranking.queries import Rank, decode_query
 from sim.check.history import Operation
 from sim.drill.world import Oracles
 from sim.workload import client_operations
-
-Outcome = TypeVar("Outcome")
 
 MAX_OPERATIONS: Final = 100_000
 MAX_BYTES: Final = 64 << 20
@@ -88,7 +86,7 @@ class Recording:
         with self._locks.own():
             self._unsettled[id(operation)] = operation, pending
 
-    def settle(self, operation: Operation, fill: Callable[[Operation, Outcome, int], None], outcome: Outcome) -> None:
+    def settle[Outcome](self, operation: Operation, fill: Callable[[Operation, Outcome, int], None], outcome: Outcome) -> None:
         """Let `fill` write the outcome into an operation."""
         with self._locks.own():
             self._unsettled.pop(id(operation), None)

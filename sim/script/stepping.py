@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import trio
 
@@ -22,8 +22,6 @@ from sim.exception_groups import first
 from sim.script.guards import EndlessLoop, LoopGuard
 from sim.virtual.context import RunFailed
 from sim.virtual.determinism.trio_clock import TaskOrder, TimelineClock
-
-T = TypeVar("T")
 
 __tracebackhide__ = True  # for pytest: these frames only pass a call on
 
@@ -78,11 +76,11 @@ class Stepper:
         """Whether the loop can take calls."""
         return not self._ended and self._process == fork.this_process()
 
-    def call(self, function: Callable[[], Awaitable[T]]) -> T:
+    def call[T](self, function: Callable[[], Awaitable[T]]) -> T:
         """Run the world until `function` has returned, and return its result. Raises its error, or InvariantViolated."""
         return cast("T", self._hand_over(_Call(function)))
 
-    def look(self, function: Callable[[], T]) -> T:
+    def look[T](self, function: Callable[[], T]) -> T:
         """Call a function that reads the world, while that stands still. This also works after the loop has ended."""
         if threading.current_thread() is self._thread:
             return function()

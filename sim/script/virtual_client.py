@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -14,8 +14,6 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import ClientError, NodeUnavailable
 from sim.script.stepping import Stepper
 from sim.virtual.determinism.trio_clock import TimelineClock
-
-T = TypeVar("T")
 
 __tracebackhide__ = True  # for pytest: these frames only pass a call on
 
@@ -45,7 +43,7 @@ class VirtualClient(SyncClient):
 
         self.inner = stepper.call(start)
 
-    def run(self, ask: Callable[[Client], Awaitable[T]]) -> T:
+    def run[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
         """Run `ask(client)` on virtual time, and return its result or raise its error."""
         if self._closed or self._stepper.closed:
             raise ClientError("this client is closed")

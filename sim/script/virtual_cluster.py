@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, NoReturn, Self, TypeVar, overload
+from typing import Any, Final, NoReturn, Self, overload
 
 import trio
 
@@ -57,7 +57,6 @@ from sim.values import plain
 from sim.virtual.hosts.host import CLUSTER
 from sim.virtual.records.result import trace_hash
 
-T = TypeVar("T")
 Held = results.LinksAffected | HeldMessage | list[HeldMessage]
 """A hold, or some of its messages."""
 
@@ -271,7 +270,7 @@ class VirtualCluster(ScriptedCluster):
             raise ClusterError("this VirtualCluster is not running; use it in a `with` block, or call up()", NOT_RUNNING)
         return self._stepper
 
-    def _act(self, action: Callable[[VirtualScriptWorld], Awaitable[T]]) -> T:
+    def _act[T](self, action: Callable[[VirtualScriptWorld], Awaitable[T]]) -> T:
         return self._require_running().call(lambda: action(self._world))
 
     def _state(self) -> ClusterStatus:

@@ -6,14 +6,13 @@ import asyncio
 import json
 from collections.abc import Awaitable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from nats.aio.client import Client
 from nats.js.errors import NoStreamResponseError, NotFoundError
 
 from sim.systems.system import TIMEOUT_S, Command, Node, Refused, System, SystemUnavailable, locate, version_of
 
-T = TypeVar("T")
 _STREAM: Final = "kv"
 _NO_MESSAGE: Final = 10037
 """The code of JetStream's error "no message found"."""
@@ -40,7 +39,7 @@ class NatsClient:
             self.close()
             raise
 
-    def run(self, call: Awaitable[T]) -> T:
+    def run[T](self, call: Awaitable[T]) -> T:
         return self._loop.run_until_complete(asyncio.wait_for(call, TIMEOUT_S))
 
     def close(self) -> None:

@@ -28,7 +28,7 @@ from sim.virtual.records.lineage import LineageRecord
 from sim.virtual.records.observers import Observers
 from sim.virtual.records.trace import Trace
 
-Course = Generator[int, None, None]
+Course = Generator[int]
 """The generator of a running fault: it injects the fault, yields the microseconds to wait before it continues, and undoes
 everything in a `finally` block. The world closes it when the fault's time is over."""
 

@@ -11,13 +11,10 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Generic, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from consensus.core import NEVER, Core, NodeId, Out, Record, SnapshotMeta
 from sim.virtual.determinism.timeline import Timeline
-
-C = TypeVar("C", bound=Core)
-H = TypeVar("H", bound="CoreHost[Any]")
 
 Input = Literal[
     "start", "receive", "timeout", "propose", "read", "persisted", "applied", "snapshot_taken", "snapshot_installed", "resign",
@@ -38,7 +35,7 @@ class Write:
     """Whether they replace the journal, as the records of `Core.state_records` do."""
 
 
-class CoreHost(Generic[C]):
+class CoreHost[C: Core]:
     """A core, its disk, and the messages that wait for the disk. `core` is None while the host is down."""
 
     def __init__(self, name: NodeId) -> None:
@@ -112,7 +109,7 @@ class CoreHost(Generic[C]):
         self.disk += write.records
 
 
-class Driver(ABC, Generic[H]):
+class Driver[H: CoreHost[Any]](ABC):
     """Hosts on a common timeline. Times are in microseconds."""
 
     def __init__(self, hosts: Iterable[H], timeline: Timeline | None = None) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, fields, replace
 from functools import cache, partial
 from pkgutil import resolve_name
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from consensus.core import Core, CoreAbilities, NodeId
 from consensus.seat import OnSign
@@ -42,8 +42,6 @@ STOCK: Final = {
 ranking machine compiles its loops."""
 
 _BYZANTINE_PLUGIN: Final = "sim.virtual.stock.byzantine:subject_of"
-
-T = TypeVar("T", bound="DataclassInstance")
 
 
 class Workload(Protocol):
@@ -208,7 +206,7 @@ class KvWorkload:
         self._sizes = variant
 
 
-def timing_of(plan: Plan, kind: type[T], title: str) -> T:
+def timing_of[T: DataclassInstance](plan: Plan, kind: type[T], title: str) -> T:
     """Returns a protocol's default timing with the plan's overrides. `kind`: its dataclass. `title`: the name of the protocol.
     Raises SubjectError for an unknown override, and ValueError for an invalid value."""
     known = {item.name for item in fields(kind)}

@@ -46,7 +46,7 @@ def values(cell: str) -> list[Any]:
 def survives_the_wire(message: Any) -> bool:
     try:
         return repr(wire.decode(wire.encode(message))) == repr(message)
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return False
 
 

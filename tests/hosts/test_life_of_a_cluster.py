@@ -8,6 +8,7 @@ import subprocess
 import pytest
 from application import Application
 from documented_commands import ROOT
+from host_image import NEW_PYTHON
 from real_hosts import command, with_addresses
 from real_node import wait_until
 
@@ -54,7 +55,7 @@ class Operator:
 @pytest.mark.parametrize(("protocol", "machine", "release"), [("raft", "ranking", "0.5.0"), ("bft", "kv", "0.4.0")])
 def test_no_acknowledged_write_is_lost_from_the_deployment_to_the_recovery(hosts, tmp_path, request, protocol, machine, release):
     operator, application = Operator(hosts, protocol, machine, release), Application(hosts, machine)
-    if release == "0.5.0":  # the guide of 0.4.0 needs the operator's version of Python
+    if release == "0.5.0":
         hosts[3].image = request.getfixturevalue("other_image")
     hosts.boot(1, 2, 3, 4)
     deploy_the_release(operator, tmp_path / "release")
@@ -97,6 +98,7 @@ def install_by_hand(operator, page):
     hosts = operator.hosts
     on_host = ["cp -r /var/lib", "/opt/ridethrough/venv/bin/pip", *["cd /opt"] * (operator.machine == "ranking"), "cp /var/lib"]
     for number in operator.numbers:
+        hosts.on_host(number, f"ln -s python{NEW_PYTHON} /usr/local/bin/python3")  # that guide needs the operator's version
         hosts.operate(f"cd {CLUSTER}\n" + operator.for_host(number, command(page, "scp -r nodes/n1")))
     hosts.side_by_side(lambda number: hosts.on_host(number, "\n".join(command(page, one) for one in on_host)), operator.numbers)
     hosts.operate(command(page, f"rm -r {CLUSTER}"))

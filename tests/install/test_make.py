@@ -10,7 +10,7 @@ from installing import ROOT, environment
 pytestmark = pytest.mark.process
 
 LINK = "__editable__.ridethrough-0.5.0.pth"
-PIP = f"#!/bin/sh\ntouch installed .venv/lib/python3.11/site-packages/{LINK}\n"
+PIP = f"#!/bin/sh\ntouch installed .venv/lib/python3.15/site-packages/{LINK}\n"
 """Stands in for pip. The real one runs when `.ci/run` follows the README."""
 
 
@@ -19,7 +19,7 @@ def site(tmp_path):
     """The site-packages of a checkout that is set up."""
     for name in ("Makefile", "pyproject.toml", "constraints.txt"):
         shutil.copy(ROOT / name, tmp_path)
-    packages = tmp_path / ".venv/lib/python3.11/site-packages"
+    packages = tmp_path / ".venv/lib/python3.15/site-packages"
     packages.mkdir(parents=True)
     (tmp_path / ".venv/bin").mkdir()
     for name, text in {"pip": PIP, "python": "#!/bin/sh\n"}.items():

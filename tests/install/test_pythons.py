@@ -1,5 +1,5 @@
-"""Tests that the project works at both ends of what pyproject.toml allows: on the oldest Python with the lowest version of each
-package, and on the newest Python with the newest packages. Each test installs it into a new environment."""
+"""Tests that the project works at both ends of what pyproject.toml allows: with the lowest version of each package, and with
+the newest. It also works without the GIL. Each test installs it into a new environment."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ pytestmark = pytest.mark.slow
 
 EXTRAS = ("data", "cluster", "systems", "tables")
 """The extras that the installed code can use."""
-OLDEST, NEWEST = PROJECT["requires-python"].removeprefix(">="), "3.14"
+PYTHON = PROJECT["requires-python"].removeprefix(">=")
+FREE_THREADED = "3.14t"
+"""The newest that conda-forge offers. pip is told to overlook that the project asks for a newer one."""
 ONE_CUT = ROOT / "tests/support/one-cut.toml"
 
 DESCRIBE = """
@@ -65,10 +67,13 @@ def lowest_packages() -> list[str]:
     return fixed
 
 
-@pytest.mark.parametrize(("version", "packages"), [(OLDEST, "lowest"), (NEWEST, "newest"), (f"{NEWEST}t", "newest")])
+@pytest.mark.parametrize(("version", "packages"), [(PYTHON, "lowest"), (PYTHON, "newest"), (FREE_THREADED, "newest")])
 def test_every_module_is_imported_and_a_drill_passes(version: str, packages: str, tmp_path: Path, cores: Cores) -> None:
     python, sources = find_python(version), copy_sources(tmp_path / "sources")
-    programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *(lowest_packages() if packages == "lowest" else []))
+    options = lowest_packages() if packages == "lowest" else []
+    if version == FREE_THREADED:
+        options.append("--ignore-requires-python")
+    programs = install(python, tmp_path, f"{sources}[{','.join(EXTRAS)}]", *options)
     shutil.rmtree(sources)
     assert "node.ranking.compiling.compiled" in run(tmp_path, programs / "python", "-c", IMPORT_ALL).split()
     # Before the drill, so that the other tests do not wait for the compiler.

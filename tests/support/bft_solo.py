@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from solo_core import SoloCore
 
@@ -19,7 +19,6 @@ from consensus.bft.timing import Timing
 from consensus.core import EntryKind, Record, SnapshotMeta
 from sim.faults.byzantine.keys import Notary
 
-T = TypeVar("T")
 FOUR = ("n1", "n2", "n3", "n4")
 NO_MARKS = Timing(mark_heights=1 << 40, turns=1 << 40, probe=0)
 """With these limits, the log gets no marks, and the members lead in a fixed order as long as no round is given up."""
@@ -81,7 +80,7 @@ class Solo(SoloCore[BftCore]):
             self.sync()
         self.clock = end
 
-    def said(self, kind: type[T], box: str = "wait") -> list[T]:
+    def said[T](self, kind: type[T], box: str = "wait") -> list[T]:
         """Returns all messages of one kind so far. A message to several receivers counts once."""
         first = next(member for member in self.committee.members if member != self.core.node)
         return [m for dest, m in getattr(self, box) if type(m) is kind and dest == first]

@@ -156,7 +156,7 @@ class Peer:
                 await trio.sleep_until(sent_at + self.round_trip_s)
             try:
                 await stream.send([body])
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 return
 
     # ------------------------------------------------------------------------------------------------ answers

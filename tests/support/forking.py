@@ -11,7 +11,7 @@ import pytest
 
 HANG_S = 60
 WITH_THREADS = pytest.mark.filterwarnings("ignore:.*use of fork.. may lead to deadlocks:DeprecationWarning")
-"""For tests that fork while threads run, about which Python 3.12 warns."""
+"""For tests that fork while threads run, about which Python warns."""
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ import time
 from importlib import metadata
 from pathlib import Path
 
+from node.admin.deployment import install
 from node.admin.deployment.files import PACKAGES
 from sim.installation import ROOT
 from sim.local.network import namespaces
@@ -24,7 +25,10 @@ PROGRAMS = {
 WHEELS = "/srv/wheels"
 """Where a host finds the folder that is its package index."""
 PYTHONS = {"bookworm": "3.11", "trixie": "3.13"}
-"""Debian's release -> the version of its Python. The first is the oldest that the guide allows."""
+"""Debian's release -> the version of its own Python, with which earlier releases are installed."""
+NEW_PYTHON = ".".join(map(str, install.PYTHON))
+NEW_PREFIX = f"/usr/local/lib/cpython-{NEW_PYTHON}"
+"""Where a host has the Python that today's nodes need."""
 INSTALLATION = ("--variant=apt", "--include=systemd-sysv,dbus,python3-venv,openssh-server", "--dpkgopt=force-unsafe-io")
 """The options of mmdebstrap. Without the last one, dpkg syncs each file that it unpacks."""
 ARCHIVES = ROOT / ".cache" / "debian"
@@ -34,6 +38,8 @@ def missing() -> str:
     """Return why this machine cannot run hosts, or an empty text."""
     if packages := [package for program, package in PROGRAMS.items() if shutil.which(program) is None]:
         return f"needs Debian's packages {', '.join(packages)}"
+    if shutil.which("micromamba") is None:
+        return "needs micromamba"
     try:
         namespaces.check()
     except LinksError as reason:
@@ -62,6 +68,13 @@ def installed_debian(release: str) -> Path:
     return archive
 
 
+def add_new_python(root: Path) -> None:
+    """Install conda-forge's Python beside Debian's."""
+    place = ("--prefix", f"{root}{NEW_PREFIX}", "--relocate-prefix", NEW_PREFIX, "--always-copy")
+    run("micromamba", "create", "--yes", *place, "--channel", "conda-forge", f"python={NEW_PYTHON}")
+    (root / f"usr/local/bin/python{NEW_PYTHON}").symlink_to(f"{NEW_PREFIX}/bin/python{NEW_PYTHON}")
+
+
 class Image:
     """`disk`: the file system of a new host. `key`: lets root log in there. `wheels`: the packages that its pip can install."""
 
@@ -74,6 +87,7 @@ class Image:
         if linked_opt:
             (root / "opt").rmdir()
             (root / "opt").symlink_to("var/opt")
+        add_new_python(root)
         if key is None:
             run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
         (root / "root/.ssh").mkdir(0o700, exist_ok=True)
@@ -83,9 +97,8 @@ class Image:
         (root / "etc/pip.conf").write_text(f"[global]\nno-index = true\nfind-links = {WHEELS}\n")
         run("mke2fs", "-q", "-t", "ext4", "-d", root, self.disk, "4G")
         shutil.rmtree(root)
-        # Release 0.4.0 asks for the versions of this machine, and they meet today's requirements, too.
         names = [requirement.partition(">=")[0] for requirement in PACKAGES]
-        python = PYTHONS[debian]
-        wanted = [f"{name}=={metadata.version(name)}" for name in names] if sys.version.startswith(python) else PACKAGES
-        download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", f"--python-version={python}")
-        run(*download, "--dest", self.wheels, *wanted)
+        download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", "--dest", self.wheels)
+        run(*download, f"--python-version={PYTHONS[debian]}", *names)
+        # Release 0.4.0 asks for the versions of this machine, and they meet today's requirements, too.
+        run(*download, f"--python-version={NEW_PYTHON}", *(f"{name}=={metadata.version(name)}" for name in names))

@@ -97,7 +97,7 @@ class Pbft(Tendermint):
     def _passes(self, check, message):
         try:
             return check(message)
-        except (Unsendable, ValueError, TypeError):  # malformed bytes
+        except Unsendable, ValueError, TypeError:  # malformed bytes
             return False
 
     def statement(self, message):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import TypeVar
 
 from raft_properties import check_invariants
 from solo_core import SoloCore
@@ -14,7 +13,6 @@ from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from consensus.raft.records import COMMIT
 
-T = TypeVar("T")
 THREE = ("n1", "n2", "n3")
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 
@@ -66,7 +64,7 @@ class Solo(SoloCore[RaftCore]):
         """Advance the clock to the next deadline, and handle the timeout."""
         self.later(max(0, self.core.deadline - self.clock))
 
-    def said(self, kind: type[T], lists: str = "now wait") -> list[tuple[str, T]]:
+    def said[T](self, kind: type[T], lists: str = "now wait") -> list[tuple[str, T]]:
         """Returns the messages of one kind that the server wants to send, and discards them."""
         found: list[tuple[str, T]] = []
         for name in lists.split():

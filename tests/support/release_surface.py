@@ -71,7 +71,7 @@ def arguments(name):
             return None
     try:
         given = inspect.signature(found).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
     return [("*" if one.kind >= one.VAR_POSITIONAL else "") + one.name for one in given]
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic
+from typing import Any
 
-from consensus.core import EntryKind, Out, Record, Refusal, SnapshotMeta
-from sim.virtual.cores import C
+from consensus.core import Core, EntryKind, Out, Record, Refusal, SnapshotMeta
 
 
-class SoloCore(Generic[C]):
+class SoloCore[C: Core]:
     """Starts a core and collects its output. `now`: messages that it wants to send at once. `wait`: messages that it wants to
     send after its `records` are on disk. `sync` writes these records."""
 

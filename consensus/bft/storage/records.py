@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgpack
 
@@ -46,8 +46,6 @@ that round or a higher one."""
 HANDOVER: Final = 10
 """The encoded checkpoint certificate that ends an epoch (`lineage`). The records after it belong to the next epoch."""
 LAST_KIND: Final = HANDOVER
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -365,7 +363,7 @@ class JournalContents:
         self.base, self.blocks = base, kept
 
 
-def _message(data: bytes, cls: type[T]) -> T:
+def _message[T](data: bytes, cls: type[T]) -> T:
     message = wire.decode(data)
     if type(message) is not cls:
         raise ValueError(f"expected a {cls.__name__}, found a {type(message).__name__}")

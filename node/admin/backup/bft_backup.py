@@ -128,7 +128,7 @@ def read_handovers(folder: Path) -> list[bytes]:
         raise ValueError(f"the file {HANDOVERS_FILE} is missing")
     try:
         handovers = msgpack.unpackb((folder / HANDOVERS_FILE).read_bytes())
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         handovers = None
     if type(handovers) is not list or any(type(handover) is not bytes for handover in handovers):
         raise ValueError(f"{HANDOVERS_FILE} is malformed or cut off")

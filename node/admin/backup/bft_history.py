@@ -209,7 +209,7 @@ def decode(data: bytes, signers: PublicKeys) -> History:
         parts = [checkpoint, proof, *(part for block, batches in blocks for part in (block, *batches))]
     except NewerFormat:
         raise
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         raise ValueError("the list of blocks is malformed or cut off") from None
     if version != VERSION or any(type(part) is not bytes for part in parts):
         raise ValueError("the list of blocks is malformed")

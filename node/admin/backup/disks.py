@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from consensus.bft.block import Block
 from node.admin.backup import bft_salvage
@@ -24,7 +24,6 @@ from node.storage.segment import Identity
 READ_ATTEMPTS: Final = 10
 """How often the disks of running nodes are read, if a node removes a snapshot while it is being read."""
 _DISK_ERRORS: Final = (UnusableData, DiskError, OSError, ValueError)
-T = TypeVar("T")
 
 
 def folders_to_read(cluster: Source, disks: Mapping[str, Path | None]) -> dict[str, Path]:
@@ -68,7 +67,7 @@ def read_bft_disks(
 
 
 @contextlib.contextmanager
-def read_disks(
+def read_disks[T](
     cluster: ClusterFolder, folders: Mapping[str, Path], read: Callable[[Disk, Identity], T]
 ) -> Iterator[tuple[dict[str, T], dict[str, str], list[FrozenDisk]]]:
     """Yield node -> what `read` has found on its disk, node -> why its disk cannot be used, and the usable disks. These stay open
@@ -92,7 +91,7 @@ def read_disks(
         yield usable, lost, disks
 
 
-def _read_disk(data: Path, identity: Identity, read: Callable[[Disk, Identity], T]) -> tuple[FrozenDisk, T]:
+def _read_disk[T](data: Path, identity: Identity, read: Callable[[Disk, Identity], T]) -> tuple[FrozenDisk, T]:
     """Return the open disk, and what `read` has found on it. Raises one of `_DISK_ERRORS`."""
     attempts = READ_ATTEMPTS
     while True:

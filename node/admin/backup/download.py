@@ -16,7 +16,7 @@ import contextlib
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -71,7 +71,6 @@ UPGRADE_ADVICE: Final = (
 )
 
 Dial = Callable[[Member], Awaitable[Frames]]
-Reply = TypeVar("Reply")
 
 
 class NodeUnusable(Exception):
@@ -250,7 +249,7 @@ class Source:
         answer: Status = await self._ask(StatusRequest(0), (Status,))
         return answer.status
 
-    async def ask_until_done(self, request: object, expected: type[Reply]) -> Reply:
+    async def ask_until_done[Reply](self, request: object, expected: type[Reply]) -> Reply:
         """Repeat a request for as long as the node is busy."""
         deadline = trio.current_time() + BUSY_S
         while True:

@@ -25,6 +25,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+PYTHON = (3, 15)
 SERVICE = "ridethrough"
 UNIT = "ridethrough.service"
 UNITS = Path("/etc/systemd/system")
@@ -152,17 +153,29 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
 # ----------------------------------------------------------------------------------------------------------- checks
 
 
+def change_to_a_new_python() -> None:
+    """Start again with the Python that a node needs, if this one is older, as `python3` is in many distributions."""
+    if sys.version_info >= PYTHON:
+        return
+    version = ".".join(map(str, PYTHON))
+    found = shutil.which(f"python{version}")
+    if found is None:
+        raise Refused(
+            f"a node needs Python {version} or newer, and this is {sys.version.split()[0]}; install it so that root finds "
+            f"python{version}, for example in /usr/local/bin. Nothing was changed"
+        )
+    os.execv(found, [found, *sys.argv])
+
+
 def check_host(source: Path) -> None:
     """Raise Refused unless this host can run a node from this folder."""
-    if sys.version_info < (3, 11):  # noqa: UP036  # the host's Python may be older than the project's
-        raise Refused(f"a node needs Python 3.11 or newer, and this is {sys.version.split()[0]}; run install.py with a newer one")
     if os.geteuid() != 0:
         raise Refused("only root can install a service; run this with sudo")
     if not Path("/run/systemd/system").is_dir():
         raise Refused("systemd does not run on this host")
     python = Path(sys.executable).resolve()
     if python.parts[1] in ("home", "root", "tmp"):
-        raise Refused(f"the service may not read {python}; run install.py with the system's Python, such as /usr/bin/python3")
+        raise Refused(f"the service may not read {python}; run install.py with a Python in /usr or /opt")
     if os.path.ismount(HOME):
         raise Refused(f"systemd must make {HOME} a link; mount the node's volume at {PRIVATE_HOME} instead")
     if source.is_relative_to(HOME.resolve()) or source.is_relative_to(PRIVATE_HOME):
@@ -181,7 +194,7 @@ def lock_out_others() -> None:
 
 def read_identity(config: Path) -> Identity:
     """Raises Refused, OSError."""
-    import tomllib  # here, so that an older Python gets as far as `check_host`
+    import tomllib  # here, so that an older Python gets as far as `change_to_a_new_python`
 
     try:
         values = tomllib.loads(config.read_text(encoding="utf-8-sig"))
@@ -658,6 +671,7 @@ def main() -> None:
     options = parser.parse_args()
     os.umask(0o022)  # the service runs as another user, who must be able to read the program
     try:
+        change_to_a_new_python()
         install(Path(__file__).resolve().parent, replace=options.replace, declare_lost=options.declare_lost)
     except (Refused, OSError) as error:
         sys.exit(f"install.py: {error}")

@@ -64,7 +64,7 @@ def _host_readme(deployment: Deployment, member: Member) -> str:
     return f"""\
 Node {member.id} of the cluster {deployment.cluster}, for the host {member.address.host} in the power domain {member.domain}.
 
-The host needs systemd, Python 3.11 or newer with venv, a package index for pip, and a correct clock. Copy this folder to the
+The host needs systemd, Python 3.15 or newer with venv, a package index for pip, and a correct clock. Copy this folder to the
 host, for example into /root, and run this there as root:
 
     python3 {member.id}/{INSTALLER}

@@ -89,7 +89,7 @@ def earlier_rows(path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | N
     try:
         with path.open("rb") as file:
             return Rows(_interactions(_table(file, columns), reading), stack)
-    except (ValueError, OverflowError, OSError, EOFError, ImportError, NotImplementedError, csv.Error, zlib.error):
+    except ValueError, OverflowError, OSError, EOFError, ImportError, NotImplementedError, csv.Error, zlib.error:
         return None
 
 
@@ -147,7 +147,7 @@ def _value(cell: Any, reading: ReadOptions) -> int:
     """0: the row was left out."""
     try:
         number = float(cell)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0
     if not math.isfinite(number) or (reading.least is not None and number < reading.least):
         return 0

@@ -246,7 +246,7 @@ class Weigher:
         """Return for each row a tuple with its types, or None if it is left out. `cells`: a column for each of `columns`, and
         perhaps one with the rows' orders."""
         if len(cells) > len(self.columns):
-            cells = [list(map(self._state_of, cells[0], cells[-1])), *cells[1:-1]]
+            cells = [list(map(self._state_of, cells[0], cells[-1], strict=True)), *cells[1:-1]]
         types: list[Sequence[EventType]] = []
         failure, count = None, len(items)
         for column, own in zip(self.columns, cells, strict=True):

@@ -616,7 +616,8 @@ class Survey:
         """Give each item the first of its titles, and count how many later ones agree with it."""
         items, titles = selected([items, titles], titles)
         known = len(self.titles)
-        agreeing = sum(map(operator.eq, map(self.titles.setdefault, items, titles), titles))
+        first_titles = map(self.titles.setdefault, items, titles, strict=True)
+        agreeing = sum(map(operator.eq, first_titles, titles, strict=True))
         self._same_titles += agreeing - (len(self.titles) - known)
         self._other_titles += len(titles) - agreeing
 

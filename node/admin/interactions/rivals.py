@@ -317,7 +317,7 @@ class Judge:
             for (one, read), cell in zip(readers.items(), cells, strict=True):
                 try:
                     times[one] = read(cell)
-                except (BadCell, UnreadableTable):
+                except BadCell, UnreadableTable:
                     continue
                 recent[one] += times[one] > _YEAR_1980_US
                 owners[one][0].add(user, times[one])

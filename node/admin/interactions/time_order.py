@@ -110,9 +110,10 @@ class Ties:
 
     def add(self, times: Sequence[int], users: Sequence[Id], items: Sequence[Id]) -> None:
         """Note the order of such rows among the next rows of the file."""
-        times, users, items = ([last, *column] for last, column in zip(self._last, (times, users, items), strict=True))
+        last_time, last_user, last_item = self._last
+        times, users, items = [last_time, *times], [last_user, *users], [last_item, *items]
         self._last = times[-1], users[-1], items[-1]
-        for row in compress(count(), map(operator.eq, times, times[1:])):
+        for row in compress(count(), map(operator.eq, times, times[1:], strict=False)):
             one, following = items[row], items[row + 1]
             if users[row] == users[row + 1] and one != following and type(one) is type(following):
                 self._pairs += 1

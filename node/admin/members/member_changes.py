@@ -85,7 +85,7 @@ async def _unheard(client: Client) -> str:
     """Return a sentence about the members that the leader does not hear, to be appended to a message. Empty if none is known."""
     try:
         status = await client.status(client.leader or "", timeout_s=1)
-    except (ClientError, KeyError):
+    except ClientError, KeyError:
         return ""
     if not status["silent"]:
         return ""
@@ -177,7 +177,7 @@ async def _finished(client: Client, names: set[str], progress: Progress) -> dict
         await trio.sleep(_POLL_SECONDS)
         try:
             status = await client.status(client.leader or "")
-        except (ClientError, KeyError):
+        except ClientError, KeyError:
             continue  # the leader has changed or was removed
         membership = read_texts(status["members"])
         if status["role"] != "leader":
@@ -204,7 +204,7 @@ async def catch_up(connection: Connection, name: str, wait: float, progress: Pro
                         links_s = trio.current_time() - asked_at + (leader.get("round_trip_us") or 0) / 1e6
                         target, due = leader["commit_index"], trio.current_time() + LAG_SECONDS + 2 * links_s
                     status = await client.status(name)
-                except (ClientError, KeyError):
+                except ClientError, KeyError:
                     pass  # the leader has changed, or the node is busy with a snapshot
                 else:
                     state = f"has applied {status['applied_index']} of {target} log entries"

@@ -135,7 +135,7 @@ class FactorFile:
     def _number(self, column: str, cell: Any) -> float:
         try:
             number = float(self._with_decimal_point(column, cell) if isinstance(cell, str) else cell)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             raise BadCell(f"{column} is {'missing' if cell in (None, '') else f'not a number ({cell!r:.40})'}") from None
         if not abs(number) <= LARGEST_FACTOR:
             raise BadCell(f"{column} is {number:g}, but factors go from -{LARGEST_FACTOR} to {LARGEST_FACTOR}; scale them down")

@@ -75,7 +75,7 @@ async def _has_model(client: Client) -> bool:
     try:
         answer = await client.query(queries.stats(), patience_ms=round(connection.CONNECT_SECONDS * 1000))
         return "users" in queries.decode_stats(answer.result)
-    except (BadQuery, ValueError, TypeError):
+    except BadQuery, ValueError, TypeError:
         return False
 
 

@@ -167,7 +167,7 @@ class Ids:
         if isinstance(cell, bytes):
             try:
                 return self(cell.decode())
-            except (UnicodeDecodeError, BadCell):
+            except UnicodeDecodeError, BadCell:
                 return str(uuid.UUID(bytes=cell)) if len(cell) == 16 else cell
         if isinstance(cell, date):
             raise BadCell("is a date; a spreadsheet may have changed the id, so store the column as text")
@@ -272,7 +272,7 @@ class Numbers:
             cell = self._normal(cell)
         try:
             number = math.nan if isinstance(cell, bytes) else float(cell)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             number = math.nan
         if not math.isfinite(number):
             raise BadCell("is not a number")
@@ -401,7 +401,7 @@ class Times:
             return ((moment if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH) // _MICROSECOND
         except UnreadableTable:
             raise
-        except (ValueError, ArithmeticError, re.error):
+        except ValueError, ArithmeticError, re.error:
             advice = f"as {self._pattern}" if self._pattern else "with year, month and day; --time-format gives a pattern"
             raise BadCell(f"is not a time {advice}") from None
 
@@ -418,7 +418,7 @@ class Times:
             if type(cells[0]) is str and all(map(operator.contains, cells, repeat(":"))):
                 moments = list(map(datetime.fromisoformat, map(str.strip, cells, repeat(_BLANKS))))
                 return _after_1971_us(moments) if (moments[0].tzinfo is None) in self._zoned else None
-        except (ValueError, TypeError):  # a cell is not in ISO 8601, or only some have a zone
+        except ValueError, TypeError:  # a cell is not in ISO 8601, or only some have a zone
             pass
         return None
 

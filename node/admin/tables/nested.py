@@ -103,7 +103,7 @@ class JsonLines(Table):
         for number, line in enumerate(read_lines(self._source, self._encoding), 1):
             try:
                 found = json.loads(line)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 found = None
             if type(found) is dict:
                 yield number, found

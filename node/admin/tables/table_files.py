@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from operator import attrgetter
 from pathlib import Path
 from types import NoneType, TracebackType
-from typing import Any, Final, Generic, TypeVar, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
 from node import escape
 
@@ -21,8 +21,6 @@ FORMATS: Final = (CSV, PARQUET)
 ROW_GROUP: Final = 20_000
 """Number of rows that a Parquet file stores together. Up to this many are kept in memory."""
 EXACT_HELP: Final = "In CSV, put no ' before texts such as =1+1, which a spreadsheet would take as formulas."
-
-Row = TypeVar("Row")
 
 
 class TableError(ValueError):
@@ -111,7 +109,7 @@ class _ParquetFile:
             self._writer.close()
 
 
-class TableWriter(Generic[Row]):
+class TableWriter[Row]:
     """Writes one table to one or several files, row by row. The ending of a file determines its format. Memory use does not
     grow with the number of rows.
 
@@ -165,7 +163,7 @@ class TableWriter(Generic[Row]):
                     path.unlink(missing_ok=True)
 
 
-def write_table(row: type[Row], rows: Iterable[Row], path: Path) -> None:
+def write_table[Row](row: type[Row], rows: Iterable[Row], path: Path) -> None:
     """Write a table to one file. Raises OSError and TableError."""
     with TableWriter(row, [path]) as table:
         for one in rows:

@@ -10,7 +10,7 @@ import operator
 import reprlib
 from collections.abc import Iterable
 from os import PathLike
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -40,7 +40,6 @@ class WrongQueryArgument(BadQuery, TypeError):
         super().__init__(text, {})
 
 
-_Number = TypeVar("_Number", bound=float)
 Refusal = type[WrongWriteArgument] | type[WrongQueryArgument]
 
 
@@ -66,11 +65,11 @@ def command_list(commands: object) -> list[bytes]:
     return [one if type(one) is bytes else encoded(one, "command", WrongWriteArgument) for one in commands]
 
 
-def duration(value: _Number, name: str, refusal: Refusal) -> _Number:
+def duration[Number: float](value: Number, name: str, refusal: Refusal) -> Number:
     """Return a time as Python's number, and refuse what is no number. With NaN, the time would never be over."""
     try:
         if not math.isnan(value):
-            number: _Number = plain(value)
+            number: Number = plain(value)
             return number
     except TypeError:
         pass

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import trio
 
@@ -38,8 +38,6 @@ from node.ranking.batches import batches
 from node.ranking.commands import SERVING, Status
 from node.ranking.ids import Id
 from node.ranking.queries import DEFAULT_NEWEST
-
-T = TypeVar("T")
 
 Ids = Id | Iterable[Id]
 """One id, or any number of them."""
@@ -311,7 +309,7 @@ def _encoded(encode: Callable[[dict[str, Any]], bytes], version: object, **given
     lists = {name: feed_arguments.listed(ids, name, WrongQueryArgument) for name, ids in given.items() if ids is not None}
     try:
         return encode(lists)
-    except (TypeError, UnicodeEncodeError):
+    except TypeError, UnicodeEncodeError:
         for name, ids in lists.items():
             feed_arguments.check_ids(ids, name + "[{}]", WrongQueryArgument)
         raise
@@ -363,7 +361,7 @@ class SyncFeed:
     def close(self) -> None:
         self.client.close()
 
-    def _run(self, ask: Callable[[Feed], Awaitable[T]]) -> T:
+    def _run[T](self, ask: Callable[[Feed], Awaitable[T]]) -> T:
         async def with_own_client(client: Client) -> T:
             self._feed.client = client  # a forked child has another one
             return await ask(self._feed)

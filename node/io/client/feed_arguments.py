@@ -140,7 +140,7 @@ def observe_commands(interactions: Any) -> list[bytes]:
     try:
         users, items = [row[0] for row in rows], [row[1] for row in rows]
         values = [row[2] if len(row) == 3 else 1 for row in rows] if 3 in lengths else None
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         raise WrongWriteArgument(f"the fields of a row must be found by their position; write {_ROWS_CALL}") from None
     check_ids(users, "the user of row {}", WrongWriteArgument)
     check_ids(items, "the item of row {}", WrongWriteArgument)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import trio
 
@@ -24,8 +24,6 @@ from node.io.config.config import Member, TlsFiles
 from node.io.security.keys import SigningKey
 from node.protocol import Consistency
 from node.replica.status import StatusFields
-
-T = TypeVar("T")
 
 _CLOSED: Final = "this client is closed"
 
@@ -74,14 +72,14 @@ class _ClientThread:
             self._ready.set()
             await self._stop.wait()
 
-    def run(self, ask: Callable[[Client], Awaitable[T]]) -> T:
+    def run[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
         """See `SyncClient.run`."""
         token = self._token
         if token is None:
             raise ClientError(_CLOSED + self._cause()) from self._failure
         try:
             return trio.from_thread.run(ask, self.client, trio_token=token)
-        except (trio.RunFinishedError, trio.Cancelled):
+        except trio.RunFinishedError, trio.Cancelled:
             raise ClientError("this client was closed during the call" + self._cause()) from None
 
     def _cause(self) -> str:
@@ -259,7 +257,7 @@ class SyncClient:
         thread = self._own_thread()
         return () if thread is None else thread.client.connected
 
-    def run(self, ask: Callable[[Client], Awaitable[T]]) -> T:
+    def run[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
         """Run `ask(client)` in the background thread, and return its result or raise its error. Raises ClientError if the client
         is closed."""
         thread = self._own_thread()

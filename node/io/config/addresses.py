@@ -78,7 +78,7 @@ class AddressBook:
                 return
             self._read_at = written
             members = reader.value(tuple[Member, ...], config_file.parse(source).get("members"), "members")
-        except (ConfigError, OSError):
+        except ConfigError, OSError:
             return
         config_file.check_members(members, RAFT, reader, has_keys=self._has_keys)
         if not reader.problems:

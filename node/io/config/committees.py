@@ -150,7 +150,7 @@ def _path(folder: Path, cluster: str, epoch: int) -> Path:
 def _epochs_in(folder: Path, cluster: str) -> list[int]:
     try:
         names = [path.name for path in folder.iterdir()]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     except OSError as error:
         raise ConfigError(folder, [f"cannot be read: {error.strerror or error}"]) from None

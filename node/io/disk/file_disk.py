@@ -511,7 +511,7 @@ class FileDisk:
             return False
         try:
             return self.free() >= PLENTY * os.fstat(fd).st_size
-        except (OSError, DiskError):
+        except OSError, DiskError:
             return False
 
     def _free_quietly(self, fd: int) -> None:

@@ -23,7 +23,7 @@ from node.io.http.wire import JSON, RETRY_AFTER, Head, HttpError, Response, unav
 from node.io.monitoring.metrics import Metrics
 from node.protocol import Answer, Code, Consistency, QueryRefused
 from node.replica.finality import Proof
-from node.requests.queries import OWN, Read, T
+from node.requests.queries import OWN, Read
 
 UNMEASURED: Final = ("queue", "compute_input", "compute_infer", "compute_output", "cache_hit", "cache_miss")
 """Durations in Triton's statistics that a node does not measure."""
@@ -49,11 +49,11 @@ class Backend(Protocol):
         microseconds at the latest. `max_age_us`: the highest acceptable age of the state, for `Consistency.BOUNDED` only.
         `min_index`: the state must contain the log entry with this index."""
 
-    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+    def read_now[T](self, read: Read[T]) -> tuple[Answer, list[T]] | None:
         """Answer queries with `Consistency.ANY` in this thread (`node.requests.queries.QueryScheduler.read_now`). Returns None if
         they must go through `query`: the replica is busy, or would refuse them."""
 
-    def between_turns(self, look: Callable[[], T]) -> T | None:
+    def between_turns[T](self, look: Callable[[], T]) -> T | None:
         """Returns the result of `look`, during which the state does not change, even if queries are waiting. Returns None if the
         replica's turn does not end soon."""
 

@@ -156,7 +156,7 @@ class DirectRanking:
             if parameters.consistency[0] != Consistency.ANY or parameters.min_index or len(wanted.users) > 1:
                 return None
             query = decode_query(query_for(wanted, wanted.users[0], SERVING))
-        except (HttpError, QueryError):
+        except HttpError, QueryError:
             return None
         assert isinstance(query, Rank)
         form = _Form(wanted, query, parameters.timeout_us / 1e6)

@@ -130,7 +130,7 @@ class Acceptor:
         try:
             while len(new) < self._most:
                 new.append(self._socket.accept()[0])
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             pass
         except OSError as error:
             if error.errno in _BROKEN:
@@ -450,7 +450,7 @@ class HttpServer:
             with connection.scope:
                 if self._tls is None or connection.tls is not None or await self._do_handshake(connection, self._tls):
                     keep_open = await self._answer_requests(connection)
-        except (Disconnected, OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except Disconnected, OSError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the client has disconnected
         except Exception:
             # A bug in handling one connection must not affect the others.

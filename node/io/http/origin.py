@@ -80,7 +80,7 @@ def host_names(certificate: Path) -> list[str]:
     try:
         loaded = x509.load_pem_x509_certificate(certificate.read_bytes())
         names = loaded.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, ValueError, x509.ExtensionNotFound):
+    except OSError, ValueError, x509.ExtensionNotFound:
         return []
     return names.get_values_for_type(x509.DNSName)
 

@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from node.io.http.wire import bad_request
 from node.protocol import Consistency
@@ -26,8 +26,6 @@ _BOUNDED: Final = re.compile(_CONSISTENCY)
 MAX_INDEX: Final = (1 << 63) - 1
 """Largest index of a log entry in a URL."""
 _UINT64: Final = (1 << 64) - 1
-
-T = TypeVar("T")
 
 
 # --------------------------------------------------------------------------------------------------- JSON bodies
@@ -46,7 +44,7 @@ def read_json_object(body: bytes) -> dict[str, Any]:
     return value
 
 
-def first_duplicate(values: Iterable[T]) -> T | None:
+def first_duplicate[T](values: Iterable[T]) -> T | None:
     """Returns the first value that repeats an earlier one, or None if all differ. Takes linear time, because a body can hold
     100,000 values."""
     seen: set[T] = set()

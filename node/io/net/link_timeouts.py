@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -24,8 +24,6 @@ power again behind a slow link: it need not wait until an attempt that began dur
 FIRST_ANSWER_DIALS: Final = 1.2
 """The first answer on a connection needs a whole round trip, as the handshake did, and round trips vary. The margin is small,
 because the handshake may only have met a stall, and the node may have lost power meanwhile."""
-
-F = TypeVar("F", bound=Frames)
 
 
 class LinkTimeouts:
@@ -54,7 +52,7 @@ class LinkTimeouts:
             needs.popleft()
         self.silence_s = needs[0][1] if needs else self._configured_s
 
-    async def connect(self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float]) -> tuple[F, float]:
+    async def connect[F: Frames](self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float]) -> tuple[F, float]:
         """Call `dial` until it returns a connection. Returns that, and how long its attempt took. `failed` returns the pause
         before the next attempt. It is called with the HandshakeError or OSError of a failed attempt, or with a TimeoutError if
         the node has only been silent.

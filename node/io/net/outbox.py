@@ -124,7 +124,7 @@ class Outbox:
                 else:
                     self._event = event = trio.Event()
                     await event.wait()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return
         finally:
             self._closing = True

@@ -229,7 +229,7 @@ def check_operator_authority(pem: str, member: str) -> bytes:
         given = x509.load_pem_x509_certificate(pem.encode())
         given.verify_directly_issued_by(given)
         key, extensions = given.public_key(), list(given.extensions)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension:
         raise CertificateError("is not a self-signed certificate in PEM form") from None
     if pem != given.public_bytes(serialization.Encoding.PEM).decode():
         raise CertificateError("must be one certificate and nothing else")
@@ -537,7 +537,7 @@ def load_key(path: Path) -> ec.EllipticCurvePrivateKey:
     """Read a private key. Raises CertificateError if it is missing, encrypted, or not an elliptic curve key."""
     try:
         key = serialization.load_pem_private_key(_read(path), None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise CertificateError(f"{path}: not an unencrypted private key in PEM form") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise CertificateError(f"{path}: not an elliptic curve key")

@@ -85,7 +85,7 @@ def load_key(path: Path) -> SigningKey:
         raise SigningKeyError(f"{path}: {(error.strerror or str(error)).lower()}") from None
     try:
         key = serialization.load_pem_private_key(data, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise SigningKeyError(f"{path}: not an unencrypted private key in PEM form") from None
     if not isinstance(key, Ed25519PrivateKey):
         raise SigningKeyError(f"{path}: not an Ed25519 key")

@@ -292,7 +292,7 @@ async def close_after_reading(stream: trio.abc.Stream, timeout_s: float = 0.5) -
                 await stream.send_eof()
                 while await stream.receive_some(READ_BYTES):
                     pass
-    except (trio.BrokenResourceError, trio.ClosedResourceError, trio.BusyResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError, trio.BusyResourceError:
         pass
     finally:
         await trio.aclose_forcefully(stream)

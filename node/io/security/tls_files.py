@@ -71,7 +71,7 @@ def check_files(files: TlsFiles, *, cluster: str, role: Role, name: str | None =
 def _has_issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):  # another issuer's name, another type of key, or a wrong signature
+    except ValueError, TypeError, InvalidSignature:  # another issuer's name, another type of key, or a wrong signature
         return False
     return True
 
@@ -83,6 +83,6 @@ def key_of(certificate: Path, key: Path) -> Path:
     try:
         new = serialization.load_pem_private_key(new_path.read_bytes(), None)
         current = x509.load_pem_x509_certificate(certificate.read_bytes())
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return key
     return new_path if new.public_key() == current.public_key() else key

@@ -29,7 +29,7 @@ from node.io.net.reactor import Reactor
 from node.io.security.credentials import Credentials
 from node.protocol import Answer, Consistency, Query, QueryRefused, Status, StatusRequest
 from node.replica.finality import NoProof, Proof
-from node.requests.queries import Read, T
+from node.requests.queries import Read
 
 if TYPE_CHECKING:
     from consensus.bft.epochs.lineage import Lineage
@@ -157,8 +157,8 @@ class RunningNode(Protocol):
     settled: Callable[[], None]
 
     def from_client(self, connection: Any, batch: list[Any]) -> None: ...
-    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None: ...
-    def between_turns(self, look: Callable[[], T]) -> T | None: ...
+    def read_now[T](self, read: Read[T]) -> tuple[Answer, list[T]] | None: ...
+    def between_turns[T](self, look: Callable[[], T]) -> T | None: ...
     def current_machine(self) -> object: ...
     def figures(self) -> dict[str, int]: ...
     def prove(self, index: int) -> Proof: ...
@@ -283,10 +283,10 @@ class NodeBackend:
         answer: Answer | QueryRefused = await self._ask(caller, message)
         return answer
 
-    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+    def read_now[T](self, read: Read[T]) -> tuple[Answer, list[T]] | None:
         return self._running_node.read_now(read)
 
-    def between_turns(self, look: Callable[[], T]) -> T | None:
+    def between_turns[T](self, look: Callable[[], T]) -> T | None:
         return self._running_node.between_turns(look)
 
     def current_machine(self) -> object:

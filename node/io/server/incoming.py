@@ -303,7 +303,7 @@ class IncomingConnections:
             reason = f"the first message must be Hello, not {type(hello).__name__}"
         except FrameError as error:
             reason = f"bad frame: {error}"
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return None  # the other side has disconnected; nothing to log
         who = _describe(frames)
         self._rate_limited(log.warning, "connection_closed", who, who=who, reason=reason)

@@ -67,7 +67,7 @@ from node.protocol import Answer, FromClient, SharedSettings
 from node.replica.finality import Proof
 from node.replica.output_check import ProtocolError
 from node.replica.replica import Effects
-from node.requests.queries import Read, T
+from node.requests.queries import Read
 from node.storage.snapshot import SnapshotError
 from node.version import VERSION
 
@@ -437,11 +437,11 @@ class Node:
             self._stop_after(error)
             return None
 
-    def read_now(self, read: Read[T]) -> tuple[Answer, list[T]] | None:
+    def read_now[T](self, read: Read[T]) -> tuple[Answer, list[T]] | None:
         """Like `Replica.read_now`, between two turns. Also returns None if a turn takes long. Called in the HTTP thread."""
         return self.between_turns(lambda: self.replica.read_now(read, now_us()))
 
-    def between_turns(self, look: Callable[[], T]) -> T | None:
+    def between_turns[T](self, look: Callable[[], T]) -> T | None:
         """Return the result of `look`, during which no turn begins. Returns None if a turn takes long, or the node has failed.
         Called in the HTTP thread."""
         if not self._entry_lock.acquire(True, TURN_WAIT_S):

@@ -179,7 +179,7 @@ class RemovalWatch:
             names = read_texts(status["members"]).names
             # A peer that lags behind may not know yet that this node has joined.
             knows = status["members_settled"] and status["commit_index"] >= self._core.state.log.membership_index
-        except (KeyError, TypeError, ValueError, AttributeError):
+        except KeyError, TypeError, ValueError, AttributeError:
             return ""  # the status of an earlier release
         if not knows or node in names:
             return ""

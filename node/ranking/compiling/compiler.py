@@ -139,7 +139,7 @@ def _object_files_or_reason(group: Group) -> list[ObjectFile] | str:
         return workers.make(group, THIS_PROCESSOR) or object_code.make(group, THIS_PROCESSOR)
     except BrokenAssumption as reason:
         return str(reason)
-    except (MemoryError, OSError):  # these say nothing about numba
+    except MemoryError, OSError:  # these say nothing about numba
         raise
     except Exception as error:  # changed internals can raise anything; a mistake in a loop is raised again by the other way
         first_line, _, _ = str(error).strip().partition("\n")

@@ -99,7 +99,7 @@ def _read_at_offsets(array: Any) -> tuple[int, tuple[int, ...], tuple[int, ...]]
     try:
         (data,), (sizes,), (steps,) = (_words_at(id(array) + offset, 1) for offset in (DATA_OFFSET, SHAPE_OFFSET, STRIDES_OFFSET))
         return data, _words_at(sizes, array.ndim), _words_at(steps, array.ndim)
-    except (OSError, BufferError, ValueError):  # what should be an address is none
+    except OSError, BufferError, ValueError:  # what should be an address is none
         return None
 
 

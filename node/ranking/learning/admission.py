@@ -237,4 +237,4 @@ def _with_new(ids: list[Id], slots: list[int], new_ids: list[Id], add: Callable[
     if not new_ids:
         return slots
     new = dict(zip(new_ids, add(new_ids), strict=True))
-    return list(map(new.get, ids, slots))  # the new slot, or else the old one
+    return list(map(new.get, ids, slots, strict=True))  # the new slot, or else the old one

@@ -152,7 +152,7 @@ class Slots:
         get = self._first.get
         if self._rows > IN_DICTIONARY and len(ids) >= _MANY and (found := _integers(ids)) is not None:
             compiled.find_slots(found, *self._index)
-            return list(map(get, ids, found.tolist()))  # the slot in the dictionary, or else the one from the index
+            return list(map(get, ids, found.tolist(), strict=True))  # the slot in the dictionary, or else that from the index
         slots = [get(identity, -1) for identity in ids]
         return self._search(ids, slots) if self._rows > IN_DICTIONARY and -1 in slots else slots
 

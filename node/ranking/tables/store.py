@@ -329,7 +329,7 @@ class Table:
         used = self._marks[: len(changed)]
         changed[: len(used)] = used
         used[:] = 0
-        return changed.view(f"u{marks}").nonzero()[0]  # reads all marks of a block as one integer
+        return np.flatnonzero(changed.view(f"u{marks}"))  # reads all marks of a block as one integer
 
     def freeze(self, names: list[str] | None = None) -> dict[str, FrozenColumn]:
         """Return some columns, or all, as they are now."""

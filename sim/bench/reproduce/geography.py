@@ -85,7 +85,7 @@ def round_trips_between(table: dict[str, Any], regions: set[str], name: str) -> 
     for a, b in product(sorted(regions), repeat=2):
         try:
             times[a, b] = float(table[a][b])
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise LatencyError(f"{name} has no number for the round trip from {a} to {b}") from None
     if not all(isfinite(time) and time >= 0 for time in times.values()):
         raise LatencyError(f"{name} has times that are negative or not finite")

@@ -23,14 +23,14 @@ from sim.check.history import WRITER, iterate_history
 from sim.check.records import TOOK_EFFECT
 from sim.drill.live import Live
 from sim.drill.load import Load, OperationRecorder
-from sim.drill.program import UNDER_LOAD, AnyWorld, Drill, DrillOrder
+from sim.drill.program import UNDER_LOAD, Drill, DrillOrder
 from sim.drill.ridethrough_drill import RidethroughDrill
 from sim.drill.run import VIRTUAL, DrillOptions, PreparedDrill, prepare, run_program
 from sim.drill.system_drill import ObserverView, SystemDrill
 from sim.drill.systems.connection import NodeConnection
 from sim.drill.systems.load import SystemLoad
 from sim.drill.systems.world import SystemDrillWorld
-from sim.drill.world import RidethroughWorld
+from sim.drill.world import DrillWorld, RidethroughWorld
 from sim.foreign.isolation import Isolation, in_isolation
 from sim.local.drill_world import started
 from sim.local.folder.layout import NAMESPACES, RELAY
@@ -65,7 +65,7 @@ class _WrongLeader(Exception):
     """The leader is in a domain of another size than the case needs."""
 
 
-class _MeasuringDrill(Drill[AnyWorld]):
+class _MeasuringDrill[AnyWorld: DrillWorld](Drill[AnyWorld]):
     def _may_end(self, seconds: float) -> bool:
         assert self._outages is not None
         assert self._faults is not None

@@ -343,7 +343,6 @@ async def drive_reads(
     `Client.query` runs a task for each read. It chooses a node, retries, and asks a second node if the answer is late. Under full
     load this takes twice the CPU time that the leader needs for the answer, and the benchmark would measure the client. Here the
     leader is asked over one connection, without retries. etcd's load client works in the same way."""
-    failure = None
     try:
         frames = await connect(leader.address.host, leader.address.port, Credentials(tls), cluster=cluster, expect_node=leader.id)
         try:
@@ -353,8 +352,7 @@ async def drive_reads(
         finally:
             await frames.aclose()
     except* (HandshakeError, FrameError, trio.BrokenResourceError) as errors:
-        failure = first(errors)  # not raised here: Python before 3.11.4 would wrap it in a group
-    if failure is not None:
+        failure = first(errors)
         raise BenchError(f"the connection to the leader failed: {failure}") from failure
     recorder.give_up()
 

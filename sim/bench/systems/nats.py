@@ -80,7 +80,7 @@ def _error(reply: bytes) -> str:
         return "no leader of the stream listens"
     try:
         return str(json.loads(reply)["error"]["description"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return f"unexpected reply {reply[:80]!r}"
 
 

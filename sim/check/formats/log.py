@@ -102,7 +102,7 @@ def _lines(text: str, source: str) -> Iterator[tuple[int, str, bool]]:
             try:
                 row = json.loads(line)
                 line = f"{row.get('@timestamp')} {row['logger_name']}: {row['message']}"
-            except (ValueError, RecursionError, KeyError, AttributeError):
+            except ValueError, RecursionError, KeyError, AttributeError:
                 raise FormatError(
                     f"{source}:{number}: expected a JSON object with logger_name and message; is the line cut off?"
                 ) from None

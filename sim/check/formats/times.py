@@ -37,7 +37,7 @@ def _to_time(written: Any) -> Time | None:
             try:
                 written = convert(written.strip())
                 break
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 continue
     if isinstance(written, Decimal):
         written = float(written)

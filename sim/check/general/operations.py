@@ -230,7 +230,7 @@ def same(one: Any, other: Any) -> bool:
     if one.__class__ is not other.__class__:
         return False
     if isinstance(one, tuple):
-        return len(one) == len(other) and all(map(same, one, other))
+        return len(one) == len(other) and all(map(same, one, other, strict=True))
     return bool(one == other or (one != one and other != other))
 
 

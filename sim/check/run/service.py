@@ -51,7 +51,7 @@ class Curve:
     def best_of(cls, curves: Sequence[Curve]) -> Curve:
         """Return the highest of these curves at each time."""
         times_us = np.unique(np.concatenate([curve.times_us for curve in curves]))
-        return cls(times_us, np.max([curve.at(times_us) for curve in curves], axis=0))
+        return cls(times_us, np.stack([curve.at(times_us) for curve in curves]).max(axis=0))
 
     def without(self, waits: Sequence[Span], clients: int) -> Curve:
         """Take one of `clients` away during each wait."""

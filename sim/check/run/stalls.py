@@ -204,7 +204,7 @@ def stalls_before_abort(folder: Path, begin_us: int) -> list[str]:
     """Return a text for the error of a run that could not go on, if the machine was busy then. `begin_us`: when the run began."""
     try:
         stalls = read_stalls(folder)
-    except (OSError, HistoryError):  # the run may have ended because its disk is full
+    except OSError, HistoryError:  # the run may have ended because its disk is full
         return []
     if stalls is None:
         return []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 import click
 
@@ -25,8 +25,6 @@ from sim.cli.bench.protocol_option import check_protocol
 from sim.cli.command_line import Finite
 from sim.engine import EngineError
 from sim.local.folder.ports import NoPorts
-
-Row = TypeVar("Row")
 
 TABLES: Final = tuple(f".{kind}" for kind in FORMATS)
 PLOTS: Final = (".svg", ".pdf")
@@ -64,7 +62,7 @@ def check_files(files: Sequence[Path], as_json: bool) -> None:
             fail(2, str(error), as_json)
 
 
-def write_files(
+def write_files[Row](
     files: Sequence[Path], text: str, kind: type[Row], runs: Sequence[Row], draw: Callable[[Path], None] | None
 ) -> None:
     """Write the files of `--out`, each by its ending: the JSON `text`, a table of the `runs`, or a plot unless `draw` is None."""

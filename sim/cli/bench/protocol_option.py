@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -14,10 +14,8 @@ from sim.bench import plugins
 from sim.bench.loads import Load
 from sim.cli.bench.output import fail
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def protocols_option(*default: str) -> Callable[[F], F]:
+def protocols_option[F: Callable[..., Any]](*default: str) -> Callable[[F], F]:
     """Returns the option. The command gets `protocols`, each once."""
     return click.option(
         "--protocol", "protocols", multiple=True, default=default, show_default=True, callback=_split, metavar="NAMES",

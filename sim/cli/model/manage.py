@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -25,10 +25,8 @@ from sim.cli.model.rank import ID
 from sim.cli.tables import Grid
 from sim.local import access
 
-T = TypeVar("T")
 
-
-def _with_feed(folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
+def _with_feed[T](folder: Path, use: Callable[[Feed], Awaitable[T]]) -> T:
     connection = requests.connected_to_model(requests.require_model(access.load(folder)))
 
     async def run() -> T:

@@ -39,7 +39,7 @@ def _separator(ctx: click.Context, param: click.Parameter, text: str | None) -> 
 def _encoding(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
     try:
         b"\0\0\0\0".decode(name or "ascii", "ignore")
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise click.BadParameter(f"{name!r} is no encoding of text; examples: utf-8, latin-1, cp1251, shift-jis") from None
     return name and codecs.lookup(name).name
 

@@ -83,7 +83,7 @@ def _names_plugin_code(path: Path) -> bool:
         protocol, machine = plan.get("protocol", "raft"), plan.get("machine", "kv")
         stock = protocol in STOCK["--protocol"] and machine in STOCK["--machine"]
         return not stock or bool(plan.get("oracles"))
-    except (ValueError, AttributeError, TypeError):
+    except ValueError, AttributeError, TypeError:
         return True
 
 

@@ -240,5 +240,5 @@ def observed(disk: Device, *, seed: int, interventions: Interventions, written: 
 def _child_must_answer() -> Iterator[None]:
     try:
         yield
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         raise CrashTestError("the process that watches the run has failed; client.log in the results says why") from None

@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sim.crash.recording.recorded_run import RecordedRun, Write, copy_config
 from sim.crash.recording.trace import now_us
@@ -47,8 +47,6 @@ _TRIAL_S: Final = 3.0
 """A trial of large values writes for at most this much longer than the run will."""
 _DISK_SHARE: Final = 16
 """The large values take at most one part in so many of the disk."""
-
-T = TypeVar("T")
 
 
 class SystemSubject:
@@ -302,7 +300,7 @@ class SystemSubject:
         finding = self._restart(run, lambda client: client.verify(history, position))
         return finding and finding.during("when it had recovered, taken new writes and been killed and restarted")
 
-    def _restart(self, run: RecordedRun, work: Callable[[SystemClient], T]) -> T | Finding:
+    def _restart[T](self, run: RecordedRun, work: Callable[[SystemClient], T]) -> T | Finding:
         """Start the node, let a client work, and kill the node."""
         client = SystemClient(self._system, self._recovery_s, self._settle_s)
         limit = 2 * self._recovery_s + SETTLE_S + 5 * run.read_s  # a slow client is no fault of the program

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from multiprocessing import Pipe
 from random import Random
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from sim.crash.recording.recorded_run import Write
 from sim.crash.recording.trace import now_us
@@ -38,8 +38,6 @@ _MAX_PAUSE_S: Final = 0.03
 _RETRY_S: Final = 0.02
 _KEYS_AT_ONCE: Final = 200
 
-T = TypeVar("T")
-
 
 def describe_error(error: BaseException) -> str:
     return f"{type(error).__name__}: {error}"[:500]
@@ -57,7 +55,7 @@ class NoAnswer(Exception):
         return NoAnswer, (str(self), self.hung, self.slow)
 
 
-def in_child(work: Callable[[], T], program: sandbox.Program, seconds: float) -> T:
+def in_child[T](work: Callable[[], T], program: sandbox.Program, seconds: float) -> T:
     """Returns what `work` returns in a child process. Raises NoAnswer, also as soon as the program has ended."""
     answers, answer = Pipe(duplex=False)
     parent = os.getpid()

@@ -142,7 +142,7 @@ def stored_kinds(out: Path | None) -> list[str]:
         return []
     try:
         return [str(kind) for kind in json.loads((out / SETTINGS).read_text(encoding="utf-8-sig"))["faults"]]
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return []
 
 

@@ -9,7 +9,7 @@ import queue
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -23,7 +23,6 @@ ABANDON_S: Final = 2 * TIMEOUT_S + 1
 LONG_S: Final = 20.0
 """The same for calls that create a table or read many keys."""
 
-T = TypeVar("T")
 _Calls = queue.SimpleQueue[Callable[["list[Any]"], None] | None]
 
 
@@ -59,7 +58,7 @@ class NodeConnection:
             self._calls.put(None)
             self._calls = None
 
-    async def call(self, function: Callable[[Any], T], limit_s: float = ABANDON_S, *, method: str = "call") -> T:
+    async def call[T](self, function: Callable[[Any], T], limit_s: float = ABANDON_S, *, method: str = "call") -> T:
         """Return `function(the system's connection)`, which calls the system's `method`. Raises CallFailed."""
         if self._calls is None:
             self._calls = queue.SimpleQueue()
@@ -127,7 +126,7 @@ class NodeConnection:
             else:
                 self._errors.returned("close")
 
-    async def _in_thread(self, method: str, function: Callable[[list[Any]], T], limit_s: float) -> T:
+    async def _in_thread[T](self, method: str, function: Callable[[list[Any]], T], limit_s: float) -> T:
         token, done = trio.lowlevel.current_trio_token(), trio.Event()
         results: list[T] = []
         failure = CallFailed(f"no answer within {limit_s:g} s")
@@ -161,7 +160,7 @@ class NodeConnection:
         return results[0]
 
 
-def _finished(result: T) -> T:
+def _finished[T](result: T) -> T:
     """A write that was only begun would count as acknowledged."""
     if inspect.iscoroutine(result) or isinstance(result, Future | asyncio.Future):
         if inspect.iscoroutine(result):

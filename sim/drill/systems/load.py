@@ -92,7 +92,7 @@ class SystemLoad:
             self._recovery_left_s = deadline_s - trio.current_time()
             self._ending = True
 
-    async def _turns(self, period_s: float, rng: random.Random) -> AsyncGenerator[None, None]:
+    async def _turns(self, period_s: float, rng: random.Random) -> AsyncGenerator[None]:
         """Yield once in each period until the load ends. Turns that were missed are left out."""
         due = trio.current_time() + rng.random() * period_s
         while not self._ending:

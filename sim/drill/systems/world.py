@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -45,8 +45,6 @@ LOOPBACK: Final = "loopback"
 INSTALL_S: Final = 120.0
 """Time limit of each command of `System.install` and `System.follow`."""
 _HOSTS: Final = Path("/etc/hosts")
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True, frozen=True)
@@ -137,7 +135,7 @@ class SystemDrillWorld:
         sandbox.give(home)
         return node
 
-    def _ask(self, method: str, call: Callable[[], T]) -> T:
+    def _ask[T](self, method: str, call: Callable[[], T]) -> T:
         try:
             return call()
         except (Exception, SystemExit) as error:
@@ -166,7 +164,7 @@ class SystemDrillWorld:
         command = self._ask("command", lambda: _words(self.subject.system.command(node, self.places)))
         self._programs[node.name] = Program(command, **self._options(node))
 
-    async def _do(self, action: Callable[[], T]) -> T:
+    async def _do[T](self, action: Callable[[], T]) -> T:
         """Carry out a blocking action, while the clients go on."""
         return await trio.to_thread.run_sync(self._worker.submit(action).result)
 

@@ -215,7 +215,7 @@ class Forger:
 def with_old_claims(tree: Tree, earlier: Tree, numbers: int) -> Tree:
     """Returns what an earlier message has said, as if it were said now. From `tree` come only its words, its own signature and
     its first `numbers` numbers, which are taken to be its height or round."""
-    result: Tree = copied(earlier)
+    result = copied(earlier)
     for new, old in _same_records(tree, result):
         for place, value in enumerate(new):
             if type(value) is int and numbers:

@@ -91,7 +91,7 @@ class Garbling(ByzantineStrategy):
             values[place] = self._other(values[place])
         try:
             return type(message)(*values)
-        except (ValueError, TypeError, AssertionError):  # the class may check its fields itself
+        except ValueError, TypeError, AssertionError:  # the class may check its fields itself
             return message
 
     def _other(self, value: Any) -> Any:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, cast
 
 import msgpack
 
@@ -55,7 +55,7 @@ def messages_of(cls: type, *trees: Tree) -> list[Any]:
     for tree in trees:
         try:
             messages.append(as_received(cls(*map(_closed, tree))))
-        except (Unsendable, ValueError, TypeError, AssertionError):  # the class may check its fields itself
+        except Unsendable, ValueError, TypeError, AssertionError:  # the class may check its fields itself
             continue
     return messages
 
@@ -81,10 +81,11 @@ def signatures_in(tree: Tree) -> list[bytes]:
     return [parent[place] for parent, place in places(tree, is_signature)]
 
 
-def copied(value: Any) -> Any:
-    if type(value) is Fields:
-        return Fields(value.cls, map(copied, value))
-    return type(value)(map(copied, value)) if isinstance(value, list) else value
+def copied[T](value: T) -> T:
+    if not isinstance(value, list):
+        return value
+    parts = map(copied, value)
+    return cast(T, Fields(value.cls, parts) if type(value) is Fields else type(value)(parts))
 
 
 def _opened(value: Any) -> Any:
@@ -98,7 +99,7 @@ def _opened(value: Any) -> Any:
         return value
     try:
         inner = msgpack.unpackb(value)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return value
     if _is_request(inner):
         return Request(value)

@@ -949,5 +949,5 @@ def running_drill(cluster: Path) -> Path | None:
     try:
         mark = json.loads((cluster / MARKER).read_text(encoding="utf-8"))
         return Path(mark["run"]) if is_alive(int(mark["pid"])) else None
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return None

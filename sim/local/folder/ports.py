@@ -23,7 +23,7 @@ def ephemeral() -> tuple[int, int]:
     try:
         low, high = Path("/proc/sys/net/ipv4/ip_local_port_range").read_text(encoding="ascii").split()
         return int(low), int(high)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 32_768, 60_999
 
 

@@ -640,7 +640,7 @@ class Relay:
             await trio.lowlevel.wait_readable(listener)
             try:
                 accepted, _ = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 continue
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):

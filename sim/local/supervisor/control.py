@@ -12,7 +12,7 @@ import socket
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast, get_type_hints
+from typing import Any, Concatenate, Final, cast, get_type_hints
 
 import trio
 
@@ -46,9 +46,7 @@ CALL_SECONDS: Final = 60.0
 ENDING_SECONDS: Final = 2.0
 """How long to wait for the reason of a supervisor that seems to be ending."""
 
-Arguments = ParamSpec("Arguments")
-Answer = TypeVar("Answer")
-Operation = Callable[Concatenate[Any, Arguments], Awaitable[Answer]]
+type Operation[**Arguments, Answer] = Callable[Concatenate[Any, Arguments], Awaitable[Answer]]
 """A method of `Supervisor` or `LinkFaults`, taken from the class."""
 
 _children: dict[int, subprocess.Popen[bytes]] = {}
@@ -131,7 +129,7 @@ def parse_command(text: str) -> list[str]:
     """Parse a node's command line for `start` from JSON. Raises ClusterError."""
     try:
         words = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         words = None
     if not isinstance(words, list) or not words or not all(isinstance(word, str) for word in words):
         raise ClusterError(f"a node's command must be a JSON list of strings, not {shown(text)}")
@@ -160,7 +158,7 @@ class Control:
             # a supervisor that starts during the test is refused.
             if valid and is_alive(state["pid"]) and is_locked(self.folder):
                 return dict(state)
-        except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        except OSError, ValueError, KeyError, TypeError, RecursionError:
             pass
         return None
 
@@ -222,13 +220,17 @@ class Control:
         """Whether the supervisor has the requests that begin and end any kind of fault. Raises ClusterError."""
         return TAKES_ANY_KIND in self._state()
 
-    def ask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+    def ask[**Arguments, Answer](
+        self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Answer:
         """Execute an operation and return its answer. Raises ClusterError like `call`. The timeout allows for the operation's own
         argument `wait`."""
         named = _named(method, args, kwargs)
         return _typed(method, self.call(method.__name__, CALL_SECONDS + named.get("wait", 0), **named))
 
-    async def aask(self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs) -> Answer:
+    async def aask[**Arguments, Answer](
+        self, method: Operation[Arguments, Answer], /, *args: Arguments.args, **kwargs: Arguments.kwargs
+    ) -> Answer:
         """Like `ask`, for trio and without a timeout."""
         return _typed(method, await self.acall(method.__name__, **_named(method, args, kwargs)))
 
@@ -331,7 +333,7 @@ def _named(method: Callable[..., object], args: Sequence[object], kwargs: Mappin
     return named
 
 
-def _typed(method: Callable[..., Awaitable[Answer]], answer: dict[str, Any]) -> Answer:
+def _typed[Answer](method: Callable[..., Awaitable[Answer]], answer: dict[str, Any]) -> Answer:
     """Return an answer as the type that this method returns."""
     return cast(Answer, from_json(get_type_hints(method)["return"], answer))
 

@@ -71,7 +71,7 @@ class EventLog:
         for channel in list(self._watchers):
             try:
                 channel.send_nowait(record)
-            except (trio.WouldBlock, trio.BrokenResourceError):
+            except trio.WouldBlock, trio.BrokenResourceError:
                 channel.close()
                 del self._watchers[channel]
 

@@ -58,7 +58,7 @@ class ClusterView:
         cells.append(_logs(list(nodes), indexes))
         cells.append(["", *(clean(node.state) for node in nodes)])
         widths = [max(map(len, column)) for column in cells]
-        rows = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in zip(*cells, strict=True)]
+        rows = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in zip(*cells, strict=True)]
         return [*rows, *self._legend(indexes), *self._contents(indexes), *self._remarks()]
 
     @property
@@ -103,7 +103,7 @@ def _logs(nodes: Sequence[NodeView], indexes: Sequence[int | None]) -> list[str]
     grid = [[GAP if index is None else f" {index} " for index in indexes]]
     grid += [["" if index is None else _cell(node, index) for index in indexes] for node in nodes]
     widths = [max(map(len, column)) for column in zip(*grid, strict=True)]
-    title, *logs = [" ".join(map(str.rjust, row, widths)) for row in grid]
+    title, *logs = [" ".join(map(str.rjust, row, widths, strict=True)) for row in grid]
     return [f"log {title}", *(f"    {log}" for log in logs)]
 
 

@@ -222,7 +222,7 @@ class _Finder(ast.NodeVisitor):
         """Skip assertions: without an error elsewhere, they never fail."""
 
     def visit_JoinedStr(self, node: ast.JoinedStr) -> None:
-        """Skip f-strings: before Python 3.12, the positions of the expressions in them are wrong."""
+        """Skip f-strings: their conditions choose only the words of a message."""
 
 
 # --------------------------------------------------------------------------------------------------- values of conditions

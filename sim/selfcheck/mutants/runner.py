@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import as_completed
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from sim import installation
 from sim.engine import threads
@@ -47,14 +47,10 @@ class MutantStatus(Protocol):
         """Whether no other way need be tried."""
 
 
-Known = TypeVar("Known", bound=MutantStatus)
-Limits = TypeVar("Limits")
-Item = TypeVar("Item")
-Outcome = TypeVar("Outcome")
 Way = Callable[[Finding, Terms], None]
 
 
-def pursue(known: Known, ways: Iterable[Callable[[Known, Limits], None]], limits: Limits) -> Known:
+def pursue[Known: MutantStatus, Limits](known: Known, ways: Iterable[Callable[[Known, Limits], None]], limits: Limits) -> Known:
     """Try these ways in their order, until one has found the mutant. Raises MutantError."""
     for way in ways:
         if not known.found:
@@ -62,7 +58,7 @@ def pursue(known: Known, ways: Iterable[Callable[[Known, Limits], None]], limits
     return known
 
 
-def in_parallel(
+def in_parallel[Item, Outcome](
     work: Callable[[Item], Outcome], items: Iterable[Item], jobs: int, on_result: Callable[[Outcome], None] = lambda _: None
 ) -> list[Outcome]:
     """Call `work` with each item, `jobs` at a time, and `on_result` with each result as soon as it is known. Returns the results

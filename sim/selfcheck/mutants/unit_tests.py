@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from types import CodeType, FunctionType
-from typing import IO, Any, Final, TypeVar
+from typing import IO, Any, Final
 
 import pytest
 
@@ -47,7 +47,6 @@ OVERHEAD_S: Final = 0.001
 
 Value = tuple[str, Span, bool]
 """A value that a condition has had: (file, position, value)."""
-Task = TypeVar("Task")
 Tell = Callable[[Any], None]
 
 
@@ -236,7 +235,9 @@ def _compile(file: str, text: str | bytes) -> dict[tuple[str, int], CodeType]:
     return found
 
 
-def _in_forks(tasks: Iterable[Task], work: Callable[[Task, Tell], None], jobs: int) -> Iterator[tuple[Task, bool, list[Any]]]:
+def _in_forks[Task](
+    tasks: Iterable[Task], work: Callable[[Task, Tell], None], jobs: int
+) -> Iterator[tuple[Task, bool, list[Any]]]:
     """Call `work(task, tell)` for each task in a forked process, `jobs` at a time. Yields (task, whether `work` has returned, the
     values that it has passed to `tell`)."""
     running: dict[int, tuple[Task, IO[bytes]]] = {}

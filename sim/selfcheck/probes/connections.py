@@ -39,7 +39,7 @@ async def answered(target: Target, who: Path | None = None, role: str = "client"
     try:
         stream = await target.connect(who, role)
         await stream.send([wire.encode(Query(1, 0, 0, QUERY_TIMEOUT_US, get(b"key")))])
-    except (HandshakeError, trio.BrokenResourceError):
+    except HandshakeError, trio.BrokenResourceError:
         return False
     served = await hears(stream, Answer)
     await stream.aclose()

@@ -222,7 +222,7 @@ def _require_mounts() -> None:
     try:
         done = subprocess.run([*_OWN_MOUNTS, "sh", "-c", script], capture_output=True, text=True, check=False)
         problem = done.stderr.strip() or "not allowed" if done.returncode else ""
-    except (FileNotFoundError, PermissionError):  # the latter if PATH has a folder that this user may not read
+    except FileNotFoundError, PermissionError:  # the latter if PATH has a folder that this user may not read
         problem = "there is no command unshare (util-linux)"
     if problem:
         raise ProbeError(

@@ -9,9 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from hashlib import blake2b
 from random import Random
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 def below(rng: Random, bound: int) -> int:
@@ -31,7 +28,7 @@ def between(rng: Random, ends: tuple[int, int]) -> int:
     return low + below(rng, high - low + 1)
 
 
-def pick(rng: Random, items: Sequence[T]) -> T:
+def pick[T](rng: Random, items: Sequence[T]) -> T:
     """Returns the same item as `rng.choice(items)`, but faster."""
     return items[below(rng, len(items))]
 

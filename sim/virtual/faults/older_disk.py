@@ -251,7 +251,7 @@ def _position_in_journal(host: Host) -> Position | None:
     try:
         _, found = Journal.open(copy, host.identity, archive=False, reserve=RESERVE_BYTES, heal=True)
         _term, _vote, position = last_promise(found.after_damage or found.records)
-    except (JournalError, ValueError):
+    except JournalError, ValueError:
         return None
     return position
 

@@ -29,7 +29,7 @@ class SecondCore:
         try:
             found = read_disk(copy, host.identity, core, archive=False, reserve=RESERVE_BYTES, entropy=rng.randbytes)
             core.recover(found.recovered.records, found.newest[0] if found.newest else None)
-        except (DiskError, JournalError, SnapshotError, ValueError):
+        except DiskError, JournalError, SnapshotError, ValueError:
             self.is_running = False
         except Exception as error:
             self._stop(error)

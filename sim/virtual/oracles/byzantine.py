@@ -48,7 +48,7 @@ class SignedLog(CommittedLog):
         if kind in (EntryKind.BLOCK, EntryKind.BLAKE3_BLOCK):
             try:
                 self._check_signatures(host, index, entry_payload(entry))
-            except (ValueError, TypeError, LookupError):
+            except ValueError, TypeError, LookupError:
                 self.violated(f"entry {index} is not made of requests: {entry_payload(entry)!r:.200}", host.name)
         elif kind not in self.own_kinds() or entry_payload(entry):
             self.violated(

@@ -244,7 +244,7 @@ def test_the_machine_checks_commands_only_after_their_signature_was_verified() -
 
 
 def test_a_deeply_nested_group_is_refused_without_an_exception() -> None:
-    """To format such a value raises RecursionError in Python 3.11."""
+    """To format such a value can raise RecursionError."""
     payload = b"\x91\x91" + b"\x91" * 1021 + b"\xc0"
     assert "a group of kind list" in (new_check(Ring()).check(EntryKind.BLOCK, payload) or "")
 

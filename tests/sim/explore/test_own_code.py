@@ -183,9 +183,8 @@ def test_a_theme_is_found_however_its_type_is_written(own: Path, first: str) -> 
 
 
 def test_annotations_may_use_names_that_only_a_type_checker_knows(own: Path) -> None:
-    first = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"  # the same effect
     code = "def calm(rng: Random) -> themes.Theme: ...\n\ndef helper(rng: Random) -> Random: ...\n"
-    (own / "ideas.py").write_text(first + code)
+    (own / "ideas.py").write_text(code)
     assert read_folder(own).themes == ("my_research.ideas:calm",)
 
 

@@ -121,7 +121,7 @@ async def test_all_slots_are_released_even_if_requests_are_cancelled(autojump_cl
         with trio.move_on_after(rng.randrange(1, 8) / 100):
             try:
                 await slots.enter(caller, lambda: gone)
-            except (Busy, Disconnected):
+            except Busy, Disconnected:
                 return
             assert slots.taken <= 3
             try:

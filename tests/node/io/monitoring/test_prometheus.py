@@ -63,7 +63,7 @@ class Watched:
         time.sleep(0.04)
         try:
             _, answer = ask(self._port, f"/api/v1/query?query={quote(query)}")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return set()
         return {found["metric"]["instance"] for found in answer["data"]["result"]}
 

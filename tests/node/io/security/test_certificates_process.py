@@ -128,7 +128,7 @@ def test_https_shows_a_renewed_certificate_and_tells_a_revoked_caller_why(tmp_pa
             except urllib.error.HTTPError as error:
                 with error:
                     return {"status": error.code, **json.load(error)}
-            except (http.client.IncompleteRead, OSError):
+            except http.client.IncompleteRead, OSError:
                 return {}  # revoked during a response
 
         assert ask()["certificates"]["http_own"] == 824  # `certificates.LONGEST_DAYS`, less a few seconds

@@ -96,7 +96,7 @@ def test_simplex_survives_each_lie_and_a_saved_plan_repeats_the_run(lie):
 
 def verified(core, votes):
     statement = simplex.statement(votes.kind, votes.round, votes.digest)
-    return all(map(core.seat.verify, votes.signers, [statement] * len(votes.signers), votes.signatures))
+    return all(map(core.seat.verify, votes.signers, [statement] * len(votes.signers), votes.signatures, strict=True))
 
 
 @pytest.mark.medium
