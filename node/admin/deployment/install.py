@@ -159,7 +159,7 @@ def change_to_a_new_python() -> None:
         return
     version = ".".join(map(str, PYTHON))
     found = shutil.which(f"python{version}")
-    if found is None:
+    if found is None or found == sys.executable:
         raise Refused(
             f"a node needs Python {version} or newer, and this is {sys.version.split()[0]}; install it so that root finds "
             f"python{version}, for example in /usr/local/bin. Nothing was changed"

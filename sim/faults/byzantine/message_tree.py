@@ -85,7 +85,7 @@ def copied[T](value: T) -> T:
     if not isinstance(value, list):
         return value
     parts = map(copied, value)
-    return cast(T, Fields(value.cls, parts) if type(value) is Fields else type(value)(parts))
+    return cast(T, Fields(value.cls, parts) if isinstance(value, Fields) else type(value)(parts))
 
 
 def _opened(value: Any) -> Any:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import time
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
 from multiprocessing import active_children
 
@@ -43,6 +44,14 @@ def test_graceful_workers_finish_their_task_after_an_interruption() -> None:
         task = begun(engine.executor.submit(until_stopped))
         raise KeyboardInterrupt
     assert task.result() == "stopped"
+
+
+@pytest.mark.filterwarnings("error")
+def test_workers_start_beside_an_idle_thread_if_warnings_are_errors() -> None:
+    with ThreadPoolExecutor(1) as idle:
+        idle.submit(int).result()
+        with processes(1) as engine:
+            assert engine.executor.submit(os.getppid).result() == os.getpid()
 
 
 def test_a_dead_worker_is_explained() -> None:

@@ -447,3 +447,17 @@ def test_update_needs_a_deployed_cluster_and_changes_only_its_program(tmp_path):
     assert (node / "install.py").exists()
     assert not (node / "data").exists()
     assert {name: (node / name).read_bytes() for name in kept} == kept
+
+
+def test_an_old_python_hands_over_to_a_new_one_or_says_what_to_install(tmp_path, monkeypatch):
+    monkeypatch.setattr(install, "PYTHON", (3, 99))
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(sys, "argv", ["n1/install.py", "--replace"])
+    with pytest.raises(install.Refused, match=r"needs Python 3\.99 or newer.*finds python3\.99"):
+        install.change_to_a_new_python()
+
+    newer, started = tmp_path / "python3.99", []
+    newer.touch(0o755)
+    monkeypatch.setattr(install.os, "execv", lambda program, words: started.append(words))
+    install.change_to_a_new_python()
+    assert started == [[str(newer), "n1/install.py", "--replace"]]
