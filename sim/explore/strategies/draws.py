@@ -11,7 +11,7 @@ from typing import Final
 from hypothesis import strategies as st
 
 from sim.explore.swarm import budget
-from sim.faults.catalogue import not_in_plans
+from sim.faults.catalogue import COMMITTEE, not_in_plans
 from sim.faults.fault import Fault, FaultError, Params, Topology
 from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.faults.catalogue import KINDS
@@ -25,6 +25,8 @@ STEP_US: Final = 50_000
 """Microseconds. Faults begin and end at multiples of it, so that shrunk examples are easy to read."""
 EARLIEST_US: Final = 500_000
 """Microseconds from the start of a run to the earliest fault. By then a leader has been elected."""
+_ONLY_IF_NAMED: Final = (SLOWDOWN, COMMITTEE)
+"""A protocol need not recover soon from the first, and the second needs a BFT plan with founders."""
 
 
 def topology(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Topology:
@@ -36,15 +38,22 @@ def topology(nodes: int = 5, domains: Sequence[str] = Plan(0).domains) -> Topolo
 
 
 def _possible(kinds: Sequence[str], where: Topology) -> list[Kind]:
-    """Returns those of `kinds` that this cluster allows. If `kinds` is empty, it stands for all but `slowdown`, from which a
-    protocol need not recover soon. Raises FaultError for an unknown name."""
+    """Returns those of `kinds` that this cluster allows. If `kinds` is empty, it stands for all but `_ONLY_IF_NAMED`.
+    Raises FaultError for an unknown name."""
     unknown = [name for name in kinds if name not in KINDS]
     if unknown:
         raise FaultError(not_in_plans(unknown[0], KINDS))
-    chosen = [KINDS[name] for name in kinds] or [kind for kind in KINDS.values() if kind.name != SLOWDOWN]
+    chosen = [KINDS[name] for name in kinds] or [kind for kind in KINDS.values() if kind.name not in _ONLY_IF_NAMED]
     return [
         kind for kind in chosen if (where.damageable or not kind.damages) and (where.liars or kind.name in kinds or not kind.lies)
     ]
+
+
+def kinds_for(plan: Plan, kinds: Sequence[str]) -> Sequence[str]:
+    """Returns `kinds`. If it is empty and the plan's committee can change, returns the usual kinds together with `committee`."""
+    if kinds or not plan.changes_committee:
+        return kinds
+    return [*(kind.name for kind in _possible((), topology(plan.nodes))), COMMITTEE]
 
 
 class HypothesisRandom(Random):
@@ -120,7 +129,7 @@ def plans(
 ) -> Plan:
     """Draws a plan: a seed below `seeds`, and a schedule (`most`, `duration`: see `schedules`). Everything else is taken from
     `base`: protocol, state machine, oracles, sizes."""
-    schedule = draw(schedules(kinds, nodes=base.nodes, most=most, duration=duration))
+    schedule = draw(schedules(kinds_for(base, kinds), nodes=base.nodes, most=most, duration=duration))
     return dataclasses.replace(base, seed=draw(st.integers(0, seeds - 1)), schedule=schedule, duration=duration)
 
 

@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, initialize, invariant, rule
 
-from sim.explore.strategies.draws import faults
+from sim.explore.strategies.draws import faults, kinds_for
 from sim.faults import shapes
 from sim.faults.fault import Fault
 from sim.virtual.context import ActiveFault, CoreFailed
@@ -24,7 +24,7 @@ PLACES = st.integers(0, 20)
 
 
 def _faults_of(machine: WorldMachine) -> st.SearchStrategy[Fault]:
-    return faults(kinds=machine.kinds, nodes=machine.plan.nodes)
+    return faults(kinds=kinds_for(machine.plan, machine.kinds), nodes=machine.plan.nodes)
 
 
 class WorldMachine(RuleBasedStateMachine):

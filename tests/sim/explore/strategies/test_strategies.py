@@ -85,6 +85,22 @@ def test_an_unknown_kind_is_refused() -> None:
 # ------------------------------------------------------------------------------------------------------------- plans
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(("protocol", "founders", "changes"), [("raft", 4, False), ("bft", 0, False), ("bft", 4, True)])
+def test_the_committee_is_changed_only_in_a_bft_plan_with_founders(protocol: str, founders: int, changes: bool) -> None:
+    base = Plan(0, protocol=protocol, nodes=5, founders=founders)
+    drawn = set()
+
+    @given(plans(base, most=12))
+    @settings(few, max_examples=200)
+    def note(plan: Plan) -> None:
+        drawn.update(fault.kind for fault in plan.schedule)
+
+    note()
+    assert len(drawn) > 35
+    assert ("committee" in drawn) == changes
+
+
 @given(plans(SMALL, duration=2_000_000))
 @few
 def test_raft_survives_every_schedule(plan: Plan) -> None:
