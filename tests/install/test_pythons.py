@@ -4,14 +4,12 @@ the newest. It also works without the GIL. Each test installs it into a new envi
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 from cores import Cores
-from installing import PROJECT, ROOT, attempt, copy_sources, install, run
+from installing import PROJECT, ROOT, attempt, copy_sources, find_python, install, run
 from real_drills import assert_passed_or_machine_busy
 
 from sim.check.verdict import PASSED, VOID
@@ -24,12 +22,6 @@ PYTHON = PROJECT["requires-python"].removeprefix(">=")
 FREE_THREADED = "3.14t"
 """The newest that conda-forge offers. pip is told to overlook that the project asks for a newer one."""
 ONE_CUT = ROOT / "tests/support/one-cut.toml"
-
-DESCRIBE = """
-import ensurepip, sys, sysconfig
-print("%d.%d%s" % (*sys.version_info[:2], "t" if sysconfig.get_config_var("Py_GIL_DISABLED") else ""))
-"""
-"""A program that prints a version like 3.14, or 3.14t if it is free-threaded. It fails in a Python without venv."""
 
 IMPORT_ALL = """
 import importlib, pkgutil
@@ -46,17 +38,6 @@ for top in ("consensus", "node", "ridethrough", "sim"):
             if not (is_for_developers or tests_another_program):
                 raise
 """
-
-
-def find_python(version: str) -> str:
-    """Returns the path of a Python on PATH. A name proves nothing: pyenv has programs for versions that it refuses to run, and a
-    free-threaded Python is also installed without the t."""
-    for folder in os.get_exec_path():
-        if (python := shutil.which(f"python{version}", path=folder)) is not None:
-            done = subprocess.run([python, "-I", "-c", DESCRIBE], capture_output=True, text=True, timeout=60, check=False)
-            if done.stdout.strip() == version:
-                return python
-    pytest.skip(f"this machine has no python{version} with venv on PATH")
 
 
 def lowest_packages() -> list[str]:

@@ -8,8 +8,16 @@ import subprocess
 import tomllib
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+
+DESCRIBE = """
+import ensurepip, sys, sysconfig
+print("%d.%d%s" % (*sys.version_info[:2], "t" if sysconfig.get_config_var("Py_GIL_DISABLED") else ""))
+"""
+"""A program that prints a version like 3.14, or 3.14t if it is free-threaded. It fails in a Python without venv."""
 
 
 def environment() -> dict[str, str]:
@@ -35,6 +43,17 @@ def copy_sources(target: Path) -> Path:
     for name in ("pyproject.toml", PROJECT["readme"], *PROJECT["license-files"]):
         shutil.copy(ROOT / name, target)
     return target
+
+
+def find_python(version: str) -> str:
+    """Returns the path of a Python on PATH. A name proves nothing: pyenv has programs for versions that it refuses to run, and a
+    free-threaded Python is also installed without the t."""
+    for folder in os.get_exec_path():
+        if (python := shutil.which(f"python{version}", path=folder)) is not None:
+            done = subprocess.run([python, "-I", "-c", DESCRIBE], capture_output=True, text=True, timeout=60, check=False)
+            if done.stdout.strip() == version:
+                return python
+    pytest.skip(f"this machine has no python{version} with venv on PATH")
 
 
 def install(python: str, folder: Path, *requirements: str | Path) -> Path:

@@ -1,14 +1,13 @@
-"""Tests with the unmodified client of KServe. It gets an environment of its own, because it needs an older pandas."""
+"""Tests with the unmodified client of KServe. It gets an environment of its own, because it needs an older Python."""
 
 from __future__ import annotations
 
 import json
 import re
-import sys
 from pathlib import Path
 
 import pytest
-from installing import ROOT, install, run
+from installing import ROOT, find_python, install, run
 
 from sim.local import LocalCluster
 
@@ -53,7 +52,7 @@ asyncio.run(others())
 def test_the_program_in_the_documentation_and_all_other_calls_of_the_client_work(tmp_path: Path) -> None:
     page = (ROOT / "docs/how-to/use-http.md").read_text(encoding="utf-8")
     program, output = re.findall(r"^```\w*\n(.*?)^```$", page.partition("## KServe")[2], re.M | re.S)[:2]
-    programs = install(sys.executable, tmp_path, "kserve==0.21.0")
+    programs = install(find_python("3.13"), tmp_path, "kserve==0.21.0")
     with LocalCluster(nodes=1) as cluster, cluster.feed() as feed:
         for user, item in re.findall(r"(\d+):(\d+)", re.findall(r"model observe (.*)", page)[0]):
             feed.observe(int(user), int(item))
