@@ -81,7 +81,7 @@ def run(caller: str, sources: str, setup: bytes, task: bytes) -> bytes | str:
             child.end()
             return f"{_name()} {refusal}"
         answer = child.ask(task)
-    except EOFError, OSError:
+    except (EOFError, OSError):
         raise RuntimeError(f"a process of {_name()} ended with exit code {child.end()} (out of memory?)") from None
     timer = threading.Timer(IDLE_S, _expire, [child])
     timer.daemon = True

@@ -33,7 +33,7 @@ def ask(path: str) -> tuple[int, bytes]:
             node.request("GET", path)
             answer = node.getresponse()
             return answer.status, answer.read()
-        except OSError, http.client.IncompleteRead:
+        except (OSError, http.client.IncompleteRead):
             if left < 0.2:
                 raise
             time.sleep(0.1)

@@ -50,7 +50,7 @@ def read_all(system: Any, node: Any, keys: list[str]) -> dict[str, object]:
         system.close(connection)
 
 
-def judge(plan: dict[str, Any], system: Any, node: Any, program: subprocess.Popen[bytes]) -> int:
+def judge(plan: dict[str, Any], system: Any, node: Any, program: "subprocess.Popen[bytes]") -> int:
     deadline, problem = time.monotonic() + plan["timeout_s"], ""
     allowed = plan["allowed"]
     while time.monotonic() < deadline and program.poll() is None:
