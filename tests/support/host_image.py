@@ -99,6 +99,7 @@ class Image:
         shutil.rmtree(root)
         names = [requirement.partition(">=")[0] for requirement in PACKAGES]
         download = (sys.executable, "-m", "pip", "download", "--only-binary=:all:", "--dest", self.wheels)
-        run(*download, f"--python-version={PYTHONS[debian]}", *names)
+        # pip applies markers to this machine's Python, and would leave out what blake3 needs in Debian's.
+        run(*download, f"--python-version={PYTHONS[debian]}", *names, "typing-extensions")
         # Release 0.4.0 asks for the versions of this machine, and they meet today's requirements, too.
         run(*download, f"--python-version={NEW_PYTHON}", *(f"{name}=={metadata.version(name)}" for name in names))
