@@ -14,6 +14,7 @@ import mmap
 import os
 import sys
 import time
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from functools import cache
@@ -163,3 +164,12 @@ else:
         this_process = ctypes.c_void_p(-1)
         ctypes.WinDLL("kernel32").K32GetProcessMemoryInfo(this_process, counters, ctypes.sizeof(counters))
         return int(counters[2])
+
+
+@contextlib.contextmanager
+def forking_beside_threads() -> Iterator[None]:
+    """Hide the warning about a fork beside any thread, even an idle one of pyarrow or pytest-xdist. If the caller has made
+    warnings errors, `os.fork` raises after the child exists, and nothing would ever end that child."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", r".*use of fork\(\) may lead to deadlocks", DeprecationWarning)
+        yield

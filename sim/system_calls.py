@@ -12,6 +12,8 @@ import stat
 import struct
 from collections.abc import Iterable, Iterator
 
+from node.system import forking_beside_threads
+
 TYPE_CHECKING = False  # each `sim.foreign.keeper` imports this module, and must start quickly
 if TYPE_CHECKING:
     from typing import BinaryIO, Final
@@ -153,7 +155,8 @@ def own_user_namespace(kinds: int) -> None:
 
 def user_namespaces_work() -> bool:
     """Try `own_user_namespace` in a child, because it cannot be undone, and some kernels refuse only its later steps."""
-    child = os.fork()
+    with forking_beside_threads():
+        child = os.fork()
     if child == 0:
         try:
             own_user_namespace(NEW_MOUNTS)

@@ -13,7 +13,6 @@ import pickle
 import signal
 import sys
 import threading
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
@@ -21,6 +20,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
 from node.system import cores as cores
+from node.system import forking_beside_threads
 from sim import native
 
 if TYPE_CHECKING:
@@ -108,7 +108,7 @@ def processes(
     executor = ProcessPoolExecutor(jobs, context, _begin, (stop, native.active(), hooks, pickle.dumps(begin)))
     kill = not graceful
     try:
-        with _interrupts_ignored(), _no_warning_about_threads():
+        with _interrupts_ignored(), forking_beside_threads():
             executor.submit(os.getpid).result()  # the first task makes the executor fork all processes
         yield Engine(executor, jobs, "", stop.set, f"{jobs} {'process' if jobs == 1 else 'processes'}")
         kill = False
@@ -143,15 +143,6 @@ def _interrupts_ignored() -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGINT, before)
-
-
-@contextlib.contextmanager
-def _no_warning_about_threads() -> Iterator[None]:
-    """Python warns of a fork beside any thread, even an idle one of pyarrow or pytest-xdist. If the caller has made warnings
-    errors, `os.fork` raises after the child exists, and nothing would ever end that child."""
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", r".*use of fork\(\) may lead to deadlocks", DeprecationWarning)
-        yield
 
 
 # ---------------------------------------------------------------------------------------------------- in a worker process

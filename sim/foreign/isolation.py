@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NoReturn
 
+from node.system import forking_beside_threads
 from sim import system_calls as calls
 from sim.foreign.recorded_disk.device import Unsupported, mke2fs
 from sim.foreign.sandbox import SBIN
@@ -58,7 +59,8 @@ def in_isolation[T](work: Callable[[Isolation], T]) -> T:
         stream.flush()
     parent, outcome = os.getpid(), calls.memory_file("outcome")
     with open(outcome, "rb") as file:
-        child = os.fork()
+        with forking_beside_threads():
+            child = os.fork()
         if child == 0:
             _work_in_fork(work, parent, outcome)
         try:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from node.system import forking_beside_threads
 from sim.crash.record import ptrace
 from sim.foreign import sandbox
 
@@ -40,5 +41,5 @@ def follow(command: list, folder: Path, log: Path, before_call: ptrace.BeforeCal
 def in_own_process(function, *arguments):
     if obstacle := ptrace.obstacle():
         pytest.skip(obstacle)
-    with ProcessPoolExecutor(1, get_context("fork")) as pool:
+    with forking_beside_threads(), ProcessPoolExecutor(1, get_context("fork")) as pool:
         return pool.submit(function, *arguments).result()
