@@ -12,8 +12,6 @@ import stat
 import struct
 from collections.abc import Iterable, Iterator
 
-from node.system import forking_beside_threads
-
 TYPE_CHECKING = False  # each `sim.foreign.keeper` imports this module, and must start quickly
 if TYPE_CHECKING:
     from typing import BinaryIO, Final
@@ -155,6 +153,8 @@ def own_user_namespace(kinds: int) -> None:
 
 def user_namespaces_work() -> bool:
     """Try `own_user_namespace` in a child, because it cannot be undone, and some kernels refuse only its later steps."""
+    from node.system import forking_beside_threads  # here, because a keeper cannot import `node`
+
     with forking_beside_threads():
         child = os.fork()
     if child == 0:
