@@ -153,10 +153,7 @@ def own_user_namespace(kinds: int) -> None:
 
 def user_namespaces_work() -> bool:
     """Try `own_user_namespace` in a child, because it cannot be undone, and some kernels refuse only its later steps."""
-    from node.system import forking_beside_threads  # here, because a keeper cannot import `node`
-
-    with forking_beside_threads():
-        child = os.fork()
+    child = os.fork()
     if child == 0:
         try:
             own_user_namespace(NEW_MOUNTS)

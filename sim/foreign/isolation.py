@@ -115,7 +115,9 @@ def _as_root() -> str:
 def _as_user() -> str:
     if missing := namespaces.missing_tools():
         return missing
-    if not calls.user_namespaces_work():  # its fork also ends the threads of numpy's BLAS, which restart when needed
+    with forking_beside_threads():
+        is_allowed = calls.user_namespaces_work()  # its fork also ends the threads of numpy's BLAS, which restart when needed
+    if not is_allowed:
         return "this machine allows an ordinary user no namespaces; use sudo"
     if len(os.listdir("/proc/self/task")) > 1:
         return "without root, a process that has several threads cannot make namespaces"

@@ -26,6 +26,10 @@ old, other = os.open("old", os.O_RDWR), os.open("other", os.O_RDWR)
 def new(flags=0): return os.open("new", os.O_RDWR | os.O_CREAT | flags)
 def fallocate(mode, offset, length): assert libc.fallocate(old, mode, c_long(offset), c_long(length)) == 0
 def read_only_map(): return c_long(libc.mmap(None, 4096, mmap.PROT_READ, mmap.MAP_SHARED, old, c_long(0)))
+RWF_DSYNC, RWF_APPEND = 0x2, 0x10
+def pwritev2(file, data, offset, flags):  # conda-forge's Python has `os.pwritev` without flags
+    vector = struct.pack("PN", ctypes.cast(data, ctypes.c_void_p).value, len(data))
+    if libc.pwritev2(file, vector, 1, c_long(offset), flags) != len(data): raise OSError("pwritev2")
 """
 SIZE = 16384
 # With this, the audit knows the whole content of the file.
@@ -71,7 +75,7 @@ CALLS = {
     "clone of a range": (REWRITE + "fcntl.ioctl(old, 0x4020940D, struct.pack('4Q', other, 0, 4096, 8192))", "write write"),
     "clone up to the end": ("fcntl.ioctl(new(), 0x4020940D, struct.pack('4Q', old, 4096, 0, 8192))", "create write"),
     "huge clone": ("os.ftruncate(old, 1 << 40); fcntl.ioctl(new(), 0x40049409, old)", "resize create unseen resize"),
-    "RWF_APPEND": ("os.pwritev(old, [b'end'], 0, os.RWF_APPEND)", "write"),
+    "RWF_APPEND": ("pwritev2(old, b'end', 0, RWF_APPEND)", "write"),
     "pwrite with O_APPEND": ("os.pwrite(os.open('old', os.O_WRONLY | os.O_APPEND), b'end', 0)", "write"),
     "hole": (REWRITE + "fallocate(0x3, 100, 1 << 40)", "write write"),
     "zeros across the end": (REWRITE + "fallocate(0x10, 100, 1 << 20)", "write write resize"),
@@ -96,8 +100,8 @@ CALLS = {
     "msync": ("mmap.mmap(old, 0).flush()", "unseen sync"),
     "msync of a part": ("mmap.mmap(old, 0).flush(0, 4096)", "unseen"),
     "failed sync": ("assert libc.fsync(os.open('old', os.O_PATH)) == -1", ""),
-    "synchronous write": (REWRITE + "os.fsync(old); os.pwritev(old, [b'x'], 0, os.RWF_DSYNC)", "write sync write sync"),
-    "synchronous write beside unsynced data": (REWRITE + "os.pwritev(old, [b'x'], 0, os.RWF_DSYNC)", "write write"),
+    "synchronous write": (REWRITE + "os.fsync(old); pwritev2(old, b'x', 0, RWF_DSYNC)", "write sync write sync"),
+    "synchronous write beside unsynced data": (REWRITE + "pwritev2(old, b'x', 0, RWF_DSYNC)", "write write"),
     "bad arguments": ("libc.ioctl(old, 0x4020940D, None); libc.fallocate(old, 3, c_long(-1), c_long(-1)); libc.chmod(1, 0)", ""),
 }
 
@@ -112,7 +116,7 @@ def test_the_trace_predicts_the_folder(program, ops):
 
 def test_a_write_that_overrides_the_flag_to_append_is_at_its_offset():
     # Before Linux 6.9, the call fails and changes nothing.
-    program = "file = new(os.O_APPEND); os.write(file, b'abc')\ntry: os.pwritev(file, [b'x'], 1, 0x20)\nexcept OSError: pass"
+    program = "file = new(os.O_APPEND); os.write(file, b'abc')\ntry: pwritev2(file, b'x', 1, 0x20)\nexcept OSError: pass"
 
     assert trace(program).mismatches == {}
 
