@@ -175,11 +175,11 @@ def test_users_who_are_served_without_a_node_that_stays_dark_are_not_said_never_
 
 
 def test_retries_are_blamed_only_if_there_were_many_and_a_late_recovery_is_not_called_immediate(outcomes) -> None:
-    best = outcomes[PROTECTED.name]
-    length = len(best.goodput["seconds"])
-    without_retries = changed(best, [60, 6, 6, 61], length - 5, well_again_s=None, share=0.5)
+    best, other = outcomes[PROTECTED.name], outcomes[Configuration(ONE_FEED, True).name]
+    length = len(other.goodput["seconds"])
+    without_retries = changed(other, [60, 6, 6, 61], length - 5, well_again_s=None, share=0.5)
     assert "for 5 s after all power was back, 10% of the users got" in finding([best, without_retries])
-    late = changed(best, [60, 0, 0, 240], length - 5, well_again_s=4, share=0.5)
+    late = changed(other, [60, 0, 0, 240], length - 5, well_again_s=4, share=0.5)
     assert "retries kept the outage going for 4 s" in finding([best, late])
 
 
