@@ -228,10 +228,13 @@ def _compile(file: str, text: str | bytes) -> dict[tuple[str, int], CodeType]:
     scopes = [compile(text, str(ROOT / file), "exec", dont_inherit=True)]
     for scope in scopes:
         for code in scope.co_consts:
-            if isinstance(code, CodeType) and "<" not in code.co_qualname:
+            if not isinstance(code, CodeType):
+                continue
+            # Also a scope without a name of its own is searched: one holds each function or class that has type parameters.
+            scopes.append(code)
+            if "<" not in code.co_qualname:
                 seen[code.co_qualname] += 1
                 found[code.co_qualname, seen[code.co_qualname]] = code
-                scopes.append(code)
     return found
 
 
@@ -274,7 +277,8 @@ def _write(notes: IO[bytes], value: Any) -> None:
 def _fork(work: Callable[[], None]) -> int:
     """Call `work` in a new process, and return the id of the process."""
     sys.stdout.flush()
-    pid = os.fork()
+    with system.forking_beside_threads():
+        pid = os.fork()
     if pid:
         return pid
     code = 1

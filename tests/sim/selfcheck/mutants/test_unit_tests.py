@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from sim.cli.partition.sweep import EQUIVALENT, NOTICED, REFUTED, SURVIVED, _chosen, result_of, sweep
 from sim.selfcheck.mutants import conditions, equivalent
 from sim.selfcheck.mutants.catalogue import ROOT
-from sim.selfcheck.mutants.unit_tests import Verdict
+from sim.selfcheck.mutants.unit_tests import Verdict, _compile
 
 pytestmark = pytest.mark.process
 
@@ -62,6 +62,22 @@ def test_code_is_changed_for_the_projects_own_tests_too() -> None:
     arguments = ["sweep", QUORUM, "--tests", "tests/consensus/test_quorum.py", "--json"]
     done = subprocess.run([sys.executable, "scripts/partition.py", *arguments], cwd=ROOT, capture_output=True, check=False)
     assert json.loads(done.stdout)["counts"][NOTICED] > 0
+
+
+def test_functions_and_classes_with_type_parameters_are_changed_too() -> None:
+    text = "def first[T](items: list[T]): ...\nclass Queue[T]:\n    def take[U](self): return lambda: 0\n"
+
+    assert {name for name, _ in _compile(QUORUM, text)} >= {"first", "Queue.take"}
+
+
+def test_a_thread_that_an_import_has_started_does_not_end_the_sweep(tmp_path: Path) -> None:
+    # pyarrow starts one. Python then warns of each fork, and the project's settings for pytest make warnings errors.
+    (tmp_path / "pytest.ini").write_text("[pytest]\nfilterwarnings = error\n")
+    idle_thread = "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()\n"
+
+    _, found = swept(tmp_path, idle_thread + "def test_all():\n    assert has_majority('abc', {'a', 'b', 'c'})")
+
+    assert found["counts"][NOTICED] > 0
 
 
 def test_a_test_that_fails_without_any_change_is_an_error_and_not_a_detection(tmp_path: Path) -> None:
