@@ -84,6 +84,8 @@ class WatchedSender:
     def bulk_to_peers(self, messages: Sequence[tuple[str, Any]]) -> None:
         """Send parts of snapshots and the messages of tunnels to other nodes, on separate connections."""
         host = self._host
+        observers = host.world.observers
+        said = observers.overheard if host.lied else observers.said
         for dest, message in messages:
             if type(message) is ToClient and not self._watch_reply(wire.decode(message.body)):
                 continue
@@ -93,6 +95,8 @@ class WatchedSender:
             if self.lies is not None:
                 self.lies.to_peers([(dest, message)])
                 continue
+            for hook in said.get(type(message), ()):
+                hook(host, dest, message)
             takes_us = size * host.world.bulk // 1024
             host.world.bulk_until = max(host.world.bulk_until, host.world.timeline.now + takes_us)
             self.links[dest].send(message, takes_us)

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final
 from consensus.core import Core, CoreView, EntryKind, entry_position
 from consensus.raft import RaftCore, Timing
 from consensus.raft.messages import PreVote
+from node.protocol import ChunkRequest
 from sim.check.history import Operation
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
@@ -19,32 +20,50 @@ from sim.virtual.records.observers import Forgotten
 LEADER_SETTLED_US: Final = 1_000_000
 """Microseconds. An election counts as a violation only if the old leader has led for at least this long, and a partition was the
 only fault in this time."""
+PIECE_OVERDUE_US: Final = 1_000_000
+"""Microseconds. A node that needs a snapshot, and has asked for no piece of it for this long, makes no visible progress."""
 
 
 class LeaderStability(Oracle):
     """No other node becomes leader while the only fault is one partition that does not change, and the leader and a majority can
     reach each other. A node that cannot reach the leader gets no votes (Raft thesis, 4.2.3 and 9.6). The majority must be in
-    enough power domains, and no node may have a higher priority than the leader; otherwise the leader hands over."""
+    enough power domains, and no node may have a higher priority than the leader; otherwise the leader hands over.
+
+    A leader must also step down if it can commit nothing. It may do so if its majority needs a node whose transfer of a snapshot
+    is stuck, because that node looks like one with a dead disk."""
 
     name = "leader stability"
+    listens: ClassVar[tuple[type, ...]] = (ChunkRequest,)
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._leader: tuple[str, int, int, int] | None = None
         """The newest leader: (name, term, number of its process, virtual time in microseconds when it became leader)."""
+        self._asked_at: dict[str, int] = {}
+        """Node -> when it last asked for a piece of a snapshot."""
+        self._stuck: list[str] = []
+        """If the newest leader has stepped down in its own term: the nodes whose transfers were stuck at that moment."""
+
+    def said(self, host: Host, dest: str, message: Any) -> None:
+        self._asked_at[host.name] = self.world.timeline.now
 
     def changed(self, host: Host, view: CoreView) -> None:
         before = self._leader
+        if before is not None and (host.name, view.term) == before[:2] and view.role == "follower":
+            self._stuck += [name for name in self.world.names if self._is_stuck(name, view.first_index)]
         if view.role != "leader" or (before is not None and view.term <= before[1]):
             return
+
         now = self.world.timeline.now
+        stuck, self._stuck = self._stuck, []
         self._leader = (host.name, view.term, host.life, now)
         if before is None or now - before[3] < LEADER_SETTLED_US or not self._only_a_partition(now):
             return
         name, term, life, since = before
         if any(other.settings.priority > self.world.hosts[name].settings.priority for other in self.world.hosts.values()):
             return
-        reachable = [other for other in self.world.names if other == name or self._can_reach(name, other)]
+        able = [other for other in self.world.names if other not in stuck]
+        reachable = [other for other in able if other == name or self._can_reach(name, other)]
         core = self.world.core(name)
         if self.world.hosts[name].life == life and core is not None and self._is_quorum(core, reachable):
             self.violated(
@@ -53,6 +72,14 @@ class LeaderStability(Oracle):
                 host.name,
                 name,
             )
+
+    def _is_stuck(self, name: str, first_index: int) -> bool:
+        """Whether a node is fetching a snapshot without visible progress. `first_index`: the leader's first entry in memory."""
+        core = self.world.core(name)
+        if core is None or name not in self._asked_at:
+            return False
+        needs_snapshot = core.observe().last_index + 1 < first_index
+        return needs_snapshot and self.world.timeline.now - self._asked_at[name] >= PIECE_OVERDUE_US
 
     def _only_a_partition(self, now: int) -> bool:
         world = self.world

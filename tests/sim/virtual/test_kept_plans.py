@@ -44,6 +44,7 @@ GUARDED = {
     "a-slow-piece-of-a-snapshot-outlasts-the-repair": (
         "The time for catching up allows for a piece that is still on a slow link."
     ),
+    "a-stuck-snapshot-in-the-leaders-majority": "A leader may step down if it needs a node whose transfer makes no progress.",
     "a-successor-that-no-survey-has-asked": (
         "Surveys are counted for each node, so a leader asks no successor that it has not surveyed."
     ),

@@ -10,11 +10,13 @@ import pytest
 from consensus.core import EntryKind, Record, encode_entry
 from consensus.raft import records as raft
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, PreVoteReply, RequestVote
+from node.protocol import ChunkRequest
 from sim.check.history import Operation
+from sim.faults.fault import Fault
 from sim.virtual.determinism.timeline import Timeline
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft import RaftLog
-from sim.virtual.oracles.raft_features import LONGEST_READ_US, READS_SETTLED_US, PromptReads
+from sim.virtual.oracles.raft_features import LONGEST_READ_US, READS_SETTLED_US, LeaderStability, PromptReads
 from sim.virtual.oracles.raft_rules import MAX_REPEATS, REPEATS_WITHIN_US, CandidatesPersist, LaterTerms, RepeatedEntries
 from sim.virtual.plan import Plan
 from sim.virtual.world import observed
@@ -78,6 +80,49 @@ def test_a_candidate_may_name_the_log_that_it_had_when_its_vote_became_durable_b
 def host(life: int = 1, quarantined: str = "") -> Any:
     replica = SimpleNamespace(quarantined=quarantined, stopping=False, view=SimpleNamespace(term=4))
     return SimpleNamespace(name="n1", life=life, view=None, replica=replica)
+
+
+# ------------------------------------------------------------------------------------------------- stable leaders
+
+
+def replace_the_leader(silent_us: int = 2_000_000, last_index: int = 8, ends_in_term: int = 1) -> None:
+    """n1 leads, and its log in memory begins at entry 50. It is cut off from n2, so it needs n3, which has asked for a piece of a
+    snapshot `silent_us` ago. Then n1 becomes a follower, and n2 the leader."""
+    names = ["n1", "n2", "n3"]
+    hosts = {name: SimpleNamespace(name=name, life=1, running=True, settings=SimpleNamespace(priority=1)) for name in names}
+    views = {name: SimpleNamespace(membership=names, last_index=last_index if name == "n3" else 60) for name in names}
+    world: Any = SimpleNamespace(
+        names=names,
+        hosts=hosts,
+        core=lambda name: SimpleNamespace(observe=lambda: views[name]),
+        network=SimpleNamespace(links={(a, b): SimpleNamespace(cuts={a, b} == {"n1", "n2"}) for a in names for b in names}),
+        running=[SimpleNamespace(fault=Fault(0, "partition", 0, 9_000_000))],
+        phase="faults",
+        plan=Plan(0, nodes=3),
+        timeline=SimpleNamespace(now=0),
+    )
+    oracle = LeaderStability(world)
+    oracle.changed(hosts["n1"], view("leader", 1))
+    world.timeline.now = 5_000_000 - silent_us
+    oracle.said(hosts["n3"], "n1", ChunkRequest(49, 0))
+
+    world.timeline.now = 5_000_000
+    oracle.changed(hosts["n1"], SimpleNamespace(role="follower", term=ends_in_term, first_index=50))
+    oracle.changed(hosts["n2"], view("leader", 2))
+
+
+def test_a_leader_may_step_down_if_it_needs_a_node_whose_transfer_of_a_snapshot_is_stuck() -> None:
+    replace_the_leader()
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [{"silent_us": 500_000}, {"last_index": 49}, {"ends_in_term": 2}],
+    ids=["the transfer makes progress", "the node has its snapshot", "the leader is deposed"],
+)
+def test_a_transfer_of_a_snapshot_excuses_no_other_change_of_the_leader(difference: dict[str, int]) -> None:
+    with pytest.raises(Violation, match="n2 becomes leader of term 2"):
+        replace_the_leader(**difference)
 
 
 # ------------------------------------------------------------------------------------------------- candidates
