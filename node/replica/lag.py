@@ -7,6 +7,9 @@ in half that time or has all that is committed.
 
 A number of entries would be no measure: an import commits thousands in the time in which a narrow link carries one. And a lap
 ends at a committed entry, which a quorum has, so nobody is behind in a cluster that is slow as a whole.
+
+For the same reason, laps cannot find a voter that every quorum needs: nothing is committed without it. So if the writes have
+stopped, the voters that lack the first uncommitted entry are behind, too.
 """
 
 from __future__ import annotations
@@ -25,6 +28,9 @@ LONGEST_LAP_US: Final = 5_000_000
 """No round trip excuses more. That would not be soon, and the queue of a very narrow link can pass for a distance."""
 LAP_SYNCS: Final = 2
 """This many syncs of the quickest quorum are added: the one that is under way, and the next."""
+STOPPED_US: Final = 4_000_000
+"""The writes have stopped if an entry has waited this long to be committed next. No sync time excuses more, because that of the
+quickest quorum keeps growing while a disk that it needs hangs."""
 
 
 @dataclass(slots=True, frozen=True, kw_only=True)
@@ -49,6 +55,8 @@ class LagWatch:
         """From when on `look` should be called."""
         self._term = 0
         self._laps: dict[NodeId, _Lap] = {}
+        self._awaited_index: int | None = None  # the first uncommitted entry, if there is one
+        self._awaited_since = 0
 
     def look(self, view: CoreView, now: int) -> dict[NodeId, bool | None]:
         """Return voter -> whether it is behind, or None if it is too early to tell. Empty on a node that does not lead."""
@@ -62,7 +70,18 @@ class LagWatch:
             for voter in group:
                 lap = before.get(voter) or _first_lap(view, voter, now)
                 self._laps[voter] = _present_lap(lap, view, voter, now)
-        return {voter: voter in view.full or lap.is_behind for voter, lap in self._laps.items()}
+
+        awaited_index = view.commit_index + 1 if view.last_index > view.commit_index else None
+        if awaited_index != self._awaited_index or not before:
+            self._awaited_index, self._awaited_since = awaited_index, now
+        unable = set(view.full)
+        if awaited_index is not None and now - self._awaited_since > STOPPED_US:
+            unable.update(voter for voter in self._laps if _stored_index(view, voter) < awaited_index)
+        return {voter: voter in unable or lap.is_behind for voter, lap in self._laps.items()}
+
+
+def _stored_index(view: CoreView, voter: NodeId) -> int:
+    return view.durable_index if voter == view.node else view.match_index.get(voter, 0)
 
 
 def _first_lap(view: CoreView, voter: NodeId, now: int) -> _Lap:
@@ -80,7 +99,7 @@ def _first_lap(view: CoreView, voter: NodeId, now: int) -> _Lap:
 
 def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
     """Return `lap` with the present verdict, or the next lap if the voter has finished this one."""
-    stored_index = view.durable_index if voter == view.node else view.match_index.get(voter, 0)
+    stored_index = _stored_index(view, voter)
     lacks_committed = stored_index < view.commit_index
     took_us = now - lap.began_at
     allowed_us = min(max(LAP_US, LAP_ROUND_TRIPS * lap.distance_us), LONGEST_LAP_US)

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from consensus.core import CoreView
-from node.replica.lag import LAP_US, LONGEST_LAP_US, LOOK_US, LagWatch
+from node.replica.lag import LAP_US, LONGEST_LAP_US, LOOK_US, STOPPED_US, LagWatch
 
 SECOND = 1_000_000
 
@@ -133,3 +133,33 @@ def test_disks_that_are_all_slow_excuse_a_long_lap() -> None:
     leader.look(commit=11)
 
     assert leader.look(6 * SECOND) is False
+
+
+def test_the_voters_that_keep_an_entry_from_being_committed_are_behind_however_long_their_syncs_take() -> None:
+    leader = Leader(sync_time=60 * SECOND)
+    leader.look(60 * SECOND)  # the time in which nothing was written does not count
+    leader.view.last_index = leader.view.durable_index = 11
+    leader.look()
+
+    assert leader.look(STOPPED_US) is False
+    assert leader.watch.look(leader.view, leader.now + 1) == {"n1": False, "n2": True, "n3": True}
+    assert leader.look(commit=11, n3=11) is False
+
+
+def test_the_writes_have_not_stopped_while_each_entry_is_committed_in_time() -> None:
+    leader = Leader(sync_time=STOPPED_US)
+
+    for index in range(11, 20):
+        leader.view.commit_index = leader.view.durable_index = index
+        leader.view.last_index = index + 5
+        assert leader.look(1, n3=index) is False
+        assert leader.look(STOPPED_US) is False
+
+
+def test_the_wait_for_an_entry_begins_anew_in_a_new_term() -> None:
+    leader = Leader()
+    leader.view.last_index = 11
+    leader.look()
+    leader.view.term = 2
+
+    assert leader.look(2 * STOPPED_US) is None

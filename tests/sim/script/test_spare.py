@@ -94,6 +94,24 @@ def test_nobody_is_behind_if_all_links_are_too_narrow_alike(run: Loaded) -> None
     assert run.write(15) == {1}
 
 
+def test_nobody_is_behind_if_all_disks_take_seconds(run: Loaded) -> None:
+    run.cluster.slow_disk("all", delay_ms=1_500)
+
+    assert run.write(15) == {1}
+
+
+def test_no_member_is_spare_while_the_disks_that_a_quorum_needs_hang(run: Loaded) -> None:
+    run.cluster.hang(["n2", "n3"])
+    run.write(5)
+
+    assert run.write(2) == {-1}
+    assert run.cluster.status().alarms["MemberBehind"] == ["n2", "n3"]
+
+    run.cluster.heal()
+    run.write(2)
+    assert run.write(1) == {1}
+
+
 @pytest.mark.parametrize("run", [{"protocol": "bft", "nodes": 4}], indirect=True)
 def test_a_bft_member_behind_a_narrow_link_is_not_counted_until_it_has_caught_up(run: Loaded) -> None:
     run.cluster.rate("n4", kbytes_per_s=100)

@@ -31,6 +31,7 @@ GUARDED = {
     "a-full-disk-and-a-greedy-reservation": (
         "On an almost full disk, the reservation for a snapshot leaves space for the journal."
     ),
+    "a-hung-disk-that-every-quorum-needs": "The status does not count a member whose disk has stopped all commits.",
     "a-late-reply-of-a-node-with-wrong-memory": "A wrong reply is ignored even if it arrives after its node's repair.",
     "a-recovered-leader-on-links-with-jitter": "Jitter does not keep a leader that has recovered marked as slow.",
     "a-short-session-and-a-client-that-wanders": "A client writes as soon as it has a session, which would otherwise expire.",
