@@ -21,7 +21,7 @@ from consensus import nesting
 from consensus.message_owners import classes_used_by, place_of_registration
 from consensus.nesting import MAX_DEPTH, FieldReader, depth_of, read_flat_list
 
-VERSION: Final = 10
+VERSION: Final = 11
 """Version of the wire format. Peers exchange it in the first frame of every connection."""
 OLDEST: Final = 4
 """The oldest version that this program also speaks. So the nodes of a cluster can be upgraded one by one. Later versions only add
