@@ -14,6 +14,7 @@ from node.admin.folder import DEFAULT_CLIENT
 from node.io.client import file as client_file
 from node.io.client.file import CLIENT_FILE, ClusterAddress
 from node.io.config.config import BFT, RAFT, ConfigError
+from node.io.file_lookup import exists
 
 
 class Supervision(Protocol):
@@ -54,9 +55,9 @@ def find_client(folder: Path) -> Path | None:
     """Return the folder with the client.toml that operations use, given the operator's or a client's folder of a deployed
     cluster. None if there is none."""
     clients = [folder / "clients" / name for name in (deployment.OPERATOR, DEFAULT_CLIENT)]
-    if not (folder / "nodes").exists():  # a local cluster that is unfinished or has lost its cluster.toml also has a client.toml
+    if not exists(folder / "nodes"):  # a local cluster that is unfinished or has lost its cluster.toml also has a client.toml
         clients.append(folder)
-    return next((client for client in clients if (client / CLIENT_FILE).exists()), None)
+    return next((client for client in clients if exists(client / CLIENT_FILE)), None)
 
 
 def of_deployed(folder: Path) -> Access:

@@ -11,12 +11,15 @@ from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.config import ConfigError, Member
 from node.io.durable_file import replace
+from node.io.file_lookup import glob
 
 
 def of_cluster(cluster: ClusterFolder) -> list[Path]:
-    """Return the `client.toml` of all folders in `clients/`, except files that cannot be read or belong to another cluster."""
+    """Return the `client.toml` of all folders in `clients/`, except files that are invalid or belong to another cluster. Raises
+    OSError, because a client that is left out would keep its old members."""
     found = []
-    for path in sorted((cluster.folder / "clients").glob(f"*/{CLIENT_FILE}")):
+    for path in glob(cluster.folder / "clients", f"*/{CLIENT_FILE}"):
+        path.open("rb").close()  # `parse` would not tell an error of the disk from an invalid file
         try:
             if config_file.parse(path).get("cluster") == cluster.cluster:
                 found.append(path)

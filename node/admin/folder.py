@@ -23,6 +23,7 @@ from node.io.config import file as config_file
 from node.io.config.config import RAFT, ConfigError, Member
 from node.io.disk.durability_marks import overwrite
 from node.io.durable_file import is_vacant, replace
+from node.io.file_lookup import exists, glob, is_dir
 from node.io.security import certificates, keys
 from node.io.security.certificates import LONGEST_DAYS
 from node.io.security.names import ClusterId
@@ -134,7 +135,7 @@ class ClusterFolder:
 
 def node_names(folder: Path) -> list[str]:
     """Return the nodes that have a folder in a cluster's folder, also former members. A hidden one is unfinished."""
-    return sorted(path.name for path in (folder / "nodes").glob("[!.]*"))
+    return sorted(path.name for path in glob(folder / "nodes", "[!.]*"))
 
 
 def require_empty(folder: Path) -> None:
@@ -142,8 +143,8 @@ def require_empty(folder: Path) -> None:
     if not is_vacant(folder):
         raise ClusterError(f"{folder}: not an empty folder; give another one, or empty it first")
     real = Path(os.path.realpath(folder))
-    existing = next(path for path in (real, *real.parents) if path.exists())
-    if existing.is_dir() and not os.access(existing, os.W_OK | os.X_OK):
+    existing = next(path for path in (real, *real.parents) if exists(path))
+    if is_dir(existing) and not os.access(existing, os.W_OK | os.X_OK):
         raise ClusterError(f"{folder}: you cannot write to {existing}; give another folder, or an empty one that belongs to you")
 
 

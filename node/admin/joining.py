@@ -16,6 +16,7 @@ from node.admin.errors import ClusterError
 from node.io import documents
 from node.io.documents import MissingFile, read_toml
 from node.io.durable_file import replace, sync_folder
+from node.io.file_lookup import exists
 from node.io.schema import Reader
 
 FILE: Final = "joining.toml"
@@ -92,6 +93,6 @@ def save(folder: Path, nodes: Sequence[Joining]) -> None:
     path = folder / FILE
     if nodes:
         replace(path, documents.dump({"nodes": [dataclasses.asdict(one) for one in nodes]}).encode())
-    elif path.exists():
+    elif exists(path):
         path.unlink()
         sync_folder(folder)

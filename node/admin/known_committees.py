@@ -13,6 +13,7 @@ from node.admin.errors import ClusterError
 from node.admin.folder import ClusterFolder, node_names
 from node.io.config import committees
 from node.io.config.config import EPOCH, ConfigError
+from node.io.file_lookup import is_dir
 from node.io.security import keys
 
 
@@ -36,4 +37,4 @@ def folders_of_others(cluster: ClusterFolder, members: Collection[str]) -> dict[
     """Return node -> data folder, for the nodes of a local cluster that have one but are not among `members`. They have left the
     committee, or were about to join it."""
     folders = {name: cluster.node_folder(name) / "data" for name in node_names(cluster.folder) if name not in members}
-    return {name: data for name, data in folders.items() if data.is_dir()}
+    return {name: data for name, data in folders.items() if is_dir(data)}

@@ -23,6 +23,7 @@ from node.admin.deployment import kubernetes
 from node.admin.errors import FAILED, ClusterError
 from node.admin.folder import ClusterFolder, node_names
 from node.io.durable_file import exclusive
+from node.io.file_lookup import exists, glob
 from node.io.security import certificates, renewal
 from node.io.security.certificates import AUTHORITY, BACKDATED, CERTIFICATE, KEY, LONGEST_DAYS, CertificateError
 from node.io.security.credentials import WARN_DAYS
@@ -88,7 +89,7 @@ class Certified(ClusterFolder):
 def _distribute(cluster: Certified) -> None:
     if cluster.elsewhere:
         deployment.distribute(cluster.folder)
-        if (cluster.folder / kubernetes.SECRETS).exists():
+        if exists(cluster.folder / kubernetes.SECRETS):
             kubernetes.write_secrets(cluster.folder, cluster.nodes)
 
 
@@ -127,7 +128,7 @@ def end_of_client(certificate: Path) -> str:
 def renew(cluster: Certified, names: Sequence[str] = (), namespace: str | None = None, domain: str | None = None) -> Renewal:
     """Renew the certificates of nodes and clients (default: all). Also renews the authority's if it could expire before them.
     Pods in Kubernetes get the names that they lack; for `namespace` and `domain`, see `kubernetes.dns_names`."""
-    if not (cluster.folder / kubernetes.SECRETS).exists() and (namespace is not None or domain is not None):
+    if not exists(cluster.folder / kubernetes.SECRETS) and (namespace is not None or domain is not None):
         raise ClusterError(
             f"--namespace and --cluster-domain are for Kubernetes, but {cluster.folder} has no {kubernetes.SECRETS}"
         )
@@ -140,7 +141,7 @@ def _renew(cluster: Certified, names: Sequence[str], namespace: str | None, doma
     wanted = [_find(name, holders) for name in names] or list(holders)
     places = list(holders)
     authority = cluster.authority
-    pods = kubernetes.pods_of(cluster.folder, cluster.nodes) if (cluster.folder / kubernetes.SECRETS).exists() else {}
+    pods = kubernetes.pods_of(cluster.folder, cluster.nodes) if exists(cluster.folder / kubernetes.SECRETS) else {}
     try:
         hosts = {
             name: kubernetes.dns_names(pod, namespace, domain, certificates.inspect(holders[name]).hosts)
@@ -178,7 +179,7 @@ def _revoke(cluster: Certified, name: str) -> Revocation:
     try:
         revoked = _revoked(cluster)
         # The certificate of a node may be lost together with its key.
-        begins = certificates.life_of(holders[holder])[0] if holders[holder].exists() else 0
+        begins = certificates.life_of(holders[holder])[0] if exists(holders[holder]) else 0
         # Certificates are backdated by `BACKDATED`. So all that were issued until now normally begin at `latest` or earlier. If
         # this machine's clock was ahead when it issued the current one or a former one, these may begin later.
         latest = (certificates.clock() - BACKDATED).timestamp()
@@ -205,7 +206,7 @@ def _revocation_list(cluster: Certified) -> Path:
 def _holders(cluster: Certified) -> dict[str, Path]:
     """Return the path of each certificate, by `role/name`."""
     found = {f"node/{node}": cluster.node_folder(node) / CERTIFICATE for node in cluster.nodes}
-    for path in sorted((cluster.folder / "clients").glob(f"*/{CERTIFICATE}")):
+    for path in glob(cluster.folder / "clients", f"*/{CERTIFICATE}"):
         found[f"client/{cluster.client_name(path.parent.name)}"] = path
     return found
 

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from node.io.file_lookup import exists, is_file, with_advice
 from node.io.schema import shown
 
 MAX_TOML_BYTES: Final = 1 << 20
@@ -74,13 +75,13 @@ def read_text(path: Path, limit: int = MAX_TOML_BYTES, *, pipe: bool = False) ->
     """Returns the text of a file of at most `limit` bytes. `pipe`: also read from a pipe or a device, although that might never
     end. Raises UnreadableFile."""
     try:
-        if not pipe and path.exists() and not path.is_file():
+        if not pipe and exists(path) and not is_file(path):
             raise UnreadableFile("not a file")
         with path.open("rb") as file:
             data = file.read(limit + 1)
     except OSError as error:
         kind = MissingFile if isinstance(error, FileNotFoundError) else UnreadableFile
-        raise kind((error.strerror or str(error)).lower()) from None
+        raise kind(with_advice((error.strerror or str(error)).lower(), error)) from None
     if len(data) > limit:
         raise UnreadableFile(f"more than {limit:,} bytes")
     return decode(data)

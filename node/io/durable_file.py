@@ -17,6 +17,7 @@ from typing import Final
 
 from node import system
 from node.io import fork
+from node.io.file_lookup import exists, is_dir, is_file, is_symlink
 from node.system import sync_folder as sync_folder
 
 NEW: Final = ".new"
@@ -37,7 +38,7 @@ def write_new(path: Path, data: bytes, mode: int) -> None:
     """Create a file with the permissions `mode`, completely or not at all. Raises FileExistsError if the file exists, or another
     OSError."""
     with exclusive(path.parent):
-        if os.path.lexists(path):
+        if exists(path, follow_links=False):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path))
         replace(path, data, mode)
 
@@ -66,7 +67,7 @@ def prepare(path: Path, data: bytes, mode: int = 0o666, owner_of: Path | None = 
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
         with os.fdopen(descriptor, "wb") as file:
-            if ids is not None and ids[0] == 0 and owned_file.exists():
+            if ids is not None and ids[0] == 0 and exists(owned_file):
                 os.fchown(descriptor, owned_file.stat().st_uid, owned_file.stat().st_gid)
             file.write(data)
             file.flush()
@@ -111,11 +112,11 @@ def sync_path(folder: Path) -> None:
 def sync_tree(folder: Path) -> None:
     """Make all files and folders in a folder durable. Follows no links."""
     for path in sorted(folder.iterdir()):
-        if path.is_symlink():
+        if is_symlink(path):
             continue
-        if path.is_dir():
+        if is_dir(path):
             sync_tree(path)
-        elif path.is_file():
+        elif is_file(path):
             system.sync_file(path)
     sync_folder(folder)
 
@@ -138,17 +139,17 @@ def new_folder(target: Path, *, last: str | None = None, mode: int = 0o777) -> I
     target = Path(os.path.realpath(target))
     _require_vacant(target)
     target.parent.mkdir(parents=True, exist_ok=True)
-    in_place = target.exists() and not _can_be_replaced(target)
+    in_place = exists(target) and not _can_be_replaced(target)
     unfinished = target / _INSIDE if in_place else _beside(target)
     for earlier in (target / _INSIDE, unfinished):
-        if earlier.exists():
+        if exists(earlier):
             with _claimed(earlier, target):
                 _discard(earlier)
     unfinished.mkdir(mode)
     with _claimed(unfinished, target):
         try:
             _require_vacant(target)  # another process may have finished meanwhile
-            if target.exists() and not in_place:
+            if exists(target) and not in_place:
                 shutil.copystat(target, unfinished)
                 _limit_permissions(unfinished, mode)
             yield unfinished
@@ -187,9 +188,9 @@ def _beside(target: Path) -> Path:
 def is_vacant(folder: Path) -> bool:
     """Return whether a folder is absent, is empty like a new volume, or has only the remains of a `new_folder` that was killed.
     Raises OSError."""
-    if not folder.exists():
+    if not exists(folder):
         return True
-    if not folder.is_dir():
+    if not is_dir(folder):
         return False
     remains = {_INSIDE, *_unfinished_moves(folder / _INSIDE)}
     return all(path.name in remains or belongs_to_volume(path) for path in folder.iterdir())
@@ -198,7 +199,7 @@ def is_vacant(folder: Path) -> bool:
 def belongs_to_volume(path: Path) -> bool:
     """Return whether this is a folder such as `lost+found`, which a file system keeps for itself. Only root may be able to read
     it."""
-    return path.name in _OF_VOLUMES and path.is_dir()
+    return path.name in _OF_VOLUMES and is_dir(path)
 
 
 def _require_vacant(folder: Path) -> None:
@@ -223,7 +224,7 @@ def _can_be_replaced(folder: Path) -> bool:
 
 def _mount_of(folder: Path) -> list[str]:
     """Return what identifies the mount that contains a folder. The device would not tell a bind mount from its parent."""
-    if not hasattr(os, "O_PATH") or not os.path.isdir("/proc/self/fdinfo"):  # simulations write folders on any system
+    if not hasattr(os, "O_PATH") or not is_dir(Path("/proc/self/fdinfo")):  # simulations write folders on any system
         return [str(folder.stat().st_dev)]
     descriptor = os.open(folder, os.O_PATH)
     try:
@@ -266,7 +267,7 @@ def _listed_moves(unfinished: Path) -> list[str]:
 def _move_up(unfinished: Path) -> None:
     """Move the listed names that are still in a folder to its parent, and remove the folder."""
     target = unfinished.parent
-    names = [name for name in _listed_moves(unfinished) if os.path.lexists(unfinished / name)]
+    names = [name for name in _listed_moves(unfinished) if exists(unfinished / name, follow_links=False)]
     if len(names) > 1:
         # The last name vouches for the others, so an old file of that name must go first.
         (target / names[-1]).unlink(missing_ok=True)
@@ -281,7 +282,10 @@ def _move_up(unfinished: Path) -> None:
 def _unfinished_moves(unfinished: Path) -> list[str]:
     """Return the names that `_move_up` has moved, unless it has moved all of them: then they are no remains."""
     names = _listed_moves(unfinished)
-    if not names or not os.path.lexists(unfinished / names[-1]) or os.path.lexists(unfinished.parent / names[-1]):
+    if not names:
+        return []
+    last = names[-1]
+    if not exists(unfinished / last, follow_links=False) or exists(unfinished.parent / last, follow_links=False):
         return []
     return [name for name in os.listdir(unfinished.parent) if name in names]
 
@@ -291,7 +295,7 @@ def _discard(unfinished: Path) -> None:
     if unfinished.name == _INSIDE:
         for name in _unfinished_moves(unfinished):
             path = unfinished.parent / name
-            if path.is_dir() and not path.is_symlink():
+            if is_dir(path) and not is_symlink(path):
                 shutil.rmtree(path)
             else:
                 path.unlink()
@@ -316,7 +320,7 @@ def new_files(target: Path, *, last: str | None = None) -> Iterator[Path]:
     target.mkdir(exist_ok=True)  # for its error, if this is a file
     unfinished = target.resolve() / _REPLACEMENTS
     for earlier in (unfinished.with_name(_INSIDE), unfinished):
-        if earlier.exists():
+        if exists(earlier):
             with _claimed(earlier, target):
                 _move_up(earlier)
     unfinished.mkdir()
@@ -335,4 +339,4 @@ def new_files(target: Path, *, last: str | None = None) -> Iterator[Path]:
 def is_half_replaced(folder: Path) -> bool:
     """Return whether `new_files` has begun to rename files into this folder, and has not finished. Raises OSError."""
     hidden = (folder / _INSIDE, folder / _REPLACEMENTS)
-    return any(os.path.lexists(unfinished / name) for unfinished in hidden for name in _listed_moves(unfinished))
+    return any(exists(unfinished / name, follow_links=False) for unfinished in hidden for name in _listed_moves(unfinished))

@@ -16,6 +16,7 @@ import trio
 
 from node import kv
 from node.io.config.config import Member
+from node.io.file_lookup import exists
 from node.io.net.frames import FrameStream, connect
 from node.io.security.credentials import Credentials
 from node.ranking import commands, queries
@@ -39,7 +40,7 @@ class Attackers:
 
     async def attack(self, seed: int) -> None:
         """Start a client that attacks the cluster. It has a TLS certificate of its own. `seed`: for its random choices."""
-        if not self._cluster.client_folder(NAME).exists():
+        if not exists(self._cluster.client_folder(NAME)):
             self._cluster.certify_client(NAME)
         await self._start("attack", str(seed))
 

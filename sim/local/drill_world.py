@@ -18,6 +18,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from node.io.config.config import BY_DOMAINS, BY_NAMES
+from node.io.file_lookup import is_dir
 from node.ranking.switching import MODEL_KEY
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
@@ -288,7 +289,7 @@ def node_command(program: Path) -> list[str]:
 def create_journals(program: Path, cluster: LocalClusterFolder) -> None:
     """Let the other version create the empty journals of a new cluster again, because it may not be able to read ours. Raises
     ClusterError."""
-    if not (program / "node" / "io").is_dir():
+    if not is_dir(program / "node" / "io"):
         raise ClusterError(f"{program}: not a checkout of this project; the folder must contain node/ and consensus/")
     for place in cluster.nodes:
         folders = [cluster.node_folder(place.id) / name for name in ("data", "platter")]

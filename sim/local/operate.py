@@ -26,6 +26,7 @@ from node.io.client.file import ClusterAddress
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config import plugins
 from node.io.disk.frozen_disk import FrozenDisk
+from node.io.file_lookup import exists, is_dir
 from node.protocol import Consistency
 from node.ranking import queries
 from node.ranking.compiling.groups import OF_NEW_CLUSTERS
@@ -234,7 +235,7 @@ def last_lines(folder: Path, node: str | None, count: int) -> Iterator[tuple[str
     cluster = layout.load(folder)
     for place in [cluster.node(node)] if node else cluster.nodes:
         path = cluster.node_folder(place.id) / "log.jsonl"
-        if path.exists():
+        if exists(path):
             with path.open(encoding="utf-8", errors="replace") as log:
                 for line in deque(log, count):
                     yield place.id, line.rstrip("\n")
@@ -291,7 +292,7 @@ def archived_log(folder: Path, live: bool) -> Iterator[ArchivedLog]:
     if cluster.has_committee:
         folders |= folders_of_others(cluster, folders)  # the first entries may be only on the disks of those who have left
     folders = {name: path for name, path in folders.items() if name not in cluster.byzantine}
-    missing = [name for name, path in folders.items() if not path.is_dir()]
+    missing = [name for name, path in folders.items() if not is_dir(path)]
     if missing:
         raise ClusterError(f"{cluster.folder}: no data folder for {', '.join(missing)}", FAILED)
     origin = None if cluster.origin is None else (cluster.origin.index, bytes.fromhex(cluster.origin.chain))

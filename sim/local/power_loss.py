@@ -32,6 +32,7 @@ from node.io.disk.durability_marks import (
     write_marks,
 )
 from node.io.disk.file_disk import FileDisk
+from node.io.file_lookup import exists, is_file
 from node.storage import forgetting
 from sim.faults.journal_damage import place_to_damage
 from sim.virtual.hosts.disk.unsynced_bytes import FATES, LOST, PowerLoss, lose, overlay, undone
@@ -93,11 +94,11 @@ def cut_power(data: Path, platter: Path, rng: Random, fates: Sequence[str] = FAT
         loss.entries_undone += 1
     for name in sorted(state.files):
         path = data / name
-        if path.exists():
+        if exists(path):
             _lose_bytes(path, marks_folder, state.files[name], Random(f"{seed}/{name}"), loss, fates)
     durable_state = MarkState(number=state.number)
     for entry in sorted(data.iterdir()):
-        if NAME.fullmatch(entry.name) and entry.is_file():
+        if NAME.fullmatch(entry.name) and is_file(entry):
             size = entry.stat().st_size
             durable_state.files[entry.name] = Extent(size, size)
     write_marks(marks_folder, durable_state)
@@ -207,7 +208,7 @@ def damage_journal(data: Path, rng: Random) -> tuple[str, int]:
 def erase_disk(data: Path, marks_folder: Path) -> None:
     """Delete all files in the folder `data` of a stopped node, and what the marks folder records about them."""
     for path in (*data.iterdir(), *marks_folder.iterdir()):
-        if path.is_file() and path != marks_folder / TRAP:  # `arm_trap` needs this file
+        if is_file(path) and path != marks_folder / TRAP:  # `arm_trap` needs this file
             path.unlink()
 
 

@@ -17,6 +17,7 @@ from node.admin.folder import CONFIG
 from node.admin.members.rejoining import ask_members, rejoined, require_key, require_quorum
 from node.io.client.types import NodeUnavailable
 from node.io.config.abilities import abilities_of
+from node.io.file_lookup import exists
 from node.replica.status import is_rejoining
 from sim.local import operate
 from sim.local.folder import layout
@@ -35,7 +36,7 @@ def can_rejoin(folder: Path) -> bool:
     """Return whether the members of the cluster, a local or a deployed one, rejoin after a lost disk. Raises ClusterError."""
     deployed = deployment.load(folder)
     if deployed is None:
-        return (folder / layout.CLUSTER_FILE).exists() and abilities_of(layout.load(folder).protocol).rejoins
+        return exists(folder / layout.CLUSTER_FILE) and abilities_of(layout.load(folder).protocol).rejoins
     return abilities_of(deployed.protocol).rejoins
 
 

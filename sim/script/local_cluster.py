@@ -31,6 +31,7 @@ from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config import config
 from node.io.config.config import BFT, RAFT
+from node.io.file_lookup import exists, is_file
 from sim.drill.world import DrillWorld
 from sim.foreign import janitor
 from sim.linux import require_linux
@@ -244,7 +245,7 @@ class LocalCluster(ScriptedCluster):
         cluster = self._load()
         self._options.check_existing(cluster)
         layout.check_names(cluster.protocol, cluster.machine, len(cluster.nodes))
-        if not (cluster.folder / CLIENT_FILE).exists():  # made by an earlier version
+        if not exists(cluster.folder / CLIENT_FILE):  # made by an earlier version
             layout.write_client_file(cluster)
         if self._options.byzantine is None:
             return cluster
@@ -304,7 +305,7 @@ class LocalCluster(ScriptedCluster):
     @property
     def exists(self) -> bool:
         """Whether the cluster's files have been created."""
-        return self._has_folder() and (self.folder / layout.CLUSTER_FILE).exists()
+        return self._has_folder() and exists(self.folder / layout.CLUSTER_FILE)
 
     @property
     def running(self) -> bool:
@@ -525,7 +526,7 @@ class LocalCluster(ScriptedCluster):
         from node.admin.backup import surveying
         from sim.local import disaster
 
-        if not (Path(backup) / surveying.BACKUP_FILE).is_file():
+        if not is_file(Path(backup) / surveying.BACKUP_FILE):
             raise ClusterError(f"{backup}: not a backup, because it has no {surveying.BACKUP_FILE}")
         layout.require_unused(Path(folder))
         if not isinstance(trust, str | None):

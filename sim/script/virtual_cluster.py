@@ -22,6 +22,7 @@ from node.io.client.feed import SyncFeed
 from node.io.client.sync import SyncClient
 from node.io.client.types import Settings
 from node.io.config.plugins import is_plugin
+from node.io.file_lookup import exists
 from sim.check.history import HistoryWriter
 from sim.check.verdict import Check
 from sim.drill.drawing import draw_messages
@@ -115,7 +116,7 @@ class VirtualCluster(ScriptedCluster):
         """
         seed = DEFAULT_SEED if seed is None else require_seed(seed)
         self._given_folder = require_folder(folder)
-        if self._given_folder is not None and (self._given_folder / CLUSTER_FILE).exists():
+        if self._given_folder is not None and exists(self._given_folder / CLUSTER_FILE):
             raise ClusterError(
                 f"{self._given_folder} has a real cluster, whose files only LocalCluster can use; give another folder"
             )

@@ -32,6 +32,7 @@ from node.formats import NewerFormat
 from node.io.config import config
 from node.io.config import file as config_file
 from node.io.disk.read_only_disk import ReadOnlyDisk
+from node.io.file_lookup import exists, is_file
 from node.io.server.machines import make_machine
 from node.limits import Limits
 from node.state.state import ReplicatedState
@@ -97,7 +98,7 @@ class Description:
 def describe(cluster: Deployment, settings: Mapping[str, Mapping[str, Any]]) -> Description | None:
     """Return the description of a deployed cluster, or None if its protocol is not BFT. Raises ClusterError."""
     paths = [cluster.node_folder(member.id) / CONFIG for member in cluster.members]
-    path = next((path for path in paths if path.exists()), None)
+    path = next((path for path in paths if exists(path)), None)
     if path is None:
         return None
     try:
@@ -124,7 +125,7 @@ def encode_handovers(signers: PublicKeys) -> bytes:
 
 def read_handovers(folder: Path) -> list[bytes]:
     """Return the handovers of a backup, which are not verified yet. Raises ValueError or OSError."""
-    if not (folder / HANDOVERS_FILE).is_file():
+    if not is_file(folder / HANDOVERS_FILE):
         raise ValueError(f"the file {HANDOVERS_FILE} is missing")
     try:
         handovers = msgpack.unpackb((folder / HANDOVERS_FILE).read_bytes())
@@ -199,7 +200,7 @@ def first_chunks(cluster: ClusterFolder, description: Description) -> Sequence[b
 def read_state(folder: Path, description: Description, signers: PublicKeys | None = None) -> ReplicatedState:
     """Verify the backup in `folder`, and return its state. `signers`: the committee that has signed it, if that is not the
     newest. Raises ValueError, OSError, SnapshotError or ApplyFailed."""
-    if not (folder / BLOCKS_FILE).is_file():
+    if not is_file(folder / BLOCKS_FILE):
         raise ValueError(f"the file {BLOCKS_FILE} is missing")
     try:
         history = bft_history.decode((folder / BLOCKS_FILE).read_bytes(), signers or description.signers)
@@ -217,7 +218,7 @@ def read_state(folder: Path, description: Description, signers: PublicKeys | Non
 
 def _signed_snapshot(folder: Path, index: int, root: bytes) -> Snapshot:
     name = snapshot.snapshot_name(index)
-    if not (folder / name).is_file():
+    if not is_file(folder / name):
         raise ValueError(f"the snapshot file {name} is missing")
     manifest, chunks = snapshot.read(ReadOnlyDisk(folder), name)
     if manifest.root != root:

@@ -19,6 +19,7 @@ from node.admin.known_committees import folders_of_others
 from node.disk import Disk, DiskError, UnusableData
 from node.io.disk.file_disk import FileDisk
 from node.io.disk.frozen_disk import FrozenDisk
+from node.io.file_lookup import explain, is_dir
 from node.storage.segment import Identity
 
 READ_ATTEMPTS: Final = 10
@@ -77,12 +78,14 @@ def read_disks[T](
     disks: list[FrozenDisk] = []
     with contextlib.ExitStack() as stack:
         for node, data in folders.items():
-            if not data.is_dir():
-                lost[node] = "there is no data folder"
-                continue
             try:
+                if not is_dir(data):
+                    lost[node] = "there is no data folder"
+                    continue
                 disk, usable[node] = _read_disk(data, Identity(cluster.cluster, node), read)
                 disks.append(stack.enter_context(contextlib.closing(disk)))
+            except OSError as error:
+                lost[node] = explain(error)
             except _DISK_ERRORS as error:
                 lost[node] = error.problem if isinstance(error, UnusableData) else str(error)
         if not usable:

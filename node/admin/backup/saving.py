@@ -118,6 +118,16 @@ def _write_backup(target: Path, about: Mapping[str, Any], state: Snapshot | None
         raise ClusterError(f"{target}: cannot write the backup: {error.strerror or error}", FAILED) from None
 
 
+def _too_few_disks(cluster: Source, lost: Mapping[str, str]) -> ClusterError:
+    """`lost`: node -> why its disk cannot be used."""
+    reasons = "".join(f"{node}: {reason}. " for node, reason in lost.items())
+    return ClusterError(
+        f"{cluster.files.folder}: {', '.join(lost)}: unreadable, so a backup could lack acknowledged writes. {reasons}"
+        "If these disks are lost, see `recover`",
+        FAILED,
+    )
+
+
 def _final_history_from_disks(cluster: Source, description: Description, progress: Watch) -> tuple[History, Snapshot | None]:
     """Read the disks until the highest block that was certified at first is final, or has no entries that are not. If the
     committee changes meanwhile, begin again in the next epoch."""
@@ -127,11 +137,7 @@ def _final_history_from_disks(cluster: Source, description: Description, progres
         history, signed, tip, found, lost = read_bft_disks(cluster, description, folders_to_read(cluster, {}))
         newest = PublicKeys.of(history.signers.lineage).committee
         if not newest.is_quorum(found):
-            raise ClusterError(
-                f"{cluster.files.folder}: {', '.join(lost)}: unreadable, so a backup could lack acknowledged writes;"
-                " see `recover`",
-                FAILED,
-            )
+            raise _too_few_disks(cluster, lost)
         if needed is None or needed.epoch != newest.epoch:
             needed = tip
         if history.signers.ended_at is None and history.successor is None and _has_all_of(history, needed, tip):
@@ -157,10 +163,7 @@ def _state_from_disks(cluster: Source) -> tuple[Manifest, Sequence[bytes], list[
     """Return the manifest and the chunks of a snapshot, and what a recovered cluster does not get."""
     found = survey_disks(cluster, {})
     if not found.complete:
-        unreadable = ", ".join(found.lost)
-        raise ClusterError(
-            f"{cluster.files.folder}: {unreadable}: unreadable, so a backup could lack acknowledged writes; see `recover`", FAILED
-        )
+        raise _too_few_disks(cluster, found.lost)
     manifest, chunks = salvage.snapshot_of(found.state, Identity(cluster.files.cluster, "backup"), cluster.names)
     return manifest, chunks, found.not_kept
 

@@ -19,6 +19,7 @@ from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, DEFAULT_CLIENT, ClusterFolder
 from node.io.config import file as config_file
 from node.io.config.config import ConfigError
+from node.io.file_lookup import glob
 
 Tables = Mapping[str, Mapping[str, Any]]
 
@@ -50,7 +51,7 @@ class Source:
     def peculiarities(self, members: Membership) -> list[str]:
         """Describe what belongs to single nodes or to the authority of the cluster. A recovered cluster has new ones."""
         usual_clients = [DEFAULT_CLIENT] if self.supervisor else [DEFAULT_CLIENT, OPERATOR, PROBE]
-        clients = sorted(path.name for path in (self.files.folder / "clients").glob("*") if path.name not in usual_clients)
+        clients = sorted(path.name for path in glob(self.files.folder / "clients", "*") if path.name not in usual_clients)
         lists = {
             "witnesses ({}); `add --witness` adds one": self.witnesses,
             "learners ({}); `add --learner` adds one": [one.name for one in members.members if one.stage == LEARNER],

@@ -27,6 +27,7 @@ from node.formats import NewerFormat
 from node.io.config.config import BFT
 from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.documents import read_toml
+from node.io.file_lookup import explain, glob, is_dir, is_file
 from node.io.schema import shown
 from node.io.server.machines import make_machine
 from node.machine import ApplyFailed, NewerCommand
@@ -93,13 +94,13 @@ def survey(
     `disks`: read only these nodes. Each has a copy of its data folder, or None for the one in a local cluster's folder.
     `trust`: for the backup of a BFT cluster, its fingerprint or the cluster's folder (`node.admin.backup.bft_backup`).
     `load` reads the folder of a cluster."""
-    if (source / BACKUP_FILE).is_file():
+    if is_file(source / BACKUP_FILE):
         if disks:
             raise ClusterError(f"{source} is a backup; --disk is for the folder of a cluster")
         return _read_backup(source, None if trust is None else _read_trust(trust, load))
     if trust is not None:
         raise ClusterError(f"{source} has no {BACKUP_FILE}; --trust is for the backup of a BFT cluster")
-    if any(any(source.glob(name)) for name in ("snapshot-*.snap", "journal-*.seg", bft_backup.BLOCKS_FILE)):
+    if any(glob(source, name) for name in ("snapshot-*.snap", "journal-*.seg", bft_backup.BLOCKS_FILE)):
         raise ClusterError(
             f"{source} has no {BACKUP_FILE}. If it is a backup, use another copy of it. If it is a node's data folder, give the"
             f" cluster's folder, and add --disk NODE={source}"
@@ -175,7 +176,7 @@ def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:
 def _read_trust(trust: str | Path, load: Loader) -> str | Description:
     if isinstance(trust, str) and bft_backup.is_fingerprint(trust):
         return trust
-    if not Path(trust).is_dir() or (description := load(Path(trust)).description) is None:
+    if not is_dir(Path(trust)) or (description := load(Path(trust)).description) is None:
         raise ClusterError(f"--trust {trust}: neither a fingerprint (64 hexadecimal digits) nor the folder of a BFT cluster")
     return description
 
@@ -194,7 +195,7 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
             raise ClusterError(f"{folder}: --trust is for backups of BFT clusters; this one is of Raft, and has no signatures")
         machine = str(about["machine"])
         name = snapshot.snapshot_name(about["index"])
-        if not (folder / name).is_file():
+        if not is_file(folder / name):
             raise ValueError(f"the snapshot file {name} is missing")
         manifest, chunks = snapshot.read(ReadOnlyDisk(folder), name)
         if (manifest.cluster, manifest.chain.hex()) != (about["cluster"], about["chain"]):
@@ -208,7 +209,9 @@ def _read_backup(folder: Path, trust: str | Description | None) -> Survey:
         not_kept = _notes(about.get("not_kept", [unknown]))
     except (NewerFormat, NewerCommand, SnapshotVersion) as error:
         raise ClusterError(f"{folder}: {error}") from None
-    except (KeyError, TypeError, ValueError, OSError, SnapshotError, ApplyFailed) as error:
+    except OSError as error:
+        raise ClusterError(f"the backup cannot be read: {explain(error)}", FAILED) from None
+    except (KeyError, TypeError, ValueError, SnapshotError, ApplyFailed) as error:
         reason = f"{BACKUP_FILE} lacks the key {error}" if isinstance(error, KeyError) else str(error)
         raise ClusterError(
             f"{folder}: the backup is damaged: {escape.one_line(reason)}. Use another copy of it, or another backup", FAILED

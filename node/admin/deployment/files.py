@@ -55,6 +55,7 @@ from node.io.config import file as config_file
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, EPOCH, EVERY_HOST, RAFT, Address, ConfigError, Member, parse_address, schedule_keys
 from node.io.durable_file import exclusive, new_folder, remove_folder, replace
+from node.io.file_lookup import exists, files_below, glob, is_dir
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, CERTIFICATE, KEY, CertificateError
 from node.io.security.names import is_name
@@ -245,8 +246,10 @@ def write_folder(
 def load(folder: Path) -> Deployment | None:
     """Return the cluster on several machines whose files are in this folder, or None. Raises ClusterError if they are damaged."""
     client = folder / "clients" / OPERATOR / CLIENT_FILE
-    configs = sorted((folder / "nodes").glob(f"[!.]*/{CONFIG}"))
-    if not client.exists() or not configs:
+    if not exists(client):
+        return None
+    configs = glob(folder / "nodes", f"[!.]*/{CONFIG}")
+    if not configs:
         return None
     try:
         where = client_file.load(client)
@@ -291,7 +294,7 @@ def _with_lineage(made: Deployment, lineage: Lineage) -> Deployment:
     else:
         ever = {name for roster in lineage.rosters for name in roster.names}
         outside = [one.node for one in joining.load(made.folder) if one.node not in ever]
-    outsiders = tuple(_own_entry(made, name) for name in outside if made.node_folder(name).exists())
+    outsiders = tuple(_own_entry(made, name) for name in outside if exists(made.node_folder(name)))
     return dataclasses.replace(made, members=members, stop=newest.stop, lie=newest.lie, lineage=lineage, outsiders=outsiders)
 
 
@@ -312,7 +315,7 @@ def adopt(made: Deployment, lineage: Lineage, platform: Platform) -> Deployment:
 def _add_authorities(path: Path, pems: Sequence[str]) -> None:
     """Add to a file of authorities, if it exists. Those who have left stay in it, because a node that is behind may need their
     state. The committee decides whom a node refuses."""
-    if not path.exists():
+    if not exists(path):
         return
     trusted = path.read_text(encoding="ascii")
     if missing := [pem for pem in pems if pem not in trusted]:
@@ -414,7 +417,7 @@ def undo_add(before: Deployment, name: str, platform: Platform) -> None:
 def discard_node(made: Deployment, name: str) -> None:
     """Delete the folder of a node that no member has heard of."""
     with exclusive(made.authority):
-        if made.node_folder(name).exists():
+        if exists(made.node_folder(name)):
             remove_folder(made.node_folder(name))
 
 
@@ -423,7 +426,7 @@ def drop_node(made: Deployment, name: str, platform: Platform, remaining: Collec
     was to replace one of them on the same host, the files list that one again."""
     members = [one for one in made.members if one.id != name]
     for other in remaining:
-        if all(one.id != other for one in members) and (made.node_folder(other) / CONFIG).exists():
+        if all(one.id != other for one in members) and exists(made.node_folder(other) / CONFIG):
             node = _own_entry(made, other)
             if all(one.address != node.address for one in members):
                 members.append(node)
@@ -432,9 +435,9 @@ def drop_node(made: Deployment, name: str, platform: Platform, remaining: Collec
 
 def distribute(folder: Path) -> None:
     """Update the copies of the authority's certificate and of the list of revoked certificates in all node and client folders."""
-    for home in [*(folder / "nodes").glob("[!.]*"), *(folder / "clients").iterdir()]:
+    for home in [*glob(folder / "nodes", "[!.]*"), *(folder / "clients").iterdir()]:
         for name in (AUTHORITY, REVOKED):
-            if (home / name).exists():
+            if exists(home / name):
                 replace(home / name, (folder / "ca" / name).read_bytes(), 0o644)
 
 
@@ -491,7 +494,7 @@ def _describe(made: Deployment, platform: Platform) -> None:
         client_files.set_members(path, made.members, made.lie if made.has_committee else None)
     # A client follows a node that it finds at a member's address, so it must know which nodes have been removed.
     with exclusive(made.authority):
-        if (made.authority / REVOKED).exists():
+        if exists(made.authority / REVOKED):
             for path in (*usual, *further):
                 replace(path.with_name(REVOKED), (made.authority / REVOKED).read_bytes(), 0o644)
     # `load` reads the operator's file, so that one comes last. Until then, the change has not happened.
@@ -543,7 +546,7 @@ def copy_program(target: Path) -> None:
     project = Path(__file__).parents[3]
     for name in ("consensus", "node"):
         shutil.copytree(project / name, target / name, ignore=_not_for_a_node)
-    if COMPILED_FOLDER.is_dir():
+    if is_dir(COMPILED_FOLDER):
         # A node uses these files if its host has the same Python and kind of processor, and otherwise its sources.
         shutil.copytree(COMPILED_FOLDER, target / COMPILED_FOLDER.relative_to(project), ignore=shutil.ignore_patterns("sim"))
     # A user's protocol or machine imports its names from there.
@@ -553,7 +556,7 @@ def copy_program(target: Path) -> None:
     # With the version, each release installs its packages anew, and so gets their fixes.
     lines = [f"# for Ridethrough {VERSION}", *PACKAGES]
     (target / "requirements.txt").write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
-    files = sorted(path for path in target.rglob("*") if path.is_file())
+    files = files_below(target)
     sums = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(target)}\n" for path in files]
     (target / CHECKSUMS).write_text("".join(sums), encoding="utf-8")
 
@@ -565,7 +568,7 @@ def _not_for_a_node(folder: str, names: list[str]) -> list[str]:
     return [
         path.name
         for path in paths
-        if path.name == "__pycache__" or path in left_out or not (path.suffix == ".py" or path.is_dir())
+        if path.name == "__pycache__" or path in left_out or not (path.suffix == ".py" or is_dir(path))
     ]
 
 

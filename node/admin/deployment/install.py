@@ -19,6 +19,7 @@ import shlex
 import shutil
 import socket
 import ssl
+import stat
 import subprocess
 import sys
 import time
@@ -99,9 +100,9 @@ def install(source: Path, *, replace: bool, declare_lost: bool) -> None:
     VERSIONS.mkdir(parents=True, exist_ok=True)
     lock_out_others()
     # The commands of earlier releases put the files into HOME, from where systemd moves them at the first start.
-    home = HOME if HOME.is_dir() and not HOME.is_symlink() else PRIVATE_HOME
+    home = HOME if is_dir(HOME) and not is_symlink(HOME) else PRIVATE_HOME
     new = read_identity(source / CONFIG)
-    old = read_identity(home / CONFIG) if (home / CONFIG).exists() else None
+    old = read_identity(home / CONFIG) if exists(home / CONFIG) else None
     other = old if old is not None and (old.cluster, old.node) != (new.cluster, new.node) else None
     if other is not None and not replace:
         raise Refused(
@@ -208,7 +209,7 @@ def check_data(source: Path, node: Identity, *, has_data: bool, declare_lost: bo
     """Raise Refused if the node would start without what it has promised before. `has_data`: the host has its data."""
     if declare_lost and not node.is_bft:
         raise Refused(f"--declare-lost is for BFT. Replace a Raft node: `ridethrough cluster replace {node.node} --host ...`")
-    if has_data or declare_lost or (is_filled(source / DATA) and not node.record.exists()):
+    if has_data or declare_lost or (is_filled(source / DATA) and not exists(node.record)):
         return
     way_out = (
         "If it is lost, add --declare-lost; the member then signs nothing until it has rejoined"
@@ -245,7 +246,7 @@ def check_user() -> None:
     """Raise Refused if the service has got another user since the node started. For a rehearsal, systemd would then take the
     node's files away from the running process."""
     is_dynamic = service_property("DynamicUser") == "yes"
-    is_same = is_dynamic == HOME.is_symlink()
+    is_same = is_dynamic == is_symlink(HOME)
     if is_same and not is_dynamic:
         running_as = Path("/proc", service_property("MainPID")).stat().st_uid
         is_same = run("id", "--user", service_property("User") or "root") == str(running_as)
@@ -255,17 +256,17 @@ def check_user() -> None:
 
 def fill_trial_folder(trial: Path, config: bytes, source: Path, home: Path | None) -> None:
     """Make a folder that looks as the node's will after the installation. What stays in `home` is only linked."""
-    staying = list(home.iterdir()) if home is not None and home.is_dir() else []
+    staying = list(home.iterdir()) if home is not None and is_dir(home) else []
     make_folder(trial)
     # systemd gives each unit its credentials in a folder with the unit's name.
     write(trial / CONFIG, config.replace(f"/credentials/{UNIT}/".encode(), f"/credentials/{REHEARSAL.name}/".encode()), 0o600)
     for path in node_files(source):
         write(trial / path.name, path.read_bytes(), 0o600)
-    if (source / COMMITTEES).is_dir():
+    if is_dir(source / COMMITTEES):
         for origin in (source,) if home is None else (home, source):
             add_committees(origin, trial)
     for path in staying:
-        if not (trial / path.name).exists():
+        if not exists(trial / path.name):
             (trial / path.name).symlink_to(path)
     if not is_filled(trial / DATA):  # the node gets its first journal only after the checks
         (trial / DATA).unlink(missing_ok=True)
@@ -341,7 +342,7 @@ def prepare_program(source: Path) -> Path:
     """Return the folder with this program and its packages. Makes it if it is not there yet."""
     listed = (source / CHECKSUMS).read_bytes()
     folder = VERSIONS / f"program-{short_hash(listed)}"
-    if not folder.exists():
+    if not exists(folder):
         say("installing the program")
         unfinished = VERSIONS / "program-unfinished"
         shutil.rmtree(unfinished, ignore_errors=True)
@@ -366,7 +367,7 @@ def prepare_packages(requirements: Path) -> Path:
     """Return a virtual environment with these packages. Makes it if it is not there yet."""
     folder = VERSIONS / f"packages-{short_hash(requirements.read_bytes())}"
     finished = folder / "finished"  # an environment cannot be renamed, so a file says that it is complete
-    if not finished.exists():
+    if not exists(finished):
         say("installing its packages with pip")
         run(sys.executable, "-m", "venv", "--clear", folder, advice="On Debian and Ubuntu: apt-get install python3-venv")
         # Without bytecode: the service keeps its own, in its cache folder.
@@ -384,7 +385,7 @@ def short_hash(data: bytes) -> str:
 
 def switch_to(program: Path, unit: bytes) -> None:
     """Let the next start run this program, with this unit."""
-    if PROGRAM.is_dir() and not PROGRAM.is_symlink():
+    if is_dir(PROGRAM) and not is_symlink(PROGRAM):
         PROGRAM.rename(unused_name(VERSIONS / BY_HAND))
     link = VERSIONS / "link"
     link.unlink(missing_ok=True)
@@ -397,7 +398,7 @@ def remove_unused(program: Path) -> None:
     """Remove the earlier programs and their packages."""
     # Compare only resolved paths, because /opt or another folder on the way may be a link.
     in_use = (program.resolve(), (program / "venv").resolve())
-    for folder in (*VERSIONS.glob("program-*"), *VERSIONS.glob("packages-*")):
+    for folder in (*glob(VERSIONS, "program-*"), *glob(VERSIONS, "packages-*")):
         if folder.resolve() not in in_use:
             # Renamed first, because a half removed folder would count as finished.
             shutil.rmtree(folder.rename(unused_name(VERSIONS / "program-removed")))
@@ -433,15 +434,15 @@ def add_committees(source: Path, home: Path) -> None:
     """Copy the committees that `home` lacks. They belong to the owner of `home`, so that the node can add further ones."""
     target = home / COMMITTEES
     # Oldest first, because a node does not start if one is missing before the newest.
-    for path in sorted((source / COMMITTEES).glob("[!.]*.toml"), key=lambda path: (len(path.name), path.name)):
-        if not target.exists():
+    for path in sorted(glob(source / COMMITTEES, "[!.]*.toml"), key=lambda path: (len(path.name), path.name)):
+        if not exists(target):
             make_folder(target)
-        if not (target / path.name).exists():
+        if not exists(target / path.name):
             write(target / path.name, path.read_bytes(), 0o600)
 
 
 def node_files(source: Path) -> list[Path]:
-    return [path for path in sorted(source.iterdir()) if path.is_file() and path.name not in NOT_COPIED]
+    return [path for path in sorted(source.iterdir()) if is_file(path) and path.name not in NOT_COPIED]
 
 
 def place_data(source: Path, home: Path) -> None:
@@ -449,12 +450,17 @@ def place_data(source: Path, home: Path) -> None:
     unfinished = home / "data-unfinished"
     shutil.rmtree(unfinished, ignore_errors=True)
     shutil.copytree(source, unfinished)
-    owner = home.stat()
-    for path in (unfinished, *unfinished.rglob("*")):
-        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+    hand_over(unfinished, home.stat())
     os.sync()
     unfinished.rename(home / DATA)
     os.sync()
+
+
+def hand_over(path: Path, owner: os.stat_result) -> None:
+    """Give a file, or a folder and all that is in it, to this owner."""
+    os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+    for inner in glob(path, "*"):
+        hand_over(inner, owner)
 
 
 def make_folder(path: Path) -> None:
@@ -481,18 +487,50 @@ def write(path: Path, data: bytes, mode: int) -> None:
     os.close(folder)
 
 
+# The next functions do what those of `node.io.file_lookup` do, which this script cannot import. The methods of `Path` would take
+# an error of the disk for "absent", and the script would then treat a host that has data as a new one.
+
+
+def mode_of(path: Path, *, follow_links: bool = True) -> int:
+    """Return the type and the permissions of a file, or 0 if there is none. Raises OSError."""
+    try:
+        return os.stat(path, follow_symlinks=follow_links).st_mode
+    except (FileNotFoundError, NotADirectoryError):
+        return 0
+
+
+def exists(path: Path) -> bool:
+    return mode_of(path) != 0
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(mode_of(path))
+
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(mode_of(path))
+
+
+def is_symlink(path: Path) -> bool:
+    return stat.S_ISLNK(mode_of(path, follow_links=False))
+
+
+def glob(folder: Path, pattern: str) -> list[Path]:
+    return [path for path in folder.iterdir() if path.match(pattern)] if is_dir(folder) else []
+
+
 def content(path: Path) -> bytes | None:
-    return path.read_bytes() if path.is_file() else None
+    return path.read_bytes() if is_file(path) else None
 
 
 def is_filled(folder: Path) -> bool:
-    return folder.is_dir() and any(path.name != "lost+found" for path in folder.iterdir())
+    return is_dir(folder) and any(path.name != "lost+found" for path in folder.iterdir())
 
 
 def unused_name(wanted: Path) -> Path:
     """Return this path, or one with a number at its end if it is taken."""
     path, number = wanted, 1
-    while path.exists():
+    while exists(path):
         number += 1
         path = wanted.with_name(f"{wanted.name}-{number}")
     return path
@@ -505,19 +543,19 @@ def keep_way_back(home: Path, node: Identity) -> None:
     """Write a script that restores the node's program, its unit and its configuration. If the last installation has failed and
     its node does not serve, the script of that installation stays."""
     kept = VERSIONS / PREVIOUS
-    if not PROGRAM.exists() or not (answers(service_property("MainPID")) or (VERSIONS / SERVED).exists()):
+    if not exists(PROGRAM) or not (answers(service_property("MainPID")) or exists(VERSIONS / SERVED)):
         return
-    if (kept / GO_BACK).exists() and not is_steady():
+    if exists(kept / GO_BACK) and not is_steady():
         return
     shutil.rmtree(kept, ignore_errors=True)
     kept.mkdir(0o700)
-    program = PROGRAM.resolve() if PROGRAM.is_symlink() else unused_name(VERSIONS / BY_HAND)
+    program = PROGRAM.resolve() if is_symlink(PROGRAM) else unused_name(VERSIONS / BY_HAND)
     commands: list[tuple[object, ...]] = [("systemctl", "stop", SERVICE), ("ln", "-sfn", program, PROGRAM)]
     is_proven = is_steady() and node_has_read(home / CONFIG)
-    config = home / CONFIG if is_proven or not (VERSIONS / SERVED).exists() else VERSIONS / SERVED
+    config = home / CONFIG if is_proven or not exists(VERSIONS / SERVED) else VERSIONS / SERVED
     commands.append(("cp", "--preserve", home / CONFIG, home / f"{CONFIG}.failed"))  # it may have edits that exist nowhere else
     for origin, place in ((UNITS / UNIT, UNITS / UNIT), (config, home / CONFIG), (node.record, node.record)):
-        if origin.is_file():
+        if is_file(origin):
             commands.append(("cp", shutil.copyfile(origin, kept / place.name), place))
     commands += [("sync",), ("systemctl", "daemon-reload"), ("systemctl", "start", SERVICE)]
     lines = ["set -e", *(shlex.join(map(str, command)) for command in commands)]
@@ -529,7 +567,7 @@ def way_back() -> str:
     """Return what to append to the message of an installation that has failed after its checks."""
     script = VERSIONS / PREVIOUS / GO_BACK
     advice = "" if service_property("MainPID") != "0" else "\nThe node is down. Correct the cause, and run install.py again."
-    if script.exists():
+    if exists(script):
         advice += f"\nTo go back to the program and the configuration that last served, run: sh {script}"
     return advice
 
@@ -538,7 +576,7 @@ def way_back() -> str:
 
 
 def stop() -> None:
-    if (UNITS / UNIT).exists():
+    if exists(UNITS / UNIT):
         say("stopping the node")
         run("systemctl", "stop", SERVICE)
 
@@ -619,7 +657,7 @@ def listening_addresses(pid: str) -> list[tuple[str, int]]:
         for descriptor in (process / "fd").iterdir():
             with contextlib.suppress(FileNotFoundError):  # a busy node closes connections all the time
                 own.add(os.readlink(descriptor))
-        rows = [line.split() for table in (process / "net").glob("tcp*") for line in table.read_text().splitlines()[1:]]
+        rows = [line.split() for table in glob(process / "net", "tcp*") for line in table.read_text().splitlines()[1:]]
     except OSError:  # it has ended
         return []
     address, state, inode, listening = 1, 3, 9, "0A"  # see proc_net(5)
@@ -673,8 +711,10 @@ def main() -> None:
     try:
         change_to_a_new_python()
         install(Path(__file__).resolve().parent, replace=options.replace, declare_lost=options.declare_lost)
-    except (Refused, OSError) as error:
+    except Refused as error:
         sys.exit(f"install.py: {error}")
+    except OSError as error:
+        sys.exit(f"install.py: {error}. Check that path, its permissions and its disk, and run install.py again")
 
 
 if __name__ == "__main__":

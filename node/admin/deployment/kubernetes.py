@@ -20,6 +20,7 @@ from node.admin.errors import ClusterError
 from node.admin.folder import CONFIG, SIGNING_KEY
 from node.io.config.config import Address, Limits, Member
 from node.io.durable_file import remove_folder, replace
+from node.io.file_lookup import exists
 from node.io.security import certificates
 from node.io.security.certificates import AUTHORITIES, CERTIFICATE, KEY
 from node.io.security.tls_files import key_of
@@ -55,7 +56,7 @@ def members(count: int, port: int) -> tuple[Member, ...]:
 
 def pods_of(folder: Path, nodes: Sequence[str]) -> dict[str, str]:
     """Return node -> the name of its pod. `nodes`: those whose files are in the cluster's folder."""
-    if (folder / COMMITTEE_FILE).exists():
+    if exists(folder / COMMITTEE_FILE):
         return dict.fromkeys(nodes, _ONLY_POD)
     return {node: node for node in nodes}
 
@@ -122,7 +123,7 @@ def update(deployment: Deployment) -> list[str]:
     The manifests stay as they are, because the operator may have edited them. The empty journals of the first start are not
     written again: a node that got one a second time would have forgotten its votes."""
     path = deployment.folder / MANIFESTS
-    text = path.read_text(encoding="utf-8") if path.exists() else ""  # the operator may keep it in a repository instead
+    text = path.read_text(encoding="utf-8") if exists(path) else ""  # the operator may keep it in a repository instead
     named = re.search(rf"^[ -]*image: *[\"']?({_IMAGE.pattern})", text, re.M)
     certificate = deployment.node_folder(deployment.own_members[0].id) / CERTIFICATE
     namespace, _ = _latest_place(certificates.inspect(certificate).hosts)
@@ -138,7 +139,7 @@ def update(deployment: Deployment) -> list[str]:
 def _write_release(deployment: Deployment, image: str, namespace: str | None) -> None:
     """Write or overwrite the files that change with each release, and that the operator does not edit."""
     folder, sources = deployment.folder, deployment.folder / IMAGE_FOLDER
-    if sources.exists():
+    if exists(sources):
         remove_folder(sources)
     copy_program(sources)
     probe = import_module("node.admin.deployment.pod_probe").__file__
@@ -164,7 +165,7 @@ def _pod_files(folder: Path, node: str) -> dict[str, Path]:
     """Return the name of each file that a node gets in its pod -> where it is in the cluster's folder."""
     home, probe = folder / "nodes" / node, folder / "clients" / PROBE
     files = {name: home / name for name in (CONFIG, *CREDENTIALS)}
-    files |= {name: home / name for name in (SIGNING_KEY, AUTHORITIES) if (home / name).exists()}
+    files |= {name: home / name for name in (SIGNING_KEY, AUTHORITIES) if exists(home / name)}
     # After a renewal that was killed, a key may still have its temporary name.
     files[KEY] = key_of(files[CERTIFICATE], files[KEY])
     return files | {"probe.pem": probe / CERTIFICATE, "probe-key.pem": key_of(probe / CERTIFICATE, probe / KEY)}

@@ -43,6 +43,7 @@ from node.io import documents
 from node.io.config import committees, config
 from node.io.config.config import BFT, EPOCH, MACHINES, Address, Member, WrittenAddress
 from node.io.durable_file import exclusive, new_folder, replace, write_new
+from node.io.file_lookup import exists, is_dir, is_file
 from node.io.schema import ParsedText, Reader, Whole, one_of, shown, text_of_form
 from node.io.security import certificates, keys
 from node.io.security.certificates import AUTHORITIES, AUTHORITY, AUTHORITY_KEY, CertificateError
@@ -233,7 +234,7 @@ def read_member(path: Path) -> PublicMember:
 
 def _read_public_file(path: Path, wanted: str) -> dict[str, Any]:
     """Return the values of a file that goes from one operator to others. No error shows the contents of a private key."""
-    if path.is_dir():
+    if is_dir(path):
         raise ClusterError(f"{path}: a folder; give {wanted}. A folder of keys is secret, and stays with its operator")
     try:
         text = documents.read_text(path)
@@ -472,7 +473,7 @@ def deploy(
 
     with exclusive(keys_folder):
         record = keys_folder / DEPLOYED
-        before = record.read_text(encoding="utf-8") if record.exists() else ""
+        before = record.read_text(encoding="utf-8") if exists(record) else ""
         if committee.cluster in before.split():
             raise ClusterError(
                 f"{keys_folder}: the node {own.id} of this cluster was made before. A second one would begin with an empty"
@@ -505,7 +506,7 @@ def join(
 
 def _own_member(committee: CommitteeFile, folder: Path) -> PublicMember:
     """Return the member whose keys are in this folder. Raises ClusterError unless the committee has it as it was handed over."""
-    if not (folder / MEMBER_FILE).is_file():
+    if not is_file(folder / MEMBER_FILE):
         raise ClusterError(f"--keys {folder}: not a folder of keys (it has no {MEMBER_FILE}); `keys` makes one")
     own = read_member(folder / MEMBER_FILE)
     try:

@@ -23,6 +23,7 @@ from node.admin.interactions.columns import NAMES, NONE
 from node.admin.interactions.reader import MAX_IDS, Interaction, InteractionFile, ReadOptions, Rows, Step, Survey, unwatched
 from node.admin.tables.readers import Format
 from node.admin.tables.source import UnreadableTable
+from node.io.file_lookup import is_file
 from node.ranking.ids import stored
 
 _NAMES: Final = {
@@ -84,7 +85,7 @@ def earlier_rows(path: Path, reading: ReadOptions, stack: ExitStack) -> Rows | N
     others = [name for role, name in reading.columns.items() if role not in columns and name is not None]
     of_model = ReadOptions(negative=reading.negative, max_users=reading.max_users, max_items=reading.max_items)
     known = replace(of_model, columns=reading.columns, scale=reading.scale, least=reading.least)
-    if others or reading != known or not path.is_file():
+    if others or reading != known or not is_file(path):
         return None
     try:
         with path.open("rb") as file:

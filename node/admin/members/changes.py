@@ -22,6 +22,7 @@ from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.abilities import abilities_of
 from node.io.config.plugins import is_plugin
+from node.io.file_lookup import glob, is_dir
 
 WAIT_SECONDS: Final = 60.0
 """Default time that a change may take."""
@@ -30,7 +31,7 @@ WAIT_SECONDS: Final = 60.0
 @contextlib.contextmanager
 def alone(folder: Path) -> Iterator[None]:
     """Make sure that no other command changes the members at the same time. Raises ClusterError."""
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise ClusterError(f"{folder}: there is no such folder")
     with contextlib.ExitStack() as stack:
         try:
@@ -98,7 +99,7 @@ def end_changes_of(folder: Path, removed: str) -> None:
 
 def witnesses(folder: Path) -> set[str]:
     """Return the nodes that are witnesses according to their configurations, also those that are no longer members."""
-    found = (config_file.parse(path) for path in (folder / "nodes").glob("[!.]*/config.toml"))
+    found = (config_file.parse(path) for path in glob(folder / "nodes", "[!.]*/config.toml"))
     return {config["node"] for config in found if config.get("witness")}
 
 

@@ -16,6 +16,7 @@ from node.admin.errors import FAILED, ClusterError
 from node.admin.members import changes, committee_change
 from node.admin.members.deployed_committee import DeployedSite, catch_up
 from node.admin.members.member_changes import ChangeRefused, Progress
+from node.io.file_lookup import exists
 
 
 class Outcome(TypedDict):
@@ -126,6 +127,6 @@ def _load(folder: Path) -> Deployment:
             f"{folder}: not a folder that `deploy --committee` has made. A cluster with one operator changes its members with"
             " `add`, `remove` and `replace`"
         )
-    if (folder / kubernetes.SECRETS).exists():
+    if exists(folder / kubernetes.SECRETS):
         raise ClusterError(f"{folder}: a member in Kubernetes cannot take part in a change of the members yet")
     return deployed

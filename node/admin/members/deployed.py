@@ -25,6 +25,7 @@ from node.admin.members.member_changes import ChangeRefused, Connection, Progres
 from node.io.config import voters
 from node.io.config.addresses import contact
 from node.io.config.config import Member as Node
+from node.io.file_lookup import exists
 
 INVITE_SECONDS: Final = 10.0
 """How long `invite` tries to find a leader that accepts the change."""
@@ -65,7 +66,7 @@ def invite(
             return _invite_to_committee(deployed, host, replaced, announce, progress)
         [place] = deployment.read_hosts([host], deployed.members[0].address.port)
         request = Joining(domain=place.domain, address=str(place.address), replaces=replaced or "", learner=learner, votes=votes)
-        joining.save(folder, [one for one in joining.load(folder) if deployed.node_folder(one.node).exists()])
+        joining.save(folder, [one for one in joining.load(folder) if exists(deployed.node_folder(one.node))])
         if (begun := joining.repeated(folder, request)) is None:
             joined = False
             node, members = _invite_new(deployed, host, request)
@@ -118,7 +119,7 @@ def promote(folder: Path, name: str, wait: float, progress: Progress) -> dict[st
 
 def refreshed(deployed: deployment.Deployment) -> deployment.Deployment:
     """Return a BFT cluster with its present members, which the folders of its nodes then have, too. Raises ClusterError."""
-    if (deployed.folder / kubernetes.SECRETS).exists():
+    if exists(deployed.folder / kubernetes.SECRETS):
         return deployed
     with changes.alone(deployed.folder):
         return deployed_committee.catch_up(deployed).deployed
@@ -226,7 +227,7 @@ def _load_changeable(folder: Path, name: str | None) -> deployment.Deployment:
     deployed = deployment.load(folder)
     if deployed is None:
         raise ClusterError(f"{folder}: not a folder that `deploy` has made")
-    if (folder / kubernetes.SECRETS).exists():
+    if exists(folder / kubernetes.SECRETS):
         raise ClusterError(f"{folder}: the members of a cluster in Kubernetes cannot change yet")
     if deployed.own:
         raise ClusterError(

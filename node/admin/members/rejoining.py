@@ -17,6 +17,7 @@ from node.admin.folder import SIGNING_KEY, ClusterFolder
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.types import NodeUnavailable
+from node.io.file_lookup import exists
 from node.io.security import keys
 from node.replica.status import StatusFields, is_rejoining
 
@@ -45,7 +46,7 @@ def instructions(deployed: deployment.Deployment, name: str) -> Instructions:
             return await ask_members(client, [member.id for member in deployed.members if member.id != name])
 
     require_quorum(name, blocking.run(ask_others), deployed.quorum)
-    if (deployed.folder / kubernetes.SECRETS).exists():
+    if exists(deployed.folder / kubernetes.SECRETS):
         pod = kubernetes.pods_of(deployed.folder, [name])[name]
         where = f"in the cluster's namespace, once the ConfigMap {kubernetes.NAME}-first-start is gone (this deletes the volume)"
         commands = [f"kubectl delete pvc data-{pod} --wait=false", f"kubectl delete pod {pod}"]

@@ -23,6 +23,7 @@ from node.admin.tables.source import UnreadableTable, listed
 from node.admin.tables.table_files import CSV, PARQUET
 from node.io.client.feed import Feed
 from node.io.durable_file import is_half_replaced
+from node.io.file_lookup import is_file
 from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.commands import MAX_ROWS
 from node.ranking.ids import Id
@@ -39,7 +40,7 @@ def files_in(folder: Path) -> dict[str, Path]:
     if is_half_replaced(folder):
         raise UnreadableTable(f"{folder}: an export to this folder was interrupted, so its tables may not match", "export again")
     paths = {table: folder / f"{table}.{ending}" for ending in (CSV, PARQUET) for table in (USERS, ITEMS)
-             if (folder / f"{table}.{ending}").is_file()}  # fmt: skip
+             if is_file(folder / f"{table}.{ending}")}  # fmt: skip
     if not paths:
         raise UnreadableTable(
             f"{folder}: this is no folder with {USERS}.{PARQUET}, {ITEMS}.{PARQUET} or such CSV files",
@@ -75,7 +76,7 @@ class FactorFile:
         self.ignored = [written for written, name in zip(source.columns, names, strict=True) if name not in self._used]
         # `export` writes the model's own ids, among which `NULL` or `401.0` may be. All others are read as `import` reads them.
         sample = [row[0] for row in source.sample([names.index("id"), names.index(self._vector[0])])]
-        self._identity_of = Ids("id", sample, exact=path.with_name("model.json").is_file())
+        self._identity_of = Ids("id", sample, exact=is_file(path.with_name("model.json")))
         with step(f"reading {table}") as watch:
             pack = msgpack.Packer().pack
             for count, row in enumerate(self._rows()):

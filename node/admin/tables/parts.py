@@ -16,6 +16,7 @@ from node.admin.tables.batch import Batch
 from node.admin.tables.source import STANDARD_INPUT, EmptyFile, UnreadableTable, listed
 from node.admin.tables.table import Format, Row, Table, column_keys
 from node.io.durable_file import belongs_to_volume
+from node.io.file_lookup import exists, explain, files_below, glob, is_dir, is_file
 
 MAX_OPEN: Final = 32
 """Number of files that stay open. The others are opened again for each reading."""
@@ -31,12 +32,15 @@ _Key = tuple[str, int]
 
 
 def is_in_parts(path: Path, form: Format) -> bool:
-    """Whether there is more to read than the content of one file."""
+    """Whether there is more to read than the content of one file. Raises UnreadableTable."""
     if form.more_files:
         return True
     if form.earlier or path == STANDARD_INPUT:
         return False
-    return os.path.isdir(path) or (os.path.isfile(path) and bool(_partitions(path, path.parent)))
+    try:
+        return is_dir(path) or (is_file(path) and bool(_partitions(path, path.parent)))
+    except OSError as error:
+        raise UnreadableTable(explain(error)) from None
 
 
 def _partitions(file: Path, top: Path) -> dict[str, str | None]:
@@ -60,11 +64,11 @@ def _in_natural_order(path: Path) -> tuple[list[str], str]:
 def _check_complete(folder: Path) -> None:
     """Raise UnreadableTable if the files of a folder are not just the rows of its table."""
     for mark, kind in _VERSIONED.items():
-        if any(folder.glob(mark)):
+        if glob(folder, mark):
             raise UnreadableTable(
                 f"{folder}: this is a table of {kind}, whose files also hold deleted and replaced rows; export it as Parquet"
             )
-    if any(path.is_file() for path in folder.glob("_temporary/**/*")):
+    if files_below(folder / "_temporary"):
         raise UnreadableTable(f"{folder}: it has files in _temporary, so the job that writes it has not finished")
 
 
@@ -74,7 +78,7 @@ def _files_in(folder: Path) -> Iterator[Path]:
     for path in sorted(folder.iterdir(), key=_in_natural_order):
         if _NO_DATA.fullmatch(path.name) or belongs_to_volume(path):
             continue
-        if path.is_dir():
+        if is_dir(path):
             yield from _files_in(path)
             continue
         twin = stems.setdefault(_ENDINGS.sub("", path.name), path)
@@ -88,7 +92,7 @@ def _as_in_their_folder(named: Sequence[Path]) -> list[Path]:
     paths = []
     for path in named:
         is_mark = path.name != ".." and _NO_DATA.fullmatch(path.name) and not path.name.endswith((".csv", ".jsonl", ".parquet"))
-        if is_mark and path.exists():
+        if is_mark and exists(path):
             _check_complete(path.parent)
         else:
             paths.append(path)
@@ -103,13 +107,13 @@ def _find_files(named: Sequence[Path]) -> dict[Path, Path]:
     real: dict[str, Path] = {}
     try:
         for path in _as_in_their_folder(named) if len(named) > 1 else named:
-            for file in _files_in(path) if path.is_dir() else [path]:
+            for file in _files_in(path) if is_dir(path) else [path]:
                 if (target := os.path.realpath(file)) in real:
                     raise UnreadableTable(f"{file}: its rows would be read twice, because it is also given as {real[target]}")
                 real[target] = file
-                found[file] = path if path.is_dir() else path.parent
+                found[file] = path if is_dir(path) else path.parent
     except OSError as error:
-        raise UnreadableTable(f"{error.filename}: {error.strerror}") from None
+        raise UnreadableTable(explain(error)) from None
     return found
 
 
@@ -144,7 +148,7 @@ class Parts(Table):
         for count, (file, top) in enumerate(files.items()):
             watch(count / len(files))
             with ExitStack() as brief:
-                keep = count < MAX_OPEN or not file.is_file()  # a pipe can be opened only once
+                keep = count < MAX_OPEN or not is_file(file)  # a pipe can be opened only once
                 self._add(file, top, form, stack if keep else brief, keep)
         if not self._parts:
             raise UnreadableTable(f"{self.name}: there is no file with rows")

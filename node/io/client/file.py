@@ -19,6 +19,7 @@ Relative paths start at the folder of the file. The folder of a local cluster (`
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -28,6 +29,7 @@ from node.io.client.types import Signing
 from node.io.config import file as config_file
 from node.io.config.committees import FOLDER
 from node.io.config.config import RAFT, ConfigError, HashName, Member, TlsFiles
+from node.io.file_lookup import is_dir
 from node.io.schema import Reader, Whole
 from node.io.security.names import ClusterId
 
@@ -59,8 +61,9 @@ class ClusterAddress:
 
 def load(path: Path) -> ClusterAddress:
     """Read a `client.toml`. `path`: the file, or the folder that contains it. Raises ConfigError with all problems found."""
-    if path.is_dir():
-        path /= CLIENT_FILE
+    with contextlib.suppress(OSError):  # reading the path fails for the same reason, and reports it
+        if is_dir(path):
+            path /= CLIENT_FILE
     reader = Reader(path.parent)
     found = reader.read(ClusterAddress, config_file.parse(path), given={"committees": path.absolute().with_name(FOLDER)})
     config_file.check_members(found.members, RAFT, reader)  # with every protocol, this file has no keys of members

@@ -23,6 +23,7 @@ from node.formats import NewerFormat, check_version
 from node.io import documents
 from node.io.config.config import EPOCH, ConfigError, Member, NodeConfig, parse_address
 from node.io.durable_file import sync_folder, write_new
+from node.io.file_lookup import exists, is_dir
 from node.io.schema import ParsedText, Reader, Whole
 from node.io.security import keys
 from node.io.security.names import Name, read_public
@@ -120,9 +121,9 @@ def save_lineage(folder: Path, lineage: Lineage) -> None:
 def save(folder: Path, cluster: str, roster: Roster, handover: bytes) -> None:
     """Write one committee durably, unless the folder has it. `handover`: the one that began its epoch. Raises OSError."""
     path = _path(folder, cluster, roster.epoch)
-    if path.exists():
+    if exists(path):
         return
-    if not folder.is_dir():
+    if not is_dir(folder):
         folder.mkdir(exist_ok=True)
         sync_folder(folder.parent)
     values = {

@@ -17,6 +17,7 @@ from node.io.config import plugins, voters
 from node.io.config.abilities import NEEDS_BYZANTINE, abilities_of
 from node.io.config.config import BY_NAMES, EPOCH, EVERY_HOST, RAFT, Address, ConfigError, Member, NodeConfig, Timing
 from node.io.documents import read_toml
+from node.io.file_lookup import why_no_file
 from node.io.schema import Reader, Whole, must_be
 from node.io.security import keys, tls_files
 
@@ -249,7 +250,7 @@ def _check_tls_files(config: NodeConfig, problems: list[str], warnings: list[str
         # These certificates may come from a public authority, for browsers and gateways. So they need not belong to this cluster.
         files = config.http_tls
         paths = (files.ca, files.certificate, files.key)
-        problems.extend(f"[http_tls] {path}: no such file" for path in paths if not path.is_file())
+        problems.extend(f"[http_tls] {problem}" for problem in map(why_no_file, paths) if problem)
 
 
 def _check_signing_key(path: Path, me: Member, problems: list[str], warnings: list[str]) -> None:

@@ -35,6 +35,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from node.formats import NewerFormat, check_version
+from node.io.file_lookup import exists, glob, is_file
 
 VERSION: Final = 1
 """Version of the marks, in their first line. A line without it has version 1."""
@@ -209,7 +210,7 @@ def read_marks(folder: Path, marks_folder: Path) -> MarkState:
     The latest name operation was announced, but perhaps not done; this is checked in the folder. Files without marks are older
     than the marks, and count as durable."""
     path = marks_folder / MARKS
-    text = path.read_bytes().replace(b"\0", b"").decode("ascii", "replace") if path.exists() else ""
+    text = path.read_bytes().replace(b"\0", b"").decode("ascii", "replace") if exists(path) else ""
     lines = text.split("\n")[:-1]  # an incomplete last line counts as not written
     state = MarkState()
     for place, line in enumerate(lines, 1):
@@ -225,14 +226,14 @@ def read_marks(folder: Path, marks_folder: Path) -> MarkState:
     if state.pending and state.pending[-1].number == state.number:
         last = state.pending[-1]
         happened = {
-            "c": lambda: (folder / last.name).exists(),
-            "r": lambda: not (folder / last.name).exists(),
-            "u": lambda: (marks_folder / last.kept).exists(),
+            "c": lambda: exists(folder / last.name),
+            "r": lambda: not exists(folder / last.name),
+            "u": lambda: exists(marks_folder / last.kept),
         }
         if not happened[last.kind]():
             state.take_back(last)
     for entry in sorted(folder.iterdir()):
-        if NAME.fullmatch(entry.name) and entry.is_file() and entry.name not in state.files:
+        if NAME.fullmatch(entry.name) and is_file(entry) and entry.name not in state.files:
             size = entry.stat().st_size
             state.files[entry.name] = Extent(size, size)
     return state
@@ -269,7 +270,7 @@ def remove_unneeded(marks_folder: Path, state: MarkState) -> None:
     needed = {op.kept for op in state.pending}
     for extent in (*state.files.values(), *state.kept.values()):
         needed.update(cut.kept for cut in extent.cuts)
-    for entry in sorted(marks_folder.glob("kept-*")):
+    for entry in glob(marks_folder, "kept-*"):
         if entry.name not in needed:
             entry.unlink()
 

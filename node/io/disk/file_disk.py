@@ -39,6 +39,7 @@ from node.disk import (
 from node.io.disk import page_cache
 from node.io.disk.durability_marks import NAME, Marks
 from node.io.durable_file import sync_folder
+from node.io.file_lookup import exists, is_dir, is_file, with_advice
 
 _UNSUPPORTED: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 """Errors of posix_fallocate on file systems that cannot reserve space."""
@@ -114,7 +115,7 @@ class FileDisk:
             Truncate: self._truncate,
             Reload: self._reload,
         }
-        if not folder.is_dir():
+        if not self._call("stat", ".", is_dir, folder):
             self._call("mkdir", ".", folder.mkdir, 0o777, True, True)
             self._call("fsync", "..", sync_folder, folder.parent)
         self._directory = self._call("open", ".", os.open, folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -152,7 +153,7 @@ class FileDisk:
         if self._failed is None:
             code = errno.errorcode.get(error.errno or 0, "error")
             message = "no space left on the disk" if error.errno in _FULL else error.strerror or error
-            self._failed = DiskError(f"{self._folder / name}: {what} failed: {code} ({message})")
+            self._failed = DiskError(with_advice(f"{self._folder / name}: {what} failed: {code} ({message})", error))
         return self._failed
 
     def _no_space(self, name: str) -> NoSpace:
@@ -180,6 +181,9 @@ class FileDisk:
                 self._call("mark", name, self._marks.cancel)
             raise self._no_space(name) from error
 
+    def _exists(self, name: str) -> bool:
+        return bool(self._call("stat", name, exists, self._path(name)))
+
     def _check(self) -> None:
         if self._failed is not None:
             raise DiskError(str(self._failed))
@@ -192,7 +196,8 @@ class FileDisk:
         """Returns the names of the files in the folder, sorted. Files whose names `Create` would not accept are left out."""
         self._check()
         entries = self._call("listdir", ".", os.listdir, self._folder)
-        return sorted(name for name in entries if NAME.fullmatch(name) and (self._folder / name).is_file())
+        valid = sorted(filter(NAME.fullmatch, entries))
+        return [name for name in valid if self._call("stat", name, is_file, self._folder / name)]
 
     def read(self, name: str, offset: int = 0, size: int = -1) -> bytes:
         """Returns `size` bytes of a file from `offset` on, or fewer if the file ends before; with size -1, all bytes up to the
@@ -243,6 +248,8 @@ class FileDisk:
             return self._path(name).stat().st_size
         except FileNotFoundError:  # do not ask `exists` first: another thread may rename the file in between
             return 0
+        except OSError as error:
+            raise self._fail("stat", name, error) from error
 
     def free(self) -> int:
         """Returns the number of free bytes on the file system that this process may use."""
@@ -414,7 +421,7 @@ class FileDisk:
         self._free_removed(gradually=False)  # the new file may need their space
         path = self._path(op.name)
         with self._names:
-            if op.spare and self._path(op.spare).exists() and not path.exists():
+            if op.spare and self._exists(op.spare) and not self._exists(op.name):
                 if self._marks is not None:
                     # After a simulated power cut, the marks count all bytes that are left in a file as synced data, also the
                     # reserved zeros of the spare file. The new file begins empty, so none of its bytes may count as synced.
@@ -429,7 +436,7 @@ class FileDisk:
 
     def _make(self, name: str, path: Path) -> _File:
         """Create a new, empty file."""
-        if self._marks is not None and not path.exists():
+        if self._marks is not None and not self._exists(name):
             self._write_mark(name, self._marks.announce, "c", name)
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         fd = self._change_name("create", name, os.open, path, flags, 0o666)
@@ -439,7 +446,7 @@ class FileDisk:
     def _reserve(self, op: Reserve) -> None:
         path = self._path(op.name)
         with self._names:
-            file = self._file(op.name) if path.exists() else self._make(op.name, path)
+            file = self._file(op.name) if self._exists(op.name) else self._make(op.name, path)
         self._allocate(op.name, file, op.size)
 
     def _rename(self, op: Rename) -> None:
@@ -450,7 +457,7 @@ class FileDisk:
             if op.old == op.new:
                 return
             if self._marks is not None:
-                replaces = new.exists()
+                replaces = self._exists(op.new)
                 kept = self._write_mark(op.old, self._marks.announce, "r", op.old, op.new, replaces)
                 if kept is not None:
                     self._call("link", op.new, os.link, new, kept)
@@ -469,7 +476,7 @@ class FileDisk:
     def _remove(self, op: Remove) -> None:
         path = self._path(op.name)
         with self._names:
-            if not path.exists():
+            if not self._exists(op.name):
                 return
             if self.size(op.name) >= LARGE_FILE_BYTES:
                 with contextlib.suppress(OSError):

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from node.disk import DiskError, Op, written_bytes
+from node.io.file_lookup import is_dir
 from node.storage.journal import segment_name, segment_numbers
 from node.storage.snapshot import snapshot_indexes, snapshot_name
 
@@ -50,7 +51,7 @@ class FrozenDisk:
 
     def _list(self) -> list[str]:
         # Not `is_file`, which would silently leave out a file that has just been renamed.
-        return sorted(path.name for path in self._folder.iterdir() if not path.is_dir())
+        return sorted(path.name for path in self._folder.iterdir() if not is_dir(path))
 
     def _freeze(self) -> None:
         """Raises FileNotFoundError if the node has removed one of the listed files meanwhile."""

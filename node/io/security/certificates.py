@@ -30,6 +30,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.io.durable_file import NEW, exclusive, move, prepare, remove, replace, sync_folder, sync_path
+from node.io.file_lookup import exists, with_advice
 from node.io.security.names import CLUSTER_FORM, NAME_FORM, is_cluster_id, is_name
 from node.protocol import CERTIFICATE_REFUSED
 
@@ -420,7 +421,7 @@ def _write(
         with exclusive(folder):
             _remove_unfinished_key(issued)
             for path in (issued.key, issued.certificate):
-                if path.exists() or path.is_symlink():
+                if exists(path, follow_links=False):
                     raise CertificateError(f"{path} exists already and is not overwritten; choose another folder or remove it")
             # The certificate is written first and gets its name last. In between, it shows that the key is unfinished.
             fresh = prepare(issued.certificate, certificate.public_bytes(serialization.Encoding.PEM), 0o644)
@@ -440,7 +441,7 @@ def _write(
 
 def _remove_unfinished_key(issued: IssuedCertificate) -> None:
     """Remove the key of a `_write` that was killed before the certificate got its name. Nobody can have used that key."""
-    if issued.certificate.exists():
+    if exists(issued.certificate):
         return
     try:
         certificate = load_certificate(issued.certificate.with_name(issued.certificate.name + NEW))
@@ -530,7 +531,7 @@ def _read(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except OSError as error:
-        raise CertificateError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+        raise CertificateError(with_advice(f"{path}: {(error.strerror or str(error)).lower()}", error)) from None
 
 
 def load_key(path: Path) -> ec.EllipticCurvePrivateKey:

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from consensus.core import NodeId
 from node.io.durable_file import write_new
+from node.io.file_lookup import with_advice
 from node.io.security.names import PUBLIC_BYTES
 
 """Length of a public key."""
@@ -82,7 +83,7 @@ def load_key(path: Path) -> SigningKey:
     try:
         data = path.read_bytes()
     except OSError as error:
-        raise SigningKeyError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+        raise SigningKeyError(with_advice(f"{path}: {(error.strerror or str(error)).lower()}", error)) from None
     try:
         key = serialization.load_pem_private_key(data, None)
     except ValueError, TypeError:

@@ -18,6 +18,7 @@ from typing import Final
 
 from node.io.documents import UnreadableFile, decode
 from node.io.durable_file import replace
+from node.io.file_lookup import with_advice
 
 REVOKED: Final = "revoked.txt"
 ISSUED_AHEAD: Final = "issued-ahead.txt"
@@ -39,7 +40,7 @@ def read_revoked(path: Path) -> tuple[dict[str, int], list[str]]:
     except FileNotFoundError:
         return {}, []
     except OSError as error:
-        return {}, [f"{path}: cannot be read: {(error.strerror or str(error)).lower()}"]
+        return {}, [with_advice(f"{path}: cannot be read: {(error.strerror or str(error)).lower()}", error)]
     try:
         text = decode(data)
     except UnreadableFile:

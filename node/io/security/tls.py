@@ -21,6 +21,7 @@ import trio
 
 from consensus.patience import LONGEST_US
 from node.io import fork
+from node.io.file_lookup import why_no_file
 from node.io.security.certificates import CertificateError, Identity, check_issuer, identity_from_uris
 from node.io.security.direct import PORTION_BYTES, READ_BYTES, RECORD_BYTES, Direct
 from node.io.security.tls_files import key_of
@@ -79,8 +80,8 @@ def _load(context: ssl.SSLContext, ca: Path, certificate: Path, key: Path, check
         context.verify_flags |= _NO_CHECK_TIME
     key = key_of(certificate, key)
     for path in (ca, certificate, key):
-        if not path.is_file():
-            raise CertificateError(f"{path}: no such file")
+        if problem := why_no_file(path):
+            raise CertificateError(problem)
     try:
         with fork.postponed():
             context.load_verify_locations(ca)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -81,8 +82,21 @@ def key_of(certificate: Path, key: Path) -> Path:
     replacement of both files. Then it is the file with the new key, beside `key` (`node.io.security.renewal`)."""
     new_path = key.with_name(key.name + NEW)
     try:
-        new = serialization.load_pem_private_key(new_path.read_bytes(), None)
-        current = x509.load_pem_x509_certificate(certificate.read_bytes())
-    except OSError, ValueError, TypeError:
+        return new_path if _is_pair(certificate, new_path) else key
+    except FileNotFoundError:
         return key
-    return new_path if new.public_key() == current.public_key() else key
+    except OSError:
+        # A new key that cannot be read may still be the right one. If the old one is not, the caller must meet that error.
+        with contextlib.suppress(OSError):
+            if not _is_pair(certificate, key):
+                return new_path
+        return key
+
+
+def _is_pair(certificate: Path, key: Path) -> bool:
+    """Return whether `key` is the private key of `certificate`. Raises OSError."""
+    try:
+        private = serialization.load_pem_private_key(key.read_bytes(), None)
+        return private.public_key() == x509.load_pem_x509_certificate(certificate.read_bytes()).public_key()
+    except ValueError, TypeError:  # a power cut may leave half a file
+        return False

@@ -18,6 +18,7 @@ import msgpack
 
 from node.disk import DiskError
 from node.formats import check_version
+from node.io.file_lookup import glob
 
 FORMAT: Final = 1
 """A file of version 1 is a sequence of msgpack byte strings. A later version begins with a map with the key `format`."""
@@ -61,7 +62,7 @@ def read(data: Path) -> Iterator[tuple[str, bytes]]:
     """Yield (name of the file, encoded entry) for everything that a node has recorded in its data folder, oldest first. After a
     restart, a node applies the entries since its newest snapshot again, so an entry can occur several times. Raises OSError,
     or NewerFormat."""
-    for path in sorted((data / FOLDER).glob("*.log")):
+    for path in glob(data / FOLDER, "*.log"):
         with path.open("rb") as file:
             # An entry that was being written when the process was killed is incomplete. The iteration ends before it.
             for entry in msgpack.Unpacker(file, max_buffer_size=0):

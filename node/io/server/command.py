@@ -32,6 +32,7 @@ from node.io import compiled_modules
 from node.io.config.config import ConfigError, Log, NodeConfig
 from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
+from node.io.file_lookup import explain
 from node.io.security.certificates import CertificateError
 from node.io.security.credentials import Credentials
 from node.io.server.ports import client_limits
@@ -215,6 +216,9 @@ def run(path: Path, check: bool = False, make: MakeNode = Node) -> None:
     except (DiskError, JournalError, SnapshotError, CertificateError, NodeFailed) as error:
         log.error("cannot_start", reason=str(error))
         fail(2, error)
+    except OSError as error:
+        log.error("cannot_start", reason=explain(error))
+        fail(2, explain(error))
     # These handlers are for signals that arrive before `serve` handles them. The node checks `leaving` when its main loop starts.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: setattr(node, "leaving", True))

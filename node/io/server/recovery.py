@@ -16,6 +16,7 @@ from node.io.config import plugins
 from node.io.config.abilities import NO_REPLACEMENT, abilities_of
 from node.io.config.config import ConfigError, NodeConfig, Storage
 from node.io.disk.file_disk import FileDisk
+from node.io.file_lookup import exists, is_dir
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
 from node.io.server.machines import make_machine
@@ -173,8 +174,8 @@ def declare_lost(config: NodeConfig) -> None:
             code=2,
         )
     try:
-        owner = next(folder for folder in (config.data, *config.data.absolute().parents) if folder.exists()).stat()
-        before = set(config.data.iterdir()) if config.data.is_dir() else set()
+        owner = next(folder for folder in (config.data, *config.data.absolute().parents) if exists(folder)).stat()
+        before = set(config.data.iterdir()) if is_dir(config.data) else set()
         with contextlib.closing(FileDisk(config.data, config.storage.platter)) as disk:
             forgetting.declare_lost(disk)
         if os.geteuid() == 0:  # the node runs as another user, who must be able to write what root has made

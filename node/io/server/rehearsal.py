@@ -20,6 +20,7 @@ import trio
 from node.io.config.config import ConfigError, NodeConfig
 from node.io.config.file import load
 from node.io.disk.file_system import data_warnings
+from node.io.file_lookup import explain, is_dir
 from node.io.server.command import check_http_certificates, fail, open_log
 from node.io.server.ports import bind, client_limits
 from node.io.server.recovery import NodeFailed
@@ -35,7 +36,11 @@ def rehearse(path: Path, held_ports: Collection[int]) -> None:
     except (ConfigError, NodeFailed) as error:
         fail(2, error)
     check_http_certificates(config)
-    if not _is_usable(config.data):
+    try:
+        is_usable = _is_usable(config.data)
+    except OSError as error:
+        fail(2, explain(error))
+    if not is_usable:
         fail(2, f"{config.data}: the data folder is missing or empty, or this user cannot write to it; see the key `data`")
     open_log(config.log)
     for warning in warnings + data_warnings(config.data):
@@ -43,7 +48,7 @@ def rehearse(path: Path, held_ports: Collection[int]) -> None:
 
 
 def _is_usable(data: Path) -> bool:
-    if not (data.is_dir() and os.access(data, os.R_OK | os.W_OK | os.X_OK)):
+    if not (is_dir(data) and os.access(data, os.R_OK | os.W_OK | os.X_OK)):
         return False
     return any(path.name != "lost+found" for path in data.iterdir())
 

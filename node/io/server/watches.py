@@ -17,6 +17,7 @@ from consensus.core import WeighsLoad
 from consensus.raft import RaftCore
 from consensus.raft.membership import read_texts
 from node.io.config.config import RAFT, Member, NodeConfig
+from node.io.file_lookup import exists
 from node.io.net.frames import FrameError, FrameStream, HandshakeError
 from node.io.net.load import LoadMeter
 from node.io.security.credentials import POLL_S, Credentials, ExpiryWatch, revoked_text
@@ -69,7 +70,7 @@ async def watch_battery(set_battery: Callable[[bool], None], flag: Path) -> None
     file `flag` when battery operation begins, and removes it afterwards. Runs until cancelled."""
     while True:
         with contextlib.suppress(OSError):  # if the folder cannot be read, the last value stays
-            set_battery(flag.exists())
+            set_battery(exists(flag))
         await trio.sleep(BATTERY_S)
 
 

@@ -12,6 +12,7 @@ from consensus.formats import NewerFormat
 from consensus.raft import records as raft
 from node.io.config import plugins
 from node.io.config.config import BFT
+from node.io.file_lookup import glob
 from node.io.server import applied_log
 from sim.check.audit.bft_log import translate
 from sim.check.audit.folders import Damage, Item, Source, read_folder
@@ -21,7 +22,7 @@ AppliedEntries = Callable[[Path], Iterable[tuple[str, bytes]] | None]
 
 
 def _read_applied(folder: Path) -> Iterable[tuple[str, bytes]] | None:
-    return applied_log.read(folder) if any((folder / applied_log.FOLDER).glob("*.log")) else None
+    return applied_log.read(folder) if glob(folder / applied_log.FOLDER, "*.log") else None
 
 
 def source_of(protocol: str, read_journal: Source = read_folder, read_applied: AppliedEntries = _read_applied) -> Source:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path, PurePosixPath
 from typing import ClassVar, Final
 
 from node.admin.tables.source import STANDARD_INPUT, UNSUPPORTED_ARCHIVES, Source, UnreadableTable, listed
+from node.io.file_lookup import explain, is_dir, is_file
 from sim.check.formats.events import FormatError
 
 MAX_FILE_BYTES: Final = 512 << 20
@@ -34,13 +34,22 @@ class _History(Source):
         return found[0]
 
 
+def _history_at(path: Path) -> Path:
+    """Return `path`, or the history in it if it is a folder. Raises FormatError, OSError."""
+    if path == STANDARD_INPUT or not is_dir(path):
+        return path
+    inside = next((path / name for name in _NAMES if is_file(path / name)), None)
+    if inside is None:
+        raise FormatError(f"{path}: this is a folder, and it has none of {', '.join(_NAMES)}")
+    return inside
+
+
 def read_file(path: Path) -> tuple[bytes, str]:
     """Return the unpacked bytes, and a name for messages. `-` is standard input. Raises FormatError."""
-    if path != STANDARD_INPUT and os.path.isdir(path):
-        inside = next((path / name for name in _NAMES if os.path.isfile(path / name)), None)
-        if inside is None:
-            raise FormatError(f"{path}: this is a folder, and it has none of {', '.join(_NAMES)}")
-        path = inside
+    try:
+        path = _history_at(path)
+    except OSError as error:
+        raise FormatError(explain(error)) from None
     try:
         with ExitStack() as stack:
             source = _History(path, None, stack)

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from node.io.file_lookup import is_file
 from sim.check.delay import Delay
 from sim.check.history import HistoryError
 from sim.check.reasons import BUSY_MACHINE
@@ -175,7 +176,7 @@ def read_stalls(folder: Path) -> Stalls | None:
     """Return the stalls of the run in `folder`. None if it has no samples: it ran on virtual time, or with an earlier release.
     Raises OSError, or HistoryError if the file is damaged."""
     path = folder / STALLS_FILE
-    if not path.is_file():
+    if not is_file(path):
         return None
     samples: list[Sample] = []
     with path.open("rb") as file:

@@ -20,6 +20,7 @@ from node.admin.folder import ClusterFolder
 from node.admin.renewing import CertificateEntry, Renewal, Revocation
 from node.io.config.abilities import abilities_of
 from node.io.config.config import BFT, MACHINES, PROTOCOLS, RAFT, Member
+from node.io.file_lookup import exists
 from node.version import VERSION
 from node.wording import counted
 from sim.cli.cluster.model_settings import parse, set_option
@@ -191,7 +192,7 @@ def _update(folder: Path) -> dict[str, Any]:
     if made is None:
         raise ClusterError(f"{folder} is no folder that `deploy` has written; leave out --update to create a cluster")
     warnings = []
-    if (folder / kubernetes.SECRETS).exists():
+    if exists(folder / kubernetes.SECRETS):
         warnings = kubernetes.update(made)
     else:
         systemd.update(made)

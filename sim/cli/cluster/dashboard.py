@@ -19,6 +19,7 @@ from rich.text import Text
 from node.admin import connection
 from node.admin.console import Console
 from node.admin.errors import NOT_RUNNING, ClusterError
+from node.io.file_lookup import exists, is_dir
 from node.io.terminal import echo
 from sim.cli import command_line, tables
 from sim.cli.cluster.options import common, runnable, say, wants_json
@@ -73,9 +74,9 @@ def dashboard(run: Path | None, port: int | None, folder: Path) -> None:
 
 
 def _play_back(run: Path) -> Feed:
-    if not run.is_dir():
+    if not is_dir(run):
         raise ClusterError(f"{run}: no such folder; drills write theirs to runs/")
-    if (run / CLUSTER_FILE).exists():
+    if exists(run / CLUSTER_FILE):
         raise ClusterError(f"{run}: this is a cluster's folder; show it with `dashboard --folder {shlex.quote(str(run))}`")
     with Console(stderr=True).working(f"reading {run}") as update:
         return play_back(run, lambda percent: update(f"reading {run}: {percent} %"))

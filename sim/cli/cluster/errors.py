@@ -8,6 +8,7 @@ from typing import NoReturn
 import click
 
 from node.admin.errors import FAILED, ClusterError
+from node.io.file_lookup import explain
 from sim.cli import command_line
 
 
@@ -23,7 +24,7 @@ def run(main: click.Command, program: str) -> NoReturn:
     except click.ClickException as error:
         _fail(error.format_message(), error.exit_code)
     except OSError as error:
-        _fail(f"{type(error).__name__}: {error}", FAILED)
+        _fail(explain(error), FAILED)
     except BaseException as error:
         if not command_line.interrupted(error):
             raise

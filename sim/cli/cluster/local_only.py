@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from node.admin.deployment import files as deployment
 from node.admin.deployment import kubernetes
+from node.io.file_lookup import exists
 from sim.local.folder.layout import NotLocal
 
 
@@ -59,4 +60,4 @@ def refusal(command: str, found: NotLocal) -> str:
         return f"{found}. {advice.systemd}"
     if found.client == found.folder:  # a client's folder does not say what runs the nodes
         return f"{found}. With systemd: {advice.systemd}. With Kubernetes: {advice.kubernetes}"
-    return f"{found}. {advice.kubernetes if (found.folder / kubernetes.SECRETS).exists() else advice.systemd}"
+    return f"{found}. {advice.kubernetes if exists(found.folder / kubernetes.SECRETS) else advice.systemd}"

@@ -17,6 +17,7 @@ from node.admin.deployment.operators import MEMBER_FILE, CommitteeFile, PublicMe
 from node.admin.errors import ClusterError
 from node.admin.members import consenting
 from node.io.config.config import BY_DOMAINS, MACHINES
+from node.io.file_lookup import is_dir
 from node.storage import first_state
 from sim.cli.cluster.model_settings import parse, set_option
 from sim.cli.cluster.options import common, given_options, hint, say, show, warn, without_cluster
@@ -55,7 +56,7 @@ def read_disk_options(texts: Sequence[str]) -> dict[str, Path | None]:
         node, equals, copy = text.partition("=")
         if node in disks:
             raise ClusterError(f"--disk {node} is given twice")
-        if equals and not (copy and Path(copy).is_dir()):
+        if equals and not (copy and is_dir(Path(copy))):
             raise ClusterError(
                 f"--disk {text}: there is no such folder; write NODE=FOLDER, with a copy of the node's data folder"
             )
@@ -195,7 +196,7 @@ def _old_state(backup: Path | None, disks: Sequence[str], trust: str | None) -> 
         return found
     if backup is not None:
         raise ClusterError("give either --backup or --disk; the new cluster begins with one state")
-    if trust is None or not Path(trust).is_dir():
+    if trust is None or not is_dir(Path(trust)):
         raise ClusterError("--disk needs --trust with your folder of the old cluster, which has the keys that verify the disks")
     found = disaster.survey(Path(trust), read_disk_options(disks))
     if found.committee is None:

@@ -14,6 +14,7 @@ import click
 from node.admin.errors import ClusterError
 from node.admin.interactions.reader import Survey
 from node.admin.tables.source import UnreadableTable
+from node.io.file_lookup import exists
 from node.io.terminal import echo
 from node.ranking import ModelSettings
 from node.ranking.settings import FORGETTING_KEY, MODEL, RULES, STEADY_FORGETTING
@@ -109,7 +110,7 @@ def evaluate(
     from sim.report.evaluation_plot import draw
     from sim.workload.evaluation import FEW_USERS, Trial
 
-    if not no_plot and not os.access(plot if plot.exists() else plot.parent, os.W_OK):
+    if not no_plot and not os.access(plot if exists(plot) else plot.parent, os.W_OK):
         raise ClusterError(f"{plot} cannot be written; give another --plot, or --no-plot")
     reading = replace(reading_of(options), for_prediction=True, negative=True)
     try:

@@ -41,6 +41,7 @@ from node.admin.tables.table_files import CSV, EXACT_HELP, FORMATS, TableError, 
 from node.io.client.client import Client
 from node.io.client.raft_writes import RaftWrites
 from node.io.client.types import ClientError
+from node.io.file_lookup import is_file
 from node.io.net.reactor import run_hosted
 from node.io.terminal import echo
 from node.ranking.commands import SERVING
@@ -262,7 +263,7 @@ class _Import:
         table = survey.file.table
         files = {file: str(file) for file in table.files} if isinstance(table, Parts) else {self._copy: table.name}
         try:
-            return {hash_of(file, self._reading.form): name for file, name in files.items() if file.is_file()}
+            return {hash_of(file, self._reading.form): name for file, name in files.items() if is_file(file)}
         except OSError as error:
             raise UnreadableTable(f"{error.filename}: {error.strerror}") from None
 

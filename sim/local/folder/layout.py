@@ -63,6 +63,7 @@ from node.io.config.config import BFT, RAFT, MachineName, ProtocolName
 from node.io.disk.file_system import data_warnings
 from node.io.documents import MissingFile, read_toml
 from node.io.durable_file import exclusive, move, new_folder, remove_folder, replace
+from node.io.file_lookup import exists, is_dir, why_no_file
 from node.io.schema import Reader, Whole, Word, must_be, one_of, shown, text_of_form
 from node.io.security import certificates, keys
 from node.io.security.names import Name
@@ -279,7 +280,7 @@ class NotLocal(ClusterError):
 
 def refuse_deployed(folder: Path) -> None:
     """Raises NotLocal if the folder belongs to a deployed cluster."""
-    if not (folder / CLUSTER_FILE).exists() and (client := find_client(folder)) is not None:
+    if not exists(folder / CLUSTER_FILE) and (client := find_client(folder)) is not None:
         raise NotLocal(folder, client) from None
 
 
@@ -290,7 +291,7 @@ def load(folder: Path, file: str = CLUSTER_FILE) -> LocalClusterFolder:
     damaged, the message names every wrong key.
     """
     path = folder / file
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise ClusterError(f"{folder}: no such folder; make a cluster with `init`")
     try:
         values = read_toml(path)
@@ -478,7 +479,7 @@ def check_options(
 
 def require_unused(folder: Path) -> None:
     """Raises ClusterError if no new cluster can be created in this folder."""
-    if folder.is_dir() and (folder / CLUSTER_FILE).exists():
+    if is_dir(folder) and exists(folder / CLUSTER_FILE):
         raise ClusterError(
             f"{folder}: there already is a cluster; start it with `up`, give it other ports with `init --move`, or give another "
             "folder"
@@ -541,13 +542,13 @@ def add_node(
 def recover_added_node(folder: Path, name: str) -> LocalClusterFolder:
     """Mend an `add_node` of the node `name` that may have been killed, and return the cluster. If the node is not in it, no files
     are left of it, unless it has run. Raises ClusterError."""
-    if (folder / CHANGED_FILE).exists():
+    if exists(folder / CHANGED_FILE):
         # Some configurations may have the node's ports already, so it keeps them.
         begun = load(folder, CHANGED_FILE)
         write_configs(begun if any(place.id == name for place in begun.nodes) else load(folder))
     cluster = load(folder)
     home = cluster.node_folder(name)
-    if all(place.id != name for place in cluster.nodes) and home.exists() and not (home / "log.jsonl").exists():
+    if all(place.id != name for place in cluster.nodes) and exists(home) and not exists(home / "log.jsonl"):
         remove_folder(home)
     return cluster
 
@@ -568,7 +569,7 @@ def keep_committees(cluster: LocalClusterFolder, lineage: Lineage, upgraded: Ite
     committees.save_lineage(cluster.committees, lineage)
     for place in cluster.nodes:
         home = cluster.node_folder(place.id)
-        if _keeps_committees(cluster, place.id) or (place.id in known and home.is_dir()):
+        if _keeps_committees(cluster, place.id) or (place.id in known and is_dir(home)):
             committees.save_lineage(home / committees.FOLDER, lineage)
     nodes = tuple(dataclasses.replace(place, follower=place.id not in roster.names) for place in cluster.nodes)
     founders = lineage.roster(config.EPOCH).names
@@ -593,13 +594,13 @@ def forget_committees(cluster: LocalClusterFolder) -> LocalClusterFolder:
 def _keeps_committees(cluster: LocalClusterFolder, node: str) -> bool:
     """Return whether the config.toml of a BFT node may list other nodes than the founders. Releases up to 0.6.0 would refuse such
     a file. So a node that may run one keeps its first file, and does not get the folder of the committees."""
-    return (cluster.node_folder(node) / committees.FOLDER).is_dir()
+    return is_dir(cluster.node_folder(node) / committees.FOLDER)
 
 
 def upgrade_config(cluster: LocalClusterFolder, node: str) -> None:
     """Give a BFT node that was silent or not upgraded during a change the addresses of the present members. Call this before the
     node starts with this release. Raises ClusterError."""
-    if not cluster.epoch or _keeps_committees(cluster, node) or not cluster.node_folder(node).is_dir():
+    if not cluster.epoch or _keeps_committees(cluster, node) or not is_dir(cluster.node_folder(node)):
         return
     with exclusive(cluster.folder / "nodes"):
         present = load(cluster.folder)  # a command may have changed it since the caller has read it
@@ -660,10 +661,10 @@ def undo_unfinished_change(folder: Path) -> None:
     """If `write_configs` was killed, make all files match cluster.toml again. Otherwise change nothing, because a user may have
     edited a config.toml. Raises ClusterError."""
     unfinished = folder / CHANGED_FILE
-    if not unfinished.exists():
+    if not exists(unfinished):
         return
     with exclusive(folder / "nodes"):
-        if unfinished.exists():  # else the command was still running
+        if exists(unfinished):  # else the command was still running
             _write_configs(load(folder))
 
 
@@ -693,7 +694,7 @@ def _write_configs(cluster: LocalClusterFolder) -> None:
             continue
         if not cluster.has_committee:
             cluster.write_config(place.id, _node_config(cluster, place))
-        elif cluster.node_folder(place.id).is_dir():
+        elif is_dir(cluster.node_folder(place.id)):
             # A member whose key or whole folder is lost must not stand in the way of its replacement.
             cluster.write_config(place.id, _node_config(cluster, place), check_files=False)
     write_client_file(cluster)
@@ -734,8 +735,8 @@ def warnings(cluster: LocalClusterFolder) -> list[str]:
     """Return the warnings about the nodes' configuration, such as a domain that contains a quorum, an even number of nodes,
     or data that is kept in memory only. Once the members have changed, those about voters come from `voter_warnings`
     instead. Raises ClusterError if the configuration is invalid."""
-    # A BFT cluster must be able to start without a member whose key is lost, or that member could not be replaced.
-    with_key = (place for place in cluster.nodes if (cluster.node_folder(place.id) / SIGNING_KEY).exists())
+    # A BFT cluster must be able to start without a member whose key is lost or unreadable, or it could not be replaced.
+    with_key = (place for place in cluster.nodes if not why_no_file(cluster.node_folder(place.id) / SIGNING_KEY))
     with_present_members = (place for place in with_key if not cluster.epoch or _keeps_committees(cluster, place.id))
     try:
         found = config_file.load(cluster.node_folder(next(with_present_members, cluster.nodes[0]).id) / CONFIG)[1]
@@ -949,5 +950,5 @@ def running_drill(cluster: Path) -> Path | None:
     try:
         mark = json.loads((cluster / MARKER).read_text(encoding="utf-8"))
         return Path(mark["run"]) if is_alive(int(mark["pid"])) else None
-    except OSError, ValueError, KeyError, TypeError:
+    except FileNotFoundError, NotADirectoryError, ValueError, KeyError, TypeError:
         return None

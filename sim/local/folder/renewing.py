@@ -9,12 +9,13 @@ from node.admin import renewing
 from node.admin.deployment import files as deployment
 from node.admin.errors import ClusterError
 from node.admin.renewing import CertificateEntry, Certified, Renewal, Revocation
+from node.io.file_lookup import exists
 from sim.local.folder import layout
 
 
 def load(folder: Path) -> Certified:
     """Read a cluster's folder. Raises ClusterError."""
-    deployed = None if (folder / layout.CLUSTER_FILE).exists() else deployment.load(folder)
+    deployed = None if exists(folder / layout.CLUSTER_FILE) else deployment.load(folder)
     if deployed is not None:
         return Certified.of_deployed(deployed)
     local = layout.load(folder)

@@ -26,6 +26,7 @@ from typing import Final
 
 import trio
 
+from node.io.file_lookup import exists
 from node.wording import plural
 from sim.faults.fault_keys import FaultKeys
 from sim.faults.shaping import check_loss
@@ -270,7 +271,7 @@ class NamespaceLinks:
     def remove(self) -> None:
         """Remove the namespaces and everything in them. Raises LinksError."""
         mine = [self.namespace(name) for name in [*self._numbers, HUB]]
-        _ip(*[f"netns del {name}" for name in mine if (FOLDER / name).exists()])
+        _ip(*[f"netns del {name}" for name in mine if exists(FOLDER / name)])
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Provide the links until cancelled."""

@@ -20,6 +20,7 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.results import from_json
 from node.io import fork
 from node.io.config import plugins
+from node.io.file_lookup import exists, is_dir
 from node.io.schema import shown
 from sim.installation import module_command
 from sim.linux import require_linux
@@ -83,7 +84,7 @@ def start(
     """
     require_linux("a local cluster")
     refuse_during_import(ClusterError)
-    if not folder.is_dir():
+    if not is_dir(folder):
         raise ClusterError(f"{folder}: no such folder")
     command = [*module_command("sim.local.supervisor.daemon"), str(folder)]
     if die_with_parent:
@@ -167,7 +168,7 @@ class Control:
         """Provide the path of the control socket. If the folder was renamed, the path in `state` leads nowhere, or to another
         cluster. So it counts only if the socket is outside the folder."""
         with anchored(self.folder) as anchor:
-            yield str(anchor / SOCKET_FILE) if (anchor / SOCKET_FILE).exists() else state["control"]
+            yield str(anchor / SOCKET_FILE) if exists(anchor / SOCKET_FILE) else state["control"]
 
     async def _connect(self, state: dict[str, Any]) -> trio.SocketStream:
         with self._socket_path(state) as path:
@@ -189,7 +190,7 @@ class Control:
         child = _children.get(pid)
         code = None if child is None else child.poll()
         reason = noted_reason(output)
-        if not reason and (self.folder / STATE_FILE).exists():
+        if not reason and exists(self.folder / STATE_FILE):
             reason = sudden_end(output, code)
         return reason and f"its supervisor has ended: {reason}; see {self.folder / LOG_FILE}"
 

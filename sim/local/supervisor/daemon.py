@@ -36,6 +36,7 @@ from node.admin.errors import FAILED, USAGE, ClusterError
 from node.admin.folder import withdraw, write_text
 from node.io import fork
 from node.io.config import plugins
+from node.io.file_lookup import exists, explain
 from node.io.server.tuning import ask_for_short_slices
 from sim.exception_groups import first
 from sim.installation import module_command
@@ -282,6 +283,8 @@ class ControlServer:
             answer = {"ok": False, "error": str(error), "code": error.code}
         except (ValueError, KeyError, TypeError) as error:
             answer = {"ok": False, "error": f"bad request for {op!r}: {error}", "code": USAGE}
+        except OSError as error:
+            answer = {"ok": False, "error": f"{op}: {explain(error)}", "code": FAILED}
         except Exception as error:
             answer = {"ok": False, "error": f"{op}: {type(error).__name__}: {error}", "code": FAILED}
         try:
@@ -292,7 +295,7 @@ class ControlServer:
 
     def _refuse_if_renamed(self) -> None:
         before = self._supervisor.cluster.folder
-        if not (before.exists() and before.samefile(self._anchor)):
+        if not (exists(before) and before.samefile(self._anchor)):
             raise ClusterError(f"{self._anchor.resolve()}: the cluster was started as {before}; run `down`, then `up`", FAILED)
 
     async def _watch(self, stream: trio.SocketStream) -> None:

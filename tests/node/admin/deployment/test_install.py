@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
+from failing_paths import failing
 from four_operators import run
 
 from node.admin.deployment import install
@@ -461,3 +462,11 @@ def test_an_old_python_hands_over_to_a_new_one_or_says_what_to_install(tmp_path,
     monkeypatch.setattr(install.os, "execv", lambda program, words: started.append(words))
     install.change_to_a_new_python()
     assert started == [[str(newer), "n1/install.py", "--replace"]]
+
+
+@pytest.mark.parametrize("unreadable", ["data", "config.toml"])
+def test_a_host_whose_files_cannot_be_looked_at_is_not_taken_for_a_new_one(host, node, unreadable):
+    with failing(host.home / unreadable, errno.EIO), pytest.raises(OSError, match=unreadable):
+        host.install(node)
+
+    assert host.calls == []
