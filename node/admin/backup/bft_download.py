@@ -18,7 +18,6 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Callable
-from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
@@ -30,7 +29,7 @@ from consensus.bft.certificates import decode_qc
 from consensus.bft.roster import Roster
 from node.admin.backup.bft_history import History, PublicKeys
 from node.admin.backup.bft_salvage import Snapshot
-from node.admin.backup.download import FAILURES, POLL_S, Dial, Overtaken, Source, dialer
+from node.admin.backup.download import FAILURES, POLL_S, Dial, Overtaken, Source, dialer, open_source
 from node.admin.errors import FAILED, ClusterError
 from node.admin.progress import Watch
 from node.io.client.file import ClusterAddress
@@ -173,8 +172,7 @@ class _Race:
         reason = "it is too slow, or its log does not reach the newest writes"
         with attempt.limit:
             try:
-                async with aclosing(await self._dial(member)) as frames:
-                    source = Source(member.id, frames, self._signers.committee.cluster, progress)
+                async with open_source(self._dial, member, self._signers.committee.cluster, progress) as (source, _):
                     self._result = await _download(source, self._signers, self._round, arrived)
             except (*FAILURES, ValueError) as error:
                 reason, overtaken = str(error) or "the connection broke", isinstance(error, Overtaken)
@@ -203,17 +201,12 @@ async def _certified_rounds(dial: Dial, members: tuple[Member, ...], signers: Pu
 
     async def ask(member: Member) -> None:
         try:
-            frames = await dial(member)
-            try:
-                source = Source(member.id, frames, committee.cluster, lambda percent, problem: None)
-                await source.greet()
+            async with open_source(dial, member, committee.cluster, lambda percent, problem: None) as (source, _):
                 part = await _certificates(source, signers)
                 rounds[member.id] = signers.certified_round(decode_qc(part.high_qc))
                 del reasons[member.id]
                 if committee.is_quorum(rounds):
                     nursery.cancel_scope.cancel()
-            finally:
-                await frames.aclose()
         except (*FAILURES, ValueError) as error:
             reasons[member.id] = str(error) or "the connection broke"
 
@@ -258,7 +251,6 @@ async def _download(
 ) -> tuple[History, Snapshot | None]:
     """Fetch a history that is final up to `round`. `arrived` is called with each number of verified bytes, and whether they are
     of the snapshot. Raises ValueError if something is invalid, or one of `FAILURES`."""
-    await source.greet()
     history = History(signers, (await _certificates(source, signers)).checkpoint)
     meta = None
     if history.checkpoint is not None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
 import trio
@@ -127,12 +127,9 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
         patient = not candidates or (len(candidates) == 1 and not slow)
         member = candidates.popleft() if candidates else max(slow, key=slow.__getitem__)
         slow.pop(member, None)
+        connect_s = CONNECT_S if candidates and member.id not in postponed else math.inf
         try:
-            with trio.fail_after(CONNECT_S if candidates and member.id not in postponed else math.inf):
-                frames = await dial(member)
-            try:
-                source = Source(member.id, frames, cluster, progress)
-                status = await source.greet()
+            async with open_source(dial, member, cluster, progress, connect_s) as (source, status):
                 await source.check_permission()
                 if status["role"] == "leader" and candidates and member.id not in postponed:
                     # The leader has the most work, so it is asked last.
@@ -141,8 +138,6 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
                     continue
                 index = await source.confirmed_index(status["uptime_us"], barrier_s + barrier_delay_us(status) / 1e6)
                 return await source.snapshot(index, patient=patient)
-            finally:
-                await frames.aclose()
         except trio.TooSlowError:
             postponed.add(member.id)
             candidates.append(member)
@@ -155,24 +150,51 @@ async def fetch_with(dial: Dial, members: tuple[Member, ...], cluster: str, barr
     raise ClusterError(f"there is no backup, because no node could send one. {listed}{advice}", FAILED)
 
 
+@contextlib.asynccontextmanager
+async def open_source(
+    dial: Dial, member: Member, cluster: str, progress: Watch, connect_s: float = math.inf
+) -> AsyncIterator[tuple[Source, dict[str, Any]]]:
+    """Connect to a node, in the newest version of the wire format that both sides speak. Provides the connection and the node's
+    status. Raises one of `FAILURES`, or TooSlowError if a connection takes longer than `connect_s`."""
+    version = wire.VERSION
+    while True:
+        with trio.fail_after(connect_s):
+            frames = await dial(member)
+        async with contextlib.aclosing(frames):
+            source = Source(member.id, frames, cluster, progress, version)
+            spoken = await source.greet()
+            if spoken == version:
+                yield source, await source.usable_status()
+                return
+        # An older node closes the connection, and accepts the next one if that begins with its own version.
+        version = spoken
+
+
 class Source:
     """The connection to one node. All methods raise NodeUnusable, or the errors of `Frames`."""
 
-    def __init__(self, node: str, frames: Frames, cluster: str, progress: Watch) -> None:
+    def __init__(self, node: str, frames: Frames, cluster: str, progress: Watch, version: int) -> None:
         self._node = node
+        self._version = version
         self._frames = frames
         self._cluster = cluster
         self._progress = progress
         self._percent = 0
 
-    async def greet(self) -> dict[str, Any]:
-        """Exchange `Hello`, and return the node's status."""
-        await self._frames.send([wire.encode(Hello(wire.VERSION, self._cluster, "client"))])
+    async def greet(self) -> int:
+        """Exchange `Hello`. Returns this connection's version of the wire format, or the node's own if that is older."""
+        await self._frames.send([wire.encode(Hello(self._version, self._cluster, "client"))])
         messages = await self._receive()
-        # A node that does not speak this version says so in its Hello.
-        if type(messages[0]) is Hello and messages[0].version < wire.VERSION:
-            raise NodeUnusable(TOO_OLD)
+        hello = messages[0]
+        if type(hello) is Hello and hello.version < self._version:
+            if not wire.speaks(hello.version):
+                raise NodeUnusable(TOO_OLD)
+            return hello.version
         _raise_goodbye(messages)
+        return self._version
+
+    async def usable_status(self) -> dict[str, Any]:
+        """Return the node's status, unless that shows that the node cannot send a backup."""
         status = await self._status()
         if "version" not in status:  # that field came with the same release as backups
             raise NodeUnusable(TOO_OLD)
@@ -263,7 +285,7 @@ class Source:
 
     async def _ask(self, request: object, expected: tuple[type, ...]) -> Any:
         """Send a request, and return the first message of an `expected` type. A refusal is returned only if the node is busy."""
-        await self._frames.send([wire.encode(request)])
+        await self._frames.send([wire.encode_for(request, self._version)])
         while True:
             messages = await self._receive()
             _raise_goodbye(messages)

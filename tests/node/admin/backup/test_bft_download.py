@@ -47,6 +47,8 @@ class ScriptedMember:
     committed: int = 2 * WRITES - 1
     delay_s: float = 0.01
     overtaken: int = 0
+    version: int = wire.VERSION
+    is_greeted: bool = False
     answers: list[Any] = field(default_factory=list)
 
     async def send(self, bodies: Sequence[bytes]) -> None:
@@ -63,7 +65,9 @@ class ScriptedMember:
     def _answer(self, request: Any) -> Any:
         if isinstance(request, Hello):
             self.answers.clear()
-            return Hello(request.version, COMMITTEE.cluster, "node")
+            self.is_greeted = request.version <= self.version
+            return Hello(min(request.version, self.version), COMMITTEE.cluster, "node")
+        assert self.is_greeted, "a member closes a connection that begins with a later version than its own"
         if isinstance(request, StatusRequest):
             return Status(request.request, {"version": "0.4.0"})
         high = seal(COMMITTEE, CHAIN.blocks[self.certified], "abc")
@@ -120,6 +124,12 @@ async def test_the_only_member_that_sends_blocks_is_asked_again_after_each_compa
     assert (await fetch(ScriptedMember(overtaken=20), *others)).final_index >= WRITES
     with pytest.raises(ClusterError, match="it has deleted the block"):
         await fetch(ScriptedMember(overtaken=10**9), *others)
+
+
+async def test_members_with_the_previous_wire_format_send_a_backup(autojump_clock: MockClock) -> None:
+    history = await fetch(*(ScriptedMember(version=wire.VERSION - 1) for _ in COMMITTEE.members))
+
+    assert history.final_index >= WRITES
 
 
 async def test_there_is_no_backup_without_a_quorum(autojump_clock: MockClock) -> None:

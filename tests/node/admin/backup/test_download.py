@@ -35,6 +35,8 @@ class ScriptedNode:
     piece_s: float = 0.0
     dial_s: float = 0.0
     round_trip_us: int = 0
+    version: int = wire.VERSION
+    is_greeted: bool = False
     pieces_sent: int = 0
     answers: list[Any] = field(default_factory=list)
     began_s: float = 0.0
@@ -57,7 +59,10 @@ class ScriptedNode:
     def _answer(self, request: Any) -> Any:
         if isinstance(request, Hello):
             self.began_s = trio.current_time()
-            return Hello(wire.OLDEST if self.fault == "old wire" else request.version, CLUSTER, "node")
+            version = wire.OLDEST - 1 if self.fault == "old wire" else self.version
+            self.is_greeted = request.version <= version
+            return Hello(min(request.version, version), CLUSTER, "node")
+        assert self.is_greeted, "a node closes a connection that begins with a later version than its own"
         if isinstance(request, StatusRequest):
             return Status(request.request, self._status())
         assert self.fault != "old", "a released node would close the connection"
@@ -103,6 +108,13 @@ async def test_the_snapshot_covers_a_barrier_that_was_requested_after_the_backup
     fetched = await fetch(ScriptedNode(), percentages=percentages)
     assert (fetched.manifest.index, list(fetched.chunks)) == (NEW_INDEX, CHUNKS)
     assert percentages[-3:] == [0, 50, 100]
+
+
+@pytest.mark.parametrize("version", [wire.VERSION - 1, wire.OLDEST])
+async def test_a_node_with_an_earlier_wire_format_sends_a_backup(autojump_clock: MockClock, version: int) -> None:
+    fetched = await fetch(ScriptedNode(version=version))
+
+    assert list(fetched.chunks) == CHUNKS
 
 
 async def test_a_node_without_a_majority_sends_no_backup(autojump_clock: MockClock) -> None:
