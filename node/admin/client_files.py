@@ -11,7 +11,7 @@ from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
 from node.io.config.config import ConfigError, Member
 from node.io.durable_file import replace
-from node.io.file_lookup import glob
+from node.io.file_lookup import glob, require_readable
 
 
 def of_cluster(cluster: ClusterFolder) -> list[Path]:
@@ -19,7 +19,7 @@ def of_cluster(cluster: ClusterFolder) -> list[Path]:
     OSError, because a client that is left out would keep its old members."""
     found = []
     for path in glob(cluster.folder / "clients", f"*/{CLIENT_FILE}"):
-        path.open("rb").close()  # `parse` would not tell an error of the disk from an invalid file
+        require_readable(path)  # `parse` would not tell an error of the disk from an invalid file
         try:
             if config_file.parse(path).get("cluster") == cluster.cluster:
                 found.append(path)

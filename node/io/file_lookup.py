@@ -8,6 +8,7 @@ keeps the others out of the packages that handle data, keys and backups.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
@@ -55,6 +56,12 @@ def is_dir(path: Path) -> bool:
 def is_symlink(path: Path) -> bool:
     """Return whether this is a symbolic link. Raises OSError."""
     return stat.S_ISLNK(_mode(path, follow_links=False) or 0)
+
+
+def require_readable(path: Path) -> None:
+    """Raise OSError if there is something at this path that cannot be opened as a file. It may be absent."""
+    with contextlib.suppress(*_ABSENT):
+        path.open("rb").close()
 
 
 def _names_in(folder: Path) -> list[str]:

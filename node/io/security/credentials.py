@@ -33,6 +33,7 @@ import trio
 
 from node.io import fork
 from node.io.durable_file import NEW
+from node.io.file_lookup import explain, require_readable
 from node.io.security import certificates
 from node.io.security.certificates import CertificateError, Identity
 from node.io.security.names import TlsFiles
@@ -178,6 +179,11 @@ class Credentials:
         """`role/name` -> a time in Unix seconds. Certificates of this owner are revoked if their validity began at or before this
         time."""
         self._lists = {path: _RevocationList() for path in (files.ca.with_name(REVOKED), *revoked)}
+        try:
+            for path in self._lists:
+                require_readable(path)  # no revocation is known yet, so going on without a list would let all its certificates in
+        except OSError as error:
+            raise CertificateError(explain(error)) from None
         self._read_lists()
 
     def set_members(self, names: Iterable[str]) -> None:
@@ -378,6 +384,8 @@ def _version_of(path: Path) -> object:
     """Returns a value that changes when the file changes; None if there is no file."""
     try:
         found = path.stat()
-    except OSError:
+    except FileNotFoundError, NotADirectoryError:
         return None
+    except OSError as error:
+        return error.errno  # reading the file then reports the error
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns

@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from failing_paths import failing
@@ -17,6 +18,8 @@ from node.io.config.config import ConfigError
 from node.io.disk.file_disk import FileDisk
 from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.durable_file import NEW, is_vacant
+from node.io.security.certificates import CertificateError
+from node.io.security.credentials import Credentials
 from node.io.security.tls_files import key_of
 from node.io.server import command
 
@@ -68,6 +71,27 @@ def test_a_key_that_cannot_be_looked_at_is_not_reported_as_missing(cluster):
 
     assert "permissions" in str(refusal.value)
     assert "no such file" not in str(refusal.value)
+
+
+def test_nobody_starts_without_a_list_of_revocations_that_may_be_there(cluster):
+    config, _ = config_file.load(cluster / "nodes/n1/config.toml")
+
+    with (
+        failing(cluster / "nodes/n1/revoked.txt", errno.EIO),
+        pytest.raises(CertificateError, match=r"revoked\.txt: Input/output"),
+    ):
+        Credentials(config.tls)
+
+
+def test_a_running_node_names_the_error_of_its_list_of_revocations(cluster):
+    config, _ = config_file.load(cluster / "nodes/n1/config.toml")
+    log = Mock()
+    credentials = Credentials(config.tls, log=log)
+
+    with failing(cluster / "nodes/n1/revoked.txt", errno.EIO):
+        credentials.refresh()
+
+    assert "input/output error" in log.error.call_args.kwargs["reason"]
 
 
 @pytest.mark.parametrize("is_needed", [True, False], ids=["renewal is half done", "left over"])
