@@ -60,7 +60,9 @@ class MemberChange:
 
         # Under load, the newest entries are always still on their way to the members. So only committed entries count.
         since, index = now - self._timeouts.election, state.commit_index
-        caught_up = [peer for peer, progress in peers.items() if progress.is_near(log, index, since)]
+        # A member that has just failed, or whose disk hangs, still looks near. Only storing the last step proves that it works.
+        working = {peer: progress for peer, progress in peers.items() if progress.match_index >= log.membership_index}
+        caught_up = [peer for peer, progress in working.items() if progress.is_near(log, index, since)]
         return membership.following([*caught_up, state.node])
 
     def update_peers(self, peers: dict[NodeId, Progress], now: int) -> None:

@@ -12,7 +12,7 @@ from consensus.raft.membership import LEARNER, VOTER, Member, read_texts
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.joining import Joining
 from node.admin.members import committee_change, member_changes, rejoining
-from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
+from node.admin.members.member_changes import ChangeRefused, Configured, Progress, Wanted
 from node.io.client.types import NodeUnavailable
 from node.io.config import config
 from node.io.config.abilities import abilities_of
@@ -144,8 +144,9 @@ class MemberChange:
         return domain
 
     async def _change(self, wanted: Wanted) -> dict[str, Any]:
-        world = self._world
-        return await member_changes.change(world.open_operator(), world.simulation.witnesses, wanted, self._wait, self._progress)
+        simulation = self._world.simulation
+        configured = Configured(witnesses=simulation.witnesses, commit_domains=simulation.plan.timing.get("commit_domains", 1))
+        return await member_changes.change(self._world.open_operator(), configured, wanted, self._wait, self._progress)
 
     async def _catch_up(self, node: str) -> None:
         await member_changes.catch_up(self._world.open_operator(), node, self._wait, self._progress)

@@ -16,7 +16,7 @@ from node.admin import blocking, connection, joining
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.admin.members import committee_statuses, member_changes
-from node.admin.members.member_changes import ChangeRefused, Progress, Wanted
+from node.admin.members.member_changes import ChangeRefused, Configured, Progress, Wanted
 from node.io import fork
 from node.io.client.file import CLIENT_FILE
 from node.io.config import file as config_file
@@ -64,7 +64,7 @@ def change(
 ) -> dict[str, Any]:  # fmt: skip
     """Change the members, and return them (`member_changes.change`)."""
     client = connection.connected(where)
-    return blocking.run(member_changes.change, client, witnesses(where.folder), wanted, wait, progress, asked, goal)
+    return blocking.run(member_changes.change, client, configured(where.folder), wanted, wait, progress, asked, goal)
 
 
 def catch_up(where: Access, name: str, wait: float, progress: Progress) -> None:
@@ -97,10 +97,13 @@ def end_changes_of(folder: Path, removed: str) -> None:
     joining.save(folder, [one for one in joining.load(folder) if removed not in (one.node, one.replaces)])
 
 
-def witnesses(folder: Path) -> set[str]:
-    """Return the nodes that are witnesses according to their configurations, also those that are no longer members."""
-    found = (config_file.parse(path) for path in glob(folder / "nodes", "[!.]*/config.toml"))
-    return {config["node"] for config in found if config.get("witness")}
+def configured(folder: Path) -> Configured:
+    """Read the configurations of the nodes, also of those that are no longer members."""
+    found = [config_file.parse(path) for path in glob(folder / "nodes", "[!.]*/config.toml")]
+    return Configured(
+        witnesses={config["node"] for config in found if config.get("witness")},
+        commit_domains=max((config.get("storage", {}).get("commit_domains", 1) for config in found), default=1),
+    )
 
 
 def check_replaceable(where: Access, name: str) -> Member:

@@ -80,7 +80,7 @@ def invite(
             "node": node.id,
             "folder": str(deployed.node_folder(node.id)),
             "copy": systemd.copy_command(node),
-            "replaces_witness": replaced in changes.witnesses(folder),
+            "replaces_witness": replaced in changes.configured(folder).witnesses,
             "joined": joined,
             "warnings": warnings(deployment.load(folder) or deployed, [str(member) for member in members]),
         }
@@ -203,7 +203,7 @@ async def _ask_to_admit(
         return [*(one for one in members if one.name not in (request.replaces, new.name)), new]
 
     async with connecting as client:
-        return await member_changes.begin(client, wanted, changes.witnesses(folder), INVITE_SECONDS, asked)
+        return await member_changes.begin(client, wanted, changes.configured(folder), INVITE_SECONDS, asked)
 
 
 def _no_members(deployed: deployment.Deployment, host: str, replaced: str | None) -> list[str]:

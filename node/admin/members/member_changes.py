@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from typing import Any, Final
 
 import trio
 
-from consensus.quorum import is_quorum, spare
+from consensus.quorum import is_quorum
+from consensus.raft.extensions.commit_domains import Domains
 from consensus.raft.membership import LEARNER, LEAVING, OLD, VOTER, Member, Membership, read_texts
 from node.admin.errors import FAILED, ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
-from node.replica.status import StatusFields
+from node.replica.status import SILENT_US, SLOW_SILENT_US, StatusFields
 
 LEADER_SECONDS: Final = 3.0
 """How long `show` waits for a leader. After that, it asks every connected node for the members."""
@@ -34,6 +36,16 @@ Connection = AbstractAsyncContextManager[Client]
 
 class ChangeRefused(ClusterError):
     """The cluster has not begun the change."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Configured:
+    """What decides whether a change can succeed, but is only in the nodes' configurations, and not in the leader's status."""
+
+    witnesses: Collection[str]
+    """The names of all witnesses. They may include former members."""
+    commit_domains: int
+    """In how many power domains a write must be."""
 
 
 async def show(connection: Connection) -> dict[str, Any]:
@@ -64,13 +76,13 @@ def _described(status: StatusFields) -> dict[str, Any]:
 
 
 async def change(
-    connection: Connection, witnesses: Collection[str], wanted: Wanted, wait: float, progress: Progress,
+    connection: Connection, configured: Configured, wanted: Wanted, wait: float, progress: Progress,
     asked: trio.Event | None = None, goal: Wanted | None = None,
 ) -> dict[str, Any]:  # fmt: skip
     """Change the members to `wanted(present members)`, and wait until the change is committed.
-    `witnesses`, `asked`, `goal`: see `begin`."""
+    `asked`, `goal`: see `begin`."""
     async with connection as client:
-        members = await begin(client, wanted, witnesses, wait, trio.Event() if asked is None else asked, goal)
+        members = await begin(client, wanted, configured, wait, trio.Event() if asked is None else asked, goal)
         with trio.move_on_after(wait):
             return await _finished(client, {member.name for member in members}, progress)
         unheard = await _unheard(client)
@@ -96,9 +108,9 @@ async def _unheard(client: Client) -> str:
 
 
 async def begin(
-    client: Client, wanted: Wanted, witnesses: Collection[str], wait: float, asked: trio.Event, goal: Wanted | None = None,
+    client: Client, wanted: Wanted, configured: Configured, wait: float, asked: trio.Event, goal: Wanted | None = None,
 ) -> Sequence[Member]:  # fmt: skip
-    """Begin to change the members to `wanted(present members)`. `witnesses`: names of all witnesses; may include former members.
+    """Begin to change the members to `wanted(present members)`.
     `asked`: is set before the first request. Until then, the change has certainly not begun, whatever this raises.
     `goal`: the members after a second change; they are checked instead, so that the first is not made in vain.
     Returns the wanted members. Raises ChangeRefused if the change has not begun, and another ClusterError if it is not
@@ -108,15 +120,19 @@ async def begin(
     while True:
         try:
             await client.wait_connected(1, leader=True, timeout_s=max(0.0, round(until - trio.current_time(), 2)))
-            status = await client.status(client.leader or "")
+            status = await _roll_call(client)
             members = wanted(_stable(status["members"]))
             if _is_under_way(status["members"], members):
                 return members
             # If the members have changed since a request that was not answered, the change has begun.
             if before is None or before == status["members"]:
                 checked = members if goal is None else goal(members)
-                _check_spare(checked, status["silent"])
-                _check_witnesses(checked, witnesses)
+                placement = {link.member.id: link.member.domain for link in client.links}
+                if problem := _missing_quorum(status, checked, placement, configured.commit_domains):
+                    if status.get("behind") and trio.current_time() < until:
+                        continue  # a member that has just returned needs a while to catch up
+                    raise ChangeRefused(f"the members are unchanged: {problem}", FAILED)
+                _check_witnesses(checked, configured.witnesses)
                 before = status["members"]
                 asked.set()
                 await client.change_members([str(member) for member in members], status["members"])
@@ -138,17 +154,57 @@ def _is_under_way(texts: Sequence[str], wanted: Sequence[Member]) -> bool:
     return later == {(one.name, one.stage == LEARNER) for one in wanted}
 
 
-def _check_spare(members: Sequence[Member], silent: Sequence[str]) -> None:
-    """Refuse a change after which too few voters would be up. Raises ChangeRefused."""
-    wanted = Membership(members)
-    down = [name for name in wanted.voters if name in silent]
-    count = len(wanted.voters)
-    if down and spare(wanted.quorums, down) < 0:
-        raise ChangeRefused(
-            f"the members are unchanged: only {count - len(down)} of the {count} voters would be up, and writes would"
-            f" stop. First `replace {down[0]}` or `remove {down[0]}`",
-            FAILED,
-        )
+async def _roll_call(client: Client) -> StatusFields:
+    """Return a status of the leader in which every member is `silent` that had failed before this call. Raises NodeUnavailable.
+
+    A leader goes on counting a member for a while after its last message, and a new leader at first counts all. So this waits
+    for that long. Asking the members themselves would not do, because it matters whether the leader reaches them."""
+    first = await client.status(client.leader or "")
+    status, began = first, trio.current_time()
+    # The time that the leader allows may grow meanwhile.
+    while (left_s := began + _longest_unnoticed_s(status) - trio.current_time()) > 0:
+        await trio.sleep(max(left_s, _POLL_SECONDS))
+        status = await client.status(first["node"])
+    if status["role"] != "leader" or first["role"] != "leader" or status["term"] != first["term"]:
+        raise NodeUnavailable(f"{first['node']} no longer leads")
+    return status
+
+
+def _longest_unnoticed_s(status: StatusFields) -> float:
+    """Return for how long after its failure a member may be missing from `silent` (`node.replica.tolerance.with_leader`)."""
+    timeout_us = status.get("timeout_us") or SLOW_SILENT_US  # early releases do not say
+    allowed_us = timeout_us + SILENT_US
+    if status.get("slow"):
+        allowed_us = max(allowed_us, SLOW_SILENT_US)
+    # Its last message may still have been on its way.
+    return (allowed_us + (status.get("round_trip_us") or 0)) / 1e6
+
+
+def _missing_quorum(status: StatusFields, members: Sequence[Member], placement: Mapping[str, str], commit_domains: int) -> str:
+    """Return why the members who work now could not commit a change, or a write after it. Empty if they could. `status`: the
+    leader's. `members`: after the change. `placement`: node -> its power domain."""
+    # A member that is behind answers, but writes would wait for it as if it were down.
+    unable = dict.fromkeys(status.get("behind", ()), "is behind") | dict.fromkeys(status["silent"], "does not answer")
+
+    def lack_in(membership: Membership, verb: str) -> str:
+        up = [name for name in membership.voters if name not in unable]
+        causes = ", ".join(f"{name} {unable[name]}" for name in membership.voters if name in unable)
+        if not is_quorum(membership.quorums, up):
+            return f"only {len(up)} of the {len(membership.voters)} voters {verb} up, because {causes}"
+        domains = Domains(membership, placement, commit_domains)
+        if not domains.covered_by(up):
+            return f"fewer than {domains.needed} power domains (storage.commit_domains) {verb} up, because {causes}"
+        return ""
+
+    present = read_texts(status["members"])
+    if lack := lack_in(present, "are"):
+        return f"{lack}. A change is committed like a write, so first bring a member back; if you cannot, see `recover`"
+
+    later = Membership(members)
+    if lack := lack_in(later, "would be"):
+        name = next(name for name in later.voters if name in unable)
+        return f"{lack}, and writes would stop. First bring {name} back, or `replace {name}` or `remove {name}`"
+    return ""
 
 
 def _check_witnesses(members: Sequence[Member], witnesses: Collection[str]) -> None:

@@ -277,6 +277,16 @@ def test_the_next_step_waits_until_the_last_one_and_an_entry_of_this_leader_are_
     assert Leader("n1", "n2", "n3 leaving", commit=commit).next_step(term_start) == step
 
 
+@pytest.mark.parametrize(("stored_index", "step"), [(0, None), (1, ("n1", "n2", "n3 leaving"))])
+def test_a_change_relies_on_a_member_only_when_that_has_stored_the_first_step(
+    stored_index: int, step: tuple[str, ...] | None
+) -> None:
+    leader = Leader("n1", "n2", "n3 old")
+    leader.peers["n2"].match_index = stored_index  # it was heard a moment ago, and lacks at most this one entry
+
+    assert leader.next_step() == step
+
+
 def test_a_leader_that_will_be_removed_goes_on_with_the_change_only_while_it_cannot_hand_over() -> None:
     leader = Leader("n1 old", "n2", "n3")
     leader.backoff.attempt("n2", 0)  # which has failed
