@@ -37,6 +37,7 @@ NOT_RUN: Final = {
     r"^rm -r clusters/(shared|recovered)|(--folder|--trust|recover) clusters/shared": "needs other machines; see tests/hosts",
     r"--engine tcp://": "needs a Dask scheduler on another machine; test_worker.py and test_bench_engine.py start their own",
     r"^(kubectl|docker) |^cd clusters/pods": "needs Kubernetes; tests/kubernetes has a control plane",
+    r"^apt-get |uv python install|/opt/python-3": "would install a Python on this machine; tests/hosts has conda-forge's",
     r"pip install|jupyter lab": "needs a package index; test_notebook.py runs the notebook",
     r"drill (run|explore) .*--system|bench systems": "needs root and other programs; tests/sim/drill/systems runs shorter drills",
     r'crash-test --(setup "\$script|system \S*valkey)': "needs other programs; tests/sim/crash_answers tests most of them",

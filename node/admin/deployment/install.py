@@ -27,6 +27,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 PYTHON = (3, 15)
+HIDDEN_FOLDERS = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
+"""What the unit hides from the service, with ProtectHome and PrivateTmp."""
+WHERE_TO_GET_PYTHON = 'The guide "Run on several machines" has the commands'
 SERVICE = "ridethrough"
 UNIT = "ridethrough.service"
 UNITS = Path("/etc/systemd/system")
@@ -163,7 +166,7 @@ def change_to_a_new_python() -> None:
     if found is None or found == sys.executable:
         raise Refused(
             f"a node needs Python {version} or newer, and this is {sys.version.split()[0]}; install it so that root finds "
-            f"python{version}, for example in /usr/local/bin. Nothing was changed"
+            f"python{version}, for example in /usr/local/bin. {WHERE_TO_GET_PYTHON}. Nothing was changed"
         )
     os.execv(found, [found, *sys.argv])
 
@@ -174,13 +177,38 @@ def check_host(source: Path) -> None:
         raise Refused("only root can install a service; run this with sudo")
     if not Path("/run/systemd/system").is_dir():
         raise Refused("systemd does not run on this host")
-    python = Path(sys.executable).resolve()
-    if python.parts[1] in ("home", "root", "tmp"):
-        raise Refused(f"the service may not read {python}; run install.py with a Python in /usr or /opt")
+    check_reach(real_python())
+    check_reach(Path(os.__file__).resolve())  # the standard library may be elsewhere
     if os.path.ismount(HOME):
         raise Refused(f"systemd must make {HOME} a link; mount the node's volume at {PRIVATE_HOME} instead")
     if source.is_relative_to(HOME.resolve()) or source.is_relative_to(PRIVATE_HOME):
         raise Refused(f"{HOME} belongs to the running node; copy the folder from your machine to another place, such as /root")
+
+
+def real_python() -> Path:
+    """Return the program file of this Python, without links and outside of any virtual environment.
+
+    A new environment refers to the path by which its Python was started. That may be a link which only root can follow, such as
+    one in ~/.local/bin."""
+    return Path(sys._base_executable).resolve()  # type: ignore[attr-defined]
+
+
+def check_reach(path: Path) -> None:
+    """Raise Refused unless the service can use this file of Python. The path must be without links."""
+    for hidden in HIDDEN_FOLDERS:
+        if path.is_relative_to(Path(hidden).resolve()):
+            raise Refused(
+                f"the service may not read {path}, because it cannot see {hidden}; run install.py with a Python in /usr or /opt."
+                f" {WHERE_TO_GET_PYTHON}"
+            )
+    # The service has a user of its own. So it has the rights of "others", which a umask of 077 or 027 takes away.
+    needed = {**dict.fromkeys(reversed(path.parents), stat.S_IXOTH), path: stat.S_IROTH}
+    for part, right in needed.items():
+        if not mode_of(part) & right:
+            raise Refused(
+                f"the service may not read {path}, because {part} is closed to other users; open Python's folder to them with"
+                " `chmod -R o+rX`, or run install.py with another Python"
+            )
 
 
 def lock_out_others() -> None:
@@ -367,9 +395,10 @@ def prepare_packages(requirements: Path) -> Path:
     """Return a virtual environment with these packages. Makes it if it is not there yet."""
     folder = VERSIONS / f"packages-{short_hash(requirements.read_bytes())}"
     finished = folder / "finished"  # an environment cannot be renamed, so a file says that it is complete
-    if not exists(finished):
+    if not exists(finished) or (folder / "bin/python").resolve() != real_python():
         say("installing its packages with pip")
-        run(sys.executable, "-m", "venv", "--clear", folder, advice="On Debian and Ubuntu: apt-get install python3-venv")
+        package = f"python{sys.version_info.major}.{sys.version_info.minor}-venv"
+        run(real_python(), "-m", "venv", "--clear", folder, advice=f"If this Python is from apt: apt-get install {package}")
         # Without bytecode: the service keeps its own, in its cache folder.
         pip = (folder / "bin/python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile")
         run(*pip, "-r", requirements, advice="The host must reach a package index; /etc/pip.conf can name your own")
@@ -379,8 +408,10 @@ def prepare_packages(requirements: Path) -> Path:
 
 
 def short_hash(data: bytes) -> str:
-    """Return a name for this content. It changes with the host's Python, too, for which the packages are installed."""
-    return hashlib.sha256(data + repr(sys.version_info[:2]).encode()).hexdigest()[:12]
+    """Return a name for this content. It changes with the version and the place of the host's Python, too. So an environment is
+    never kept for another Python than its own, and the node moves to a new Python as it does to a new program."""
+    python = (sys.version_info[:2], str(real_python()))
+    return hashlib.sha256(data + repr(python).encode()).hexdigest()[:12]
 
 
 def switch_to(program: Path, unit: bytes) -> None:
