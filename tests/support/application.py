@@ -50,9 +50,14 @@ class Application:
 
         wait_until(has_written, "the cluster takes writes", 300)
 
+    def served_requests(self, cluster: str) -> list[str]:
+        """Try a write and a linearizable read for a while, and return those that have succeeded."""
+        printed = self._hosts.operate(f"python {PROGRAM} try {cluster}/clients/default {self._machine}")
+        return json.loads(printed.splitlines()[-1])
+
     def assert_kept(self, cluster: str, numbers: set[int]) -> None:
         printed = self._hosts.operate(f"python {PROGRAM} read {cluster}/clients/default {self._machine}")
         found = json.loads(printed.splitlines()[-1])
         assert numbers
-        assert numbers - set(found) == set()
+        assert numbers - set(found) == set(), "acknowledged writes are lost"
         assert len(found) == len(set(found)), "a write has taken effect twice"

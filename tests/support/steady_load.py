@@ -2,6 +2,7 @@
 
 steady_load.py write CLIENT_FOLDER MACHINE FILE    until its input ends; appends each acknowledged number to FILE
 steady_load.py read CLIENT_FOLDER MACHINE          prints the numbers that the cluster has
+steady_load.py try CLIENT_FOLDER kv                prints which of a write and a linearizable read succeed
 """
 
 import contextlib
@@ -18,6 +19,8 @@ from ridethrough import ClientError, Consistency, SyncClient, kv
 
 KEYS = 50
 PAUSE_S = 0.05
+TRY_S = 15
+"""Time for dozens of elections."""
 
 
 def write(client, machine, path):
@@ -49,11 +52,24 @@ def read(client, machine):
     return numbers
 
 
+def try_both(client):
+    succeeded = []
+    with contextlib.suppress(ClientError):
+        client.submit(kv.put(b"try", b""), deadline_s=TRY_S)
+        succeeded.append("write")
+    with contextlib.suppress(ClientError):
+        client.query(kv.get(b"try"), Consistency.LINEARIZABLE, patience_ms=TRY_S * 1000)
+        succeeded.append("read")
+    return succeeded
+
+
 def main(action, folder, machine, *path):
     where = file.load(Path(folder))
     with SyncClient(where.members, where.tls, cluster=where.cluster, signing=where.signing) as client:
         if action == "write":
             write(client, machine, Path(*path))
+        elif action == "try":
+            print(json.dumps(try_both(client)))
         else:
             print(json.dumps(read(client, machine)))
 
