@@ -220,6 +220,7 @@ def leaving_leader() -> Solo:
     reply(solo, "n2 n3", 1, priority=0)
     change(solo, "n2", "n3")
     reply(solo, "n2 n3", 2, priority=0)
+    solo.later(TIMING.heartbeat)  # n3 has stored the first step only after its commit, so the next one comes with a heartbeat
     write(solo)
     reply(solo, "n2 n3", 3, priority=0)
     solo.sync()

@@ -25,6 +25,7 @@ class Interrupted:
     """A client whose user presses Ctrl-C during the call `during`."""
 
     leader = "n1"
+    links = ()
 
     def __init__(self, during: str) -> None:
         self.during = during
@@ -38,7 +39,7 @@ class Interrupted:
 
     async def status(self, _: str) -> dict[str, Any]:
         self._call("status")
-        return {"members": ["n1", "n2", "n3"], "silent": []}
+        return {"node": "n1", "role": "leader", "term": 1, "timeout_us": 1, "members": ["n1", "n2", "n3"], "silent": []}
 
     async def change_members(self, *_: Any) -> None:
         self._call("change_members")
@@ -84,6 +85,7 @@ class SlowToApply:
     `speed` entries a second."""
 
     leader = "n1"
+    links = ()
 
     def __init__(self, folder: Path, speed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self.members = ["n1", "n2", "n3"]
@@ -103,7 +105,7 @@ class SlowToApply:
         commit = 1000 + int(100 * trio.current_time())
         applied = min(commit, int(self.speed * trio.current_time())) if node == "n4" else commit
         fixed = {"role": "leader", "leader": "n1", "members_settled": True, "silent": [], "spare": 1, "quarantined": None}
-        return {**fixed, "members": self.members, "commit_index": commit, "applied_index": applied}
+        return {**fixed, "node": node, "term": 1, "members": self.members, "commit_index": commit, "applied_index": applied}
 
     async def change_members(self, wanted: list[str], _: list[str]) -> None:
         self.members = wanted

@@ -36,6 +36,7 @@ class Leader:
     time that somebody asks for the status, unless it waits for a new node on another host."""
 
     leader = "n1"
+    links = ()
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / "members.txt"
@@ -55,7 +56,7 @@ class Leader:
     async def status(self, _: str) -> dict[str, Any]:
         now = self.membership
         self._store(now.following([one.name for one in now.members if self.new_nodes_run or one.stage != NEW]))
-        fixed = {"role": "leader", "leader": "n1", "silent": [], "spare": 0, "quarantined": None}
+        fixed = {"node": "n1", "term": 1, "role": "leader", "leader": "n1", "silent": [], "spare": 0, "quarantined": None}
         return {**fixed, "members": list(now.texts), "members_settled": not now.changing, "commit_index": 1, "applied_index": 1}
 
     async def change_members(self, wanted: list[str], seen: list[str]) -> None:
