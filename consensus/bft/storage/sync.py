@@ -82,7 +82,8 @@ class _MissingItem:
     sent_at: dict[NodeId, int] = field(default_factory=dict)
     """Peer -> when it was last sent a request that is still unanswered."""
     answered_tries: int = 0
-    """The value of `tries` when a peer last answered that it has deleted the item. Only later tries were in vain."""
+    """The value of `tries` when a peer last answered that it has deleted the item, or sent other batches. Only later tries were
+    in vain."""
 
 
 class Synchronizer:
@@ -121,6 +122,8 @@ class Synchronizer:
         self._sources = Sources(ledger.timing.resend)
         self._doubted: set[NodeId] = set()
         """Peers that have not sent a certified batch, and have yet to say whether they still have its block."""
+        self._fetched_at = -1
+        """When a missing batch last arrived."""
         self._clean_at = 0
         """When to delete unneeded pending blocks, if there are many."""
 
@@ -393,6 +396,7 @@ class Synchronizer:
         want = self._batches.pop(digest, None)
         if want is not None:
             self._end_wait(want, now)
+            self._fetched_at = now
         return self._needed_by.pop(digest, [])
 
     # --------------------------------------------------------------------------------------- missing states
@@ -462,6 +466,10 @@ class Synchronizer:
         blocks_too: dict[NodeId, bytes] = {}
         for digest, want in self._batches.items():
             if want.ask_at <= now:
+                if self._fetched_at >= want.asked_at:
+                    # Peers limit what they send at a time, so this batch may just have been too far back in the request. If the
+                    # waits grew for that, a member would catch up the more slowly the more it lacks.
+                    want.answered_tries = want.tries
                 if want.awaited:
                     self._doubted.add(want.awaited)
                     blocks_too.setdefault(want.awaited, self._needed_by[digest][0])
