@@ -16,8 +16,9 @@ Ordering rules. Comments, tests and documents refer to them by number.
    - Raft waits with `RequestVote`, `RequestVoteReply` and `AppendEntriesReply`.
    - Raft sends at once: `AppendEntries` and `InstallSnapshot`, because a leader's term is durable already, and it does not count
      its own copy of an entry too early (rule 3); `PreVote` and `PreVoteReply`, which bind nobody; `LentEntries`, which the
-     borrower checks; `Confirmed`, which repeats what its receiver has promised; `ReadRequest` and `ReadReply`; `Alive`, which
-     acknowledges nothing; and `TimeoutNow`, `CanLead`, `Ping`, `Pong`, `Pulse` and `Echo`, which only decide who tries to lead.
+     borrower checks; `Confirmed`, which repeats what its receiver has promised; `Readmitted`, which reports a commit;
+     `ReadRequest` and `ReadReply`; `Alive`, which acknowledges nothing; and `TimeoutNow`, `CanLead`, `Ping`, `Pong`, `Pulse` and
+     `Echo`, which only decide who tries to lead, or carry stamps of what is durable already.
    - BFT waits with `Proposal`, `Vote`, `Timeout` and `CheckpointVote`.
    - BFT sends at once: `Certificates` and `Blocks`, which the receiver verifies; `Batch`, whose storage only a vote promises;
      `Handover`, which is a certificate, too; `Consent`, `ChangeConsent` and `Presence`, which are signed, but promise nothing
@@ -215,8 +216,8 @@ class CoreView:
     """Index of the newest snapshot whose hash a quorum has signed (BFT only); 0 if there is none. Peers are told to fetch this
     snapshot, so if this node has it, it must keep it even when it has newer ones."""
     rolled_back_from: int = 0
-    """If this node has learned since its start that it runs on an older copy of its disk: index of an entry that it had confirmed
-    and then lacked. Otherwise 0."""
+    """If this node has found that it runs on an older copy of its disk, and has not both rejoined and restarted since: an index
+    that the newer disk had reached (at least 1), or with BFT the first one that was not committed here. Otherwise 0."""
     conflict_index: int = 0
     """Index of an entry that is committed here, while a leader has committed another one. This node then takes no part any more,
     also after a restart, and neither its log nor its state is replaced. 0 if there is none."""
@@ -237,6 +238,8 @@ class CoreView:
     """On a Raft follower: its leader's links are full, and its own would be too if it led."""
     epoch: int = 0
     """With BFT: the number of the committee. Rounds begin at 1 again in each epoch."""
+    rejoining: tuple[NodeId, ...] = ()
+    """Members that count for no quorum, because their disks have lost promises, as far as this node knows."""
 
 
 class Out:

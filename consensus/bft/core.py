@@ -57,6 +57,7 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.policy.trials import Trials
 from consensus.bft.roster import Roster
 from consensus.bft.signing import CachingKeyring, Keyring, proposal_statement, timeout_statement
+from consensus.bft.storage import rollback
 from consensus.bft.storage.ledger import Ledger
 from consensus.bft.storage.mempool import Check, Mempool, accept_all
 from consensus.bft.storage.reads import Reads
@@ -115,6 +116,10 @@ class BftCore:
         self._rng = rng
         self._check = check
         self._nonces = nonces
+        self.notices_rollback = nonces is not None
+        """Whether a signature that this member does not remember makes it rejoin (`storage.rollback`). A test that also signs
+        with this member's key switches it off."""
+        self._rolled_back_from = 0
         self.deadline = NEVER
         self.rejected: Counter[str] = Counter()
         """Number of messages and blocks that were not used, by reason."""
@@ -350,6 +355,7 @@ class BftCore:
     def persisted(self, ticket: int, now: int, out: Out) -> None:
         if not self.ledger.journal.persisted(ticket, now):
             return
+        self._rejoining.persisted(out)
         self._count_own(now, out)
         self.ledger.deliver(now, out)
         self.ledger.transfer.persisted(ticket, now, out)
@@ -452,6 +458,18 @@ class BftCore:
             leader = self.leader(tip.block, round)
             if leader != self.node:
                 self._responder.help(leader, now, out)
+
+    def _notice_rollback(self, now: int, out: Out) -> None:
+        """Sign nothing more, because a certificate has shown that this member runs on an older copy of its disk."""
+        if self.state.forgot or not self.notices_rollback:
+            return
+        sometimes("a member finds its own signature in a certificate, and does not remember it")
+        self.ledger.journal.record(out, now, self.ledger.forget())
+        self._voter.drop_unsent()
+        self._reads.drop_own_answer()
+        self._rejoining.begin_again()
+        self._rolled_back_from = self.tree.committed.block.index + 1
+        out.changed = True
 
     def _try_to_rejoin(self, now: int, out: Out) -> None:
         if self._rejoining.advance(now, out):
@@ -642,7 +660,12 @@ class BftCore:
         if not self._reads.wants(sender, message.nonce):
             return
         if message.high_qc and message.high_qc != self.state.last_signed.high_qc:
-            self._use_qc(self._verifier.qc(message.high_qc), message.high_qc, sender, now, out)
+            highest = self._verifier.qc(message.high_qc)
+            if self._reads.is_outdated(sender, highest.round):
+                sometimes("an answer to a read barrier comes from an older copy of a disk")
+                self._responder.help(sender, now, out)
+                return
+            self._use_qc(highest, message.high_qc, sender, now, out)
         self._reads.answered(sender)
 
     def _on_checkpoint_vote(self, sender: NodeId, message: CheckpointVote, now: int, out: Out) -> None:
@@ -709,6 +732,8 @@ class BftCore:
     def _use_qc(self, qc: QuorumCertificate, encoded: bytes, sender: NodeId, now: int, out: Out) -> None:
         """Use a verified quorum certificate: keep it if it is the highest so far, commit blocks, enter the next round. `sender`
         is the member whose message led to it. If the certified block is missing here, it is requested from that member first."""
+        if qc.round > self.state.safety.voted_round and rollback.has_forgotten_vote(self.ledger, qc):
+            self._notice_rollback(now, out)
         placed = self.tree.get(qc.block)
         if self.state.see_qc(qc, encoded) and placed is None:
             self.sync.request(qc, (sender,), now)
@@ -723,6 +748,8 @@ class BftCore:
     def _use_tc(self, tc: TimeoutCertificate, encoded: bytes, sender: NodeId, now: int, out: Out) -> None:
         """Use a verified timeout certificate. It contains the latest quorum certificate that its signers knew. That one is used
         first, because the parent of the next block must have this certificate or a higher one."""
+        if rollback.has_forgotten_timeout(self.ledger, tc):
+            self._notice_rollback(now, out)
         self._use_qc(self._verifier.qc(tc.high_qc), tc.high_qc, sender, now, out)
         self.state.see_tc(tc, encoded)
         if tc.round >= self.pacemaker.round:
@@ -762,6 +789,8 @@ class BftCore:
             parent = self.sync.admit(pending, now)
             if parent is None:
                 continue
+            if not pending.proposed and rollback.has_forgotten_vote(self.ledger, pending.justify):
+                self._notice_rollback(now, out)
             placed = self.ledger.add(pending.block, parent, now, out)
             self._certify(parent, now, out)
             if digest == self.state.high_qc.block:
@@ -882,5 +911,6 @@ class BftCore:
             evidence=self.evidence,
             rejected=self.rejected,
             rejoining=self.rejoining,
+            rolled_back_from=self._rolled_back_from,
             now=self._now,
         )

@@ -54,7 +54,7 @@ def _slow(ledger: Ledger, health: Health, slowness: Slowness, now: int) -> list[
 
 def view(
     *, ledger: Ledger, pacemaker: Pacemaker, leader: Leader, health: Health, switch: Switch, transition: Transition,
-    evidence: Evidence, rejected: Counter[str], rejoining: bool, now: int,
+    evidence: Evidence, rejected: Counter[str], rejoining: bool, rolled_back_from: int, now: int,
 ) -> CoreView:  # fmt: skip
     """Return the result of `Core.observe`."""
     committee, tree, state = ledger.committee, ledger.tree, ledger.state
@@ -110,6 +110,8 @@ def view(
         timeout=ledger.waits.round,
         sync_time=health.sync_time,
         epoch=committee.epoch,
+        rejoining=(ledger.node,) if rejoining else (),
+        rolled_back_from=rolled_back_from,
         members_settled=not (ledger.has_ended or ledger.lacks_state),
         facts=facts,
     )

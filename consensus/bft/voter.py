@@ -78,6 +78,11 @@ class Voter:
         if self._lingering is not None and self._lingering[0].round < self._state.high_qc.round:
             self._lingering, self.deadline = None, NEVER
 
+    def drop_unsent(self) -> None:
+        """Neither spread nor count what this node has signed so far."""
+        self._lingering, self.deadline = None, NEVER
+        self._uncounted.clear()
+
     def propose(self, block: Block, parent_round: int, tc: TimeoutCertificate | None, now: int, out: Out) -> None:
         """Sign and send a proposal, and vote for it. `block` is in the tree. `tc`: the timeout certificate of the previous round;
         None if the block's parent is of the previous round. Raises SafetyViolation if the safety rules forbid the proposal or the

@@ -18,18 +18,21 @@ from consensus.marks import sometimes
 from consensus.raft import follower, recovery
 from consensus.raft.election import CANDIDATE, FOLLOWER, LEADER, PRECANDIDATE, Election, VoteRefusal
 from consensus.raft.extensions.adaptive_timeouts import AdaptiveTimeouts
+from consensus.raft.extensions.announcements import Announcements
 from consensus.raft.extensions.commit_domains import CommitDomains
-from consensus.raft.extensions.disk_rollback import Acknowledgements, Announcements, Confirmed, DiskRollback
+from consensus.raft.extensions.disk_rollback import Confirmed, DiskRollback, Readmissions, Readmitted
 from consensus.raft.extensions.disk_space import DiskSpace
 from consensus.raft.extensions.disk_speed import DiskSpeed
 from consensus.raft.extensions.eligibility import Eligibility
 from consensus.raft.extensions.flow_control import AdaptiveWindow
 from consensus.raft.extensions.leadership_transfer import LeadershipTransfer, TimeoutNow
+from consensus.raft.extensions.log_conflicts import LogConflicts
 from consensus.raft.extensions.log_lending import LentEntries, LogLending
 from consensus.raft.extensions.probes import Echo, Pulse
 from consensus.raft.extensions.signs_of_life import Alive, SignsOfLife
 from consensus.raft.extensions.slow_leader.bandwidth_probe import MESSAGE_BYTES
 from consensus.raft.extensions.slow_leader.detector import SlownessDetector
+from consensus.raft.extensions.stamps import PeerStamps
 from consensus.raft.extensions.step_down import Reason, StepDown
 from consensus.raft.extensions.survey import CanLead, Ping, Pong, Survey
 from consensus.raft.leader import LeaderState
@@ -48,6 +51,7 @@ from consensus.raft.messages import (
 from consensus.raft.persistent import PersistentState
 from consensus.raft.progress import keep_for_fetchers
 from consensus.raft.reads import FollowerReads
+from consensus.raft.records import Stamp
 from consensus.raft.timing import SafetyViolation, Timing
 
 _ROLE_NAMES: Final = tuple(role.name.lower() for role in Role)
@@ -103,9 +107,11 @@ class RaftCore:
         self.lending = LogLending(state, election, self.eligibility, self.space)
         self.adaptive_timeouts = AdaptiveTimeouts(state, election)
         self.signs_of_life = SignsOfLife(state, election, self.disk_speed)
-        self.rollback = DiskRollback(state, self.timing.heartbeat)
-        self.acknowledgements = Acknowledgements(state)
+        self.rollback = DiskRollback(state, election, rng)
+        self.readmissions = Readmissions(state)
+        self.peer_stamps = PeerStamps(state, election)
         self.announcements = Announcements(state, election)
+        self.conflicts = LogConflicts(state)
 
         self._handlers: dict[type, Handler] = {
             AppendEntries: self._on_append_entries,
@@ -124,8 +130,9 @@ class RaftCore:
             CanLead: self.transfer.on_can_lead,
             LentEntries: self.lending.on_lent_entries,
             Confirmed: self._on_reminder,
+            Readmitted: self.rollback.on_readmitted,
             Pulse: self._on_probe,
-            Echo: self.slowness.on_echo,
+            Echo: self._on_echo,
             Alive: self._on_alive,
         }
 
@@ -169,7 +176,7 @@ class RaftCore:
 
         # The term of a message counts only if the extensions let this server use the message.
         if type(message) is InstallSnapshot:
-            return self.rollback.snapshot_conflict(message.index, message.index_term) > 0
+            return self.conflicts.snapshot_conflict(message.index, message.index_term) > 0
         if type(message) is LentEntries:
             return not self.lending.wants_entries(now)
         if type(message) is Confirmed:
@@ -221,11 +228,11 @@ class RaftCore:
         if leader is not None:
             self.lending.loans.clear()
             self.transfer.backoff.follows(leader)
+            self.peer_stamps.end_election()
 
         if self.leading is not None:
             self.lending.loans.clear()
             self.transfer.end_term()
-            self.acknowledgements.keep(self.leading.progress)
             if self.space.full:
                 self.election.let_others_first()
             self.leading = None
@@ -261,7 +268,7 @@ class RaftCore:
         terms = follower.entry_terms(message) if message.entries else []
         if terms is None:
             return  # a malformed message gets no reply
-        if message.prev_index <= self.state.commit_index and self.rollback.contradicts_commit(message, terms, now, out):
+        if message.prev_index <= self.state.commit_index and self.conflicts.contradicts_commit(message, terms, now, out):
             if self.state.conflict_index:
                 self._become_follower(message.term, None, now, out)  # that leader's read indexes say nothing about this log
             return
@@ -274,6 +281,7 @@ class RaftCore:
         """Send the reply when the entries that it acknowledges are durable, with what the extensions have to report."""
         reply.full = self.space.full
         reply.priority = self.eligibility.priority
+        reply.nonce = self.rollback.nonce
         if reply.success:
             self.lending.bound_term = reply.term
         else:
@@ -290,7 +298,6 @@ class RaftCore:
         The extensions have three reasons to wait for another time-out instead."""
         election = self.election
         had_leader = election.leader is not None
-        self.acknowledgements.remind_all(out)
 
         if self.eligibility.holds_back(now):
             election.forget_leader(out)
@@ -324,11 +331,12 @@ class RaftCore:
             self._become_leader(now, out)
 
     def _on_request_vote(self, sender: NodeId, message: RequestVote, now: int, out: Out) -> None:
+        self._judge_stamps(message.stamps, now, out)
         if self.election.is_disruptive(message, now):
             sometimes("a request for votes is ignored: a leader is heard")
             return
         refusal = self.election.why_refuse_vote(sender, message)
-        granted = refusal is None and not self.announcements.forbid_vote(message, now)
+        granted = refusal is None and not self.state.forgot and not self.announcements.forbid_vote(message, now)
         self.election.answer_vote_request(sender, granted, now, out)
 
     def _on_request_vote_reply(self, sender: NodeId, message: RequestVoteReply, now: int, out: Out) -> None:
@@ -337,14 +345,13 @@ class RaftCore:
 
     def _on_pre_vote(self, sender: NodeId, message: PreVote, now: int, out: Out) -> None:
         """Tell the sender whether this server would vote for it. The request shows the sender's log, so it is also the occasion
-        on which the extensions send reminders, entries and announcements."""
-        self.acknowledgements.remind(sender, (message.last_term, message.last_index), out)
+        on which the extensions send entries and announcements."""
         self.announcements.note(sender, message, now)
 
         refusal = self.election.why_refuse_pre_vote(message, now)
         if refusal is VoteRefusal.LOG_BEHIND:
             self.lending.offer(sender, message, now, out)
-        granted = refusal is None and not self.announcements.forbid_pre_vote(message, now)
+        granted = refusal is None and not self.state.forgot and not self.announcements.forbid_pre_vote(message, now)
         self.election.answer_pre_vote(sender, message, granted, out)
 
         if granted:
@@ -356,6 +363,9 @@ class RaftCore:
 
     def _on_pre_vote_reply(self, sender: NodeId, message: PreVoteReply, now: int, out: Out) -> None:
         self.survey.answered[sender] = now
+        self._judge_stamps(message.stamps, now, out)
+        if self.election.role is PRECANDIDATE:
+            self.peer_stamps.pass_on(sender, message.stamps)
         if self.election.count_pre_vote(sender, message):
             self._count_votes(now, out)
 
@@ -375,14 +385,16 @@ class RaftCore:
         self.lending.bound_term = self.state.term
         self.transfer.begin_term(leader.progress)
         self.step_down.begin_term(now)
-        self.rollback.begin_term(now)
+        self.announcements.begin_term(now)
+        self.readmissions.begin_term()
+        self.peer_stamps.end_election()
         leader.begin(now, out)
 
     def _tick_as_leader(self, leader: LeaderState, now: int, out: Out) -> None:
         """Once in each heartbeat interval: step down if there is a reason, and otherwise send heartbeats."""
         reason = self.step_down.reason(leader, now)
         if reason not in (Reason.DISK_STALLED, Reason.DISK_FULL):
-            self.rollback.record_commit_if_idle(now, out)
+            self.announcements.record_commit_if_idle(now, out)
         if reason is Reason.REMOVED:
             leader.send_last_heartbeats(now, out)
             self.transfer.hand_over_at_once(now, out)
@@ -425,15 +437,12 @@ class RaftCore:
             return
 
         # Each reply is also evidence of whether the follower's disk has forgotten something (`disk_rollback`).
-        if message.lost:
-            self.acknowledgements.keep(leader.progress)
+        if message.nonce:
+            self.readmissions.on_nonce(leader, sender, message.nonce, now, out)
         leader.on_reply(sender, message, now, out)
         if not message.success:
-            self.acknowledgements.on_rejection(leader, sender, message, out)
+            self.readmissions.on_rejection(leader, sender, message, out)
             leader.on_rejection(sender, message, now, out)
-            self.acknowledgements.remind(sender, (message.hint_term, message.hint_index), out)
-        elif message.index < self.state.log.base_index:
-            self.acknowledgements.on_old_acknowledgement(sender, message.index, out)
 
     def _not_leader(self) -> Refusal:
         leader, term = self.election.leader, self.state.term
@@ -475,7 +484,6 @@ class RaftCore:
 
         keep = self.state.log.first_with_tail(meta.index, self.timing.retain_bytes)
         if self.leading is not None:
-            self.acknowledgements.keep(self.leading.progress)  # while the log still has the terms of those entries
             keep = keep_for_fetchers(
                 peers=self.leading.progress.values(),
                 log=self.state.log,
@@ -504,7 +512,7 @@ class RaftCore:
     def snapshot_offered(self, index: int, term: int, now: int, out: Out) -> None:
         """Compare the log with a peer's snapshot, which ends with the entry at `index`, of `term`, before it is fetched. If they
         contradict each other, this server never takes part again, and steps down if it leads."""
-        if not self.state.conflict_index and (differs_at := self.rollback.snapshot_conflict(index, term)):
+        if not self.state.conflict_index and (differs_at := self.conflicts.snapshot_conflict(index, term)):
             self.state.record_conflict(differs_at, now, out)
             self._become_follower(self.state.term, None, now, out)
             self._set_deadline(now)
@@ -529,6 +537,7 @@ class RaftCore:
         if self.role == FOLLOWER and leader is not None and leader_has_it:
             reply = follower.acknowledgement(state, meta.index, read_round=0)
             reply.full, reply.priority = self.space.full, self.eligibility.priority
+            reply.nonce = self.rollback.nonce
             out.wait.append((leader, reply))
 
     # ------------------------------------------------------------------------------------ read index (thesis 6.4)
@@ -595,6 +604,7 @@ class RaftCore:
         if self.role != FOLLOWER:
             self._become_follower(self.state.term, None, now, out)
         self.state.record_commit(now, out)
+        self.state.record_deferred(now, out)
         self.eligibility.set_resigned(True)
         self._set_deadline(now)
 
@@ -605,14 +615,22 @@ class RaftCore:
 
     def _send_probes(self, now: int, out: Out) -> None:
         self.adaptive_timeouts.update(self.slowness.fresh_links(), self.slowness.sync_time(now), now)
+        if not self.state.unfinished_writes:
+            self.state.record_deferred(now, out)
         must_take_over = self.slowness.tick(now, out)
         if must_take_over:
             sometimes("a follower takes over from a slow leader without being asked")
             self._take_over(now, out)
 
     def _on_probe(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
-        self.slowness.on_probe(sender, message, now, out)
+        self._judge_stamps(message.stamps, now, out)
+        self.slowness.on_probe(sender, message, self.rollback.history.stamp(out), now, out)
         self.transfer.on_probe(sender, message, now, out)
+
+    def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
+        self.slowness.on_echo(sender, message, now, out)
+        if message.stamp is not None:
+            self.peer_stamps.note(sender, message.stamp, message.sent_at, now)
 
     def set_load(self, busy: int, pace: int) -> None:
         self.slowness.busy, self.slowness.pace = busy, pace
@@ -629,14 +647,13 @@ class RaftCore:
             self.signs_of_life.on_alive(self.leading, sender, message, now, out)
 
     def _on_reminder(self, sender: NodeId, reminder: Confirmed, now: int, out: Out) -> None:
-        """A peer reminds this server of an entry that it has acknowledged. If the entry is missing, this server runs on an older
-        copy of its disk. It must not lead until it has the entry again, so it steps down."""
-        if not self.rollback.has_forgotten(reminder):
-            return
-        entry = (reminder.index_term, reminder.index)
-        if self.role != FOLLOWER and entry > self.state.position:
+        if self.rollback.judge_reminder(reminder, now, out) and self.role != FOLLOWER:
             self._become_follower(self.state.term, None, now, out)
-        self.rollback.note_forgotten(entry, self.election.leader, now, out)
+
+    def _judge_stamps(self, stamps: Sequence[Stamp], now: int, out: Out) -> None:
+        """Neither lead nor campaign any longer if these stamps show that this server runs on an older copy of its disk."""
+        if self.rollback.judge_stamps(stamps, now, out) and self.role != FOLLOWER:
+            self._become_follower(self.state.term, None, now, out)
 
     def disk_space(self, room: int, now: int, out: Out) -> None:
         self.space.set_room(room, now)
@@ -644,15 +661,23 @@ class RaftCore:
     # ------------------------------------------------------------------------------ start, journal and status
 
     def recover(self, journal: Iterable[Record], snapshot: SnapshotMeta | None) -> None:
-        recovery.recover(self.state, journal, snapshot)
+        self._recover(list(journal), snapshot, None)
 
     def recover_damaged(self, journal: Iterable[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record]) -> None:
         """Like `recover`, for a journal or snapshot of which a part is damaged. `after_damage`: the intact records after that
         part. They must contain a record from `promise`, otherwise ValueError is raised."""
+        self._recover(list(journal), snapshot, after_damage)
+
+    def _recover(self, journal: list[Record], snapshot: SnapshotMeta | None, after_damage: Sequence[Record] | None) -> None:
         recovery.recover(self.state, journal, snapshot, after_damage)
+        intact = [*journal, *(after_damage or ())]
+        self.rollback.history.recover(intact, is_damaged=after_damage is not None)
+        self.peer_stamps.recover(intact)
 
     def start(self, now: int, out: Out) -> None:
         self.state.start(now, out)
+        self.rollback.start(now, out)
+        self.peer_stamps.start(now)
         self.slowness.start(now)
         self.lending.start(now)
         self.announcements.start(out)
@@ -666,7 +691,7 @@ class RaftCore:
         return self.state.promise()
 
     def state_records(self) -> list[Record]:
-        return self.state.state_records()
+        return [*self.rollback.records(), *self.peer_stamps.records(), *self.state.state_records()]
 
     def applied(self, index: int, digest: bytes, now: int, out: Out) -> None:
         """Does nothing. Only the BFT core needs the digest: its members sign the state at certain entries."""
@@ -674,6 +699,11 @@ class RaftCore:
     def slow_members(self, now: int) -> list[NodeId]:
         """Return the voters that some voter calls slow."""
         return sorted(self.slowness.slow)
+
+    def _rejoining_members(self) -> tuple[NodeId, ...]:
+        if self.leading is not None:
+            return tuple([peer for peer, progress in self.leading.progress.items() if not progress.counts])
+        return (self.node,) if self.state.forgot else ()
 
     def observe(self) -> CoreView:
         state, leading, members = self.state, self.leading, self.state.log.membership
@@ -707,6 +737,7 @@ class RaftCore:
             full=tuple(self.space.full_members(leading)),
             lost_up_to=state.lost[1],
             rolled_back_from=self.rollback.rolled_back_from,
+            rejoining=self._rejoining_members(),
             conflict_index=state.conflict_index,
             domains=domains.of if domains else {},
             commit_domains=domains.needed if domains else 1,

@@ -19,6 +19,7 @@ from consensus.core import NEVER, NodeId, Out, Role
 from consensus.marks import sometimes
 from consensus.raft.messages import PreVote, PreVoteReply, RequestVote, RequestVoteReply
 from consensus.raft.persistent import PersistentState
+from consensus.raft.records import Stamp
 from consensus.raft.timing import Timeouts, Timing
 
 FOLLOWER: Final = Role.FOLLOWER
@@ -58,6 +59,7 @@ class Election:
         "heard_leader_at",
         "leader",
         "role",
+        "stamps",
         "timeouts",
         "waits_since",
     )
@@ -82,6 +84,9 @@ class Election:
         """Whether the timer includes the time that the voters of an election need for their writes."""
         self.goes_last = False
         """Whether this server always lets the timers of the others expire first."""
+        self.stamps: list[Stamp] = []
+        """Not in the paper: what this server knows of the others' disks. It is sent along with requests for votes and answers to
+        pre-votes. An extension replaces the list, and never changes it."""
 
     # ------------------------------------------------------------------------------------------------ roles
 
@@ -115,7 +120,7 @@ class Election:
         self.reset_for_election(now)
 
         # Request the votes of the others. The requests leave only when the new term and the vote are durable.
-        message = RequestVote(state.term, state.log.last_index, state.log.last_term, planned)
+        message = RequestVote(state.term, state.log.last_index, state.log.last_term, planned, self.stamps)
         out.wait.extend((peer, message) for peer in self.other_voters())
 
     def become_leader(self, out: Out) -> None:
@@ -301,7 +306,7 @@ class Election:
         # This reply need not wait for the disk, because it does not bind this server. It only decides whether the sender goes on
         # to request votes, and the term in it can only raise the sender's term.
         term = message.term if granted else self._state.term
-        out.now.append((sender, PreVoteReply(term, granted)))
+        out.now.append((sender, PreVoteReply(term, granted, self.stamps)))
 
     def is_disruptive(self, message: RequestVote, now: int) -> bool:
         """Return whether a vote request would depose a working leader, and so must be ignored (thesis 4.2.3). A server that has

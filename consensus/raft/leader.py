@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from consensus import quorum
-from consensus.core import EntryKind, NodeId, Out, Refusal, RefusalCode, Token
+from consensus.core import NEVER, EntryKind, NodeId, Out, Refusal, RefusalCode, Token
 from consensus.marks import sometimes
 from consensus.raft.member_change import MemberChange
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot, ReadReply
@@ -175,7 +175,7 @@ class LeaderState:
         # A loop, because a comprehension costs a function call, and this runs for every reply.
         reached = {self._node: state.durable_index}  # this leader counts only what is on its own disk
         for peer, progress in self.progress.items():
-            reached[peer] = progress.match_index
+            reached[peer] = progress.match_index if progress.counts else 0
         index = quorum.reached_by_quorum(self._members.quorums, reached)
         if self._commit_limit is not None:
             index = min(index, self._commit_limit(reached))
@@ -202,7 +202,7 @@ class LeaderState:
         """Check-quorum (thesis 6.2): return whether a majority has answered within two election time-outs."""
         heard = {self._node: now}
         for peer, progress in self.progress.items():
-            heard[peer] = progress.heard
+            heard[peer] = progress.heard if progress.counts else -NEVER
         return quorum.reached_by_quorum(self._members.quorums, heard) >= now - 2 * self._timeouts.election
 
     def check(self) -> None:
@@ -360,12 +360,12 @@ class LeaderState:
             # If a majority has answered since the round began, no later leader had committed anything by then.
             acked = {self._node: reads.round}
             for peer, progress in self.progress.items():
-                acked[peer] = progress.round_acked
+                acked[peer] = progress.round_acked if progress.counts else 0
             done = reads.finish(quorum.reached_by_quorum(self._members.quorums, acked))
             if not done:
                 return
 
-            reads.confirmed_by([peer for peer, progress in self.progress.items() if progress.round_acked == reads.round])
+            reads.confirmed_by([peer for peer in self.progress if acked[peer] == reads.round])
             for asker, token, index in done:
                 if asker is None:
                     out.reads.append((token, index))

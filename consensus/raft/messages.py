@@ -5,8 +5,9 @@ No message names its sender: the receiver knows it from the connection's TLS cer
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from consensus.raft.records import Stamp
 from consensus.wire import register
 
 
@@ -23,16 +24,18 @@ class PreVote:
     commit: int = 0
 
 
-@register(2)
+@register(2, added={"stamps": 11})
 @dataclass(slots=True)
 class PreVoteReply:
     """`term` is the requested term if the pre-vote is granted, and the voter's own term if not."""
 
     term: int
     granted: bool
+    stamps: list[Stamp] = field(default_factory=list, repr=False)
+    """See `Election.stamps`."""
 
 
-@register(3)
+@register(3, added={"stamps": 11})
 @dataclass(slots=True)
 class RequestVote:
     """A candidate requests a vote in `term`. `last_index` and `last_term` are those of its last log entry. `planned`: the leader
@@ -42,6 +45,8 @@ class RequestVote:
     last_index: int
     last_term: int
     planned: bool = False
+    stamps: list[Stamp] = field(default_factory=list, repr=False)
+    """See `Election.stamps`."""
 
 
 @register(4)
@@ -67,7 +72,7 @@ class AppendEntries:
     entries: list[bytes]
 
 
-@register(6, added={"lost": 5})
+@register(6, added={"lost": 5, "nonce": 11})
 @dataclass(slots=True)
 class AppendEntriesReply:
     """On success, the follower's log agrees with the leader's up to `index` and is durable up to there. On failure, `index` is
@@ -86,6 +91,8 @@ class AppendEntriesReply:
     """The follower's priority as a leader."""
     lost: bool = False
     """The follower's disk has lost entries that it may have acknowledged to this leader, so the leader must send them again."""
+    nonce: int = field(default=0, repr=False)
+    """Not 0 if the follower runs on an older copy of its disk, and must count for no quorum until it has rejoined."""
 
 
 @register(7)

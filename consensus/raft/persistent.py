@@ -45,6 +45,7 @@ class PersistentState:
     """
 
     __slots__ = (
+        "_deferred",
         "_durable_ticket",
         "_recorded_commit",
         "_vote_ticket",
@@ -52,6 +53,7 @@ class PersistentState:
         "conflict_index",
         "delivered_index",
         "durable_index",
+        "forgot",
         "log",
         "lost",
         "node",
@@ -84,13 +86,16 @@ class PersistentState:
         self.unfinished_writes: deque[UnfinishedWrite] = deque()
         self.unwritten: list[Record] = []
         """Records that recovery has found missing in the journal. `start` writes them."""
+        self._deferred: Record | None = None  # see `record_soon`
         self._durable_ticket = 0
         self._vote_ticket = 0
         self._recorded_commit = 0  # commit index in the latest COMMIT record
 
-        # The paper's disks never forget. For real ones, the journal holds two more facts.
+        # The paper's disks never forget. For real ones, the journal holds three more facts.
         self.lost: Position = (0, 0)
         """The last entry that this server may have acknowledged, if its disk has lost that entry since. Otherwise (0, 0)."""
+        self.forgot = False
+        """Whether this server runs on an older copy of its disk, and cannot tell what it has promised since that was made."""
         self.conflict_index = 0
         """An index at which this server and another one have committed different entries. It then never takes part again."""
 
@@ -140,10 +145,6 @@ class PersistentState:
         """Return the record that ends every batch of journal records (`records.PROMISE`)."""
         return records.promise(self.term, self.voted_for, self.position)
 
-    def record_promise(self, now: int, out: Out) -> None:
-        out.records.append(self.promise())
-        self._ticket(now, out)
-
     def record_conflict(self, index: int, now: int, out: Out) -> None:
         """Note for good that another server has committed another entry at `index`."""
         sometimes("a server finds that entries which it has committed are lost")
@@ -190,11 +191,11 @@ class PersistentState:
         self._vote_ticket = self._ticket(now, out)
 
     def may_lead(self) -> bool:
-        """Return whether this server may ask for votes. A server that has lost entries may not. A voter may. So may a server
-        whose log contains its removal, if that entry is not committed yet. If none of the remaining voters has the entry, the
-        removed server may be the only one that can be elected (thesis 4.2.2)."""
+        """Return whether this server may ask for votes. A server that has lost or forgotten entries may not. A voter may.
+        So may a server whose log contains its removal, if that entry is not committed yet. If none of the remaining voters has
+        the entry, the removed server may be the only one that can be elected (thesis 4.2.2)."""
         log = self.log
-        if self.lost != (0, 0):
+        if self.lost != (0, 0) or self.forgot:
             return False
         if self.node in log.membership.voters:
             return True
@@ -282,6 +283,23 @@ class PersistentState:
         self.deliver(out)
         return True
 
+    def is_durable(self, ticket: int) -> bool:
+        return ticket <= self._durable_ticket
+
+    def record(self, record: Record, now: int, out: Out) -> None:
+        """Write a record of an extension."""
+        out.records.append(record)
+        self._ticket(now, out)
+
+    def record_soon(self, record: Record) -> None:
+        """Leave a record to the next write, so that it costs no sync. It replaces the one that is still waiting."""
+        self._deferred = record
+
+    def record_deferred(self, now: int, out: Out) -> None:
+        """Write the record from `record_soon`, if no other write has taken it along."""
+        if self._deferred is not None:
+            self._ticket(now, out)
+
     def record_commit(self, now: int, out: Out) -> None:
         """Write the commit index to the journal, unless it is there already."""
         if self._add_commit_hint(out):
@@ -299,6 +317,9 @@ class PersistentState:
 
     def _ticket(self, now: int, out: Out) -> int:
         """Give a ticket to the records that were added to `out`, and return it."""
+        if self._deferred is not None:
+            out.records.append(self._deferred)
+            self._deferred = None
         out.ticket += 1
         self.unfinished_writes.append(UnfinishedWrite(out.ticket, self.log.last_index, now))
         return out.ticket

@@ -85,6 +85,8 @@ class Progress:
     """The snapshot that the peer has installed, until it has also caught up with the entries after it."""
     full: bool = False
     """Whether the peer has reported that its disk has no space for entries."""
+    counts: bool = True
+    """Whether the peer's replies count for quorums. They do not while it runs on an older copy of its disk."""
     priority: int = 0
     """The peer's priority as a leader; 0 until it is known."""
     received: int = field(default=0, compare=False)
@@ -146,9 +148,10 @@ class Progress:
         self.window.arrived(index, now)
 
     def is_near(self, log: Log, index: int, since: int) -> bool:
-        """Return whether the peer has answered after `since`, has disk space, and lacks only a few entries up to `index`."""
+        """Return whether the peer counts, has answered after `since`, has disk space, and lacks few entries up to `index`."""
         return (
             self.mode is REPLICATE
+            and self.counts
             and not self.full
             and self.heard >= since
             and (self.match_index >= index or log.bytes_between(max(self.match_index, log.base_index), index) <= MAX_APPEND_BYTES)

@@ -7,6 +7,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgpack
+
+from consensus import wire
 from consensus.core import NodeId, Record, entry_position
 from consensus.formats import NewerFormat, unknown_record
 from consensus.marks import sometimes
@@ -29,8 +32,14 @@ DROPPED: Final = 6
 older snapshot: index and term of that entry (u64 each); both 0 if there is no older snapshot."""
 CONFLICT: Final = 7
 """Another server has committed another entry than this one at this index (u64). This log may be the only copy of acknowledged
-writes, so the server never changes it again (`consensus.raft.extensions.disk_rollback`)."""
-LAST_KIND: Final = CONFLICT
+writes, so the server never changes it again (`consensus.raft.extensions.log_conflicts`)."""
+HISTORY: Final = 8
+"""The server's latest starts (`consensus.raft.extensions.stamps.DiskHistory`), as the msgpack array [id of the latest start, a
+stamp for the end of each earlier one, first index that is judged, whether the server has forgotten]. The last record counts."""
+STAMPS: Final = 9
+"""What the server remembers of its peers' disks: a msgpack array of stamps, each [member, start, term, index]. The last record
+counts."""
+LAST_KIND: Final = STAMPS
 
 _U64: Final = struct.Struct("<Q")
 _PLACE: Final = struct.Struct("<QQ")
@@ -39,6 +48,16 @@ _PROMISE: Final = struct.Struct("<QQQ")
 Position = tuple[int, int]
 """(term, index) of a log entry. Of two logs, the one whose last entry has the higher position is more up-to-date (paper,
 5.4.1)."""
+
+
+@dataclass(slots=True)
+class Stamp:
+    """During its start with the id `start`, `member` had this term on its disk, and the committed entries up to `index`."""
+
+    member: str
+    start: int
+    term: int
+    index: int
 
 
 def hard_state(term: int, voted_for: NodeId | None) -> Record:
@@ -71,6 +90,36 @@ def conflict_in(records: Sequence[Record]) -> int:
     return next((_U64.unpack(data)[0] for kind, data in records if kind == CONFLICT), 0)
 
 
+def history(start: int, earlier: Sequence[Stamp], first_index: int, forgot: bool) -> Record:
+    return HISTORY, wire.pack([start, _as_arrays(earlier), first_index, forgot])
+
+
+def last_history(records: Sequence[Record]) -> tuple[int, list[Stamp], int, bool]:
+    """Return the arguments of the last record from `history`, or those of a server that has never started."""
+    data = _last(records, HISTORY)
+    if data is None:
+        return 0, [], 0, False
+    start, earlier, first_index, forgot = msgpack.unpackb(data)
+    return start, [Stamp(*fields) for fields in earlier], first_index, forgot
+
+
+def stamps(of_peers: Sequence[Stamp]) -> Record:
+    return STAMPS, wire.pack(_as_arrays(of_peers))
+
+
+def last_stamps(records: Sequence[Record]) -> list[Stamp]:
+    data = _last(records, STAMPS)
+    return [] if data is None else [Stamp(*fields) for fields in msgpack.unpackb(data)]
+
+
+def _as_arrays(all_stamps: Sequence[Stamp]) -> list[tuple[str, int, int, int]]:
+    return [(stamp.member, stamp.start, stamp.term, stamp.index) for stamp in all_stamps]
+
+
+def _last(records: Sequence[Record], wanted: int) -> bytes | None:
+    return next((data for kind, data in reversed(records) if kind == wanted), None)
+
+
 def promise(term: int, voted_for: NodeId | None, last: Position) -> Record:
     """Return a record of everything that the server has promised. `last`: position of the last entry that it has confirmed."""
     return PROMISE, _PROMISE.pack(term, *last) + (voted_for or "").encode()
@@ -79,7 +128,7 @@ def promise(term: int, voted_for: NodeId | None, last: Position) -> Record:
 def last_promise(records: Sequence[Record]) -> tuple[int, NodeId | None, Position]:
     """Return (term, vote, position of the last confirmed entry) from the last PROMISE record. Raises ValueError if there is
     none."""
-    data = next((data for kind, data in reversed(records) if kind == PROMISE), None)
+    data = _last(records, PROMISE)
     if data is None:
         raise ValueError("no intact record says what this server has promised")
     term, *last = _PROMISE.unpack_from(data)
@@ -170,7 +219,7 @@ class JournalState:
         elif kind == PROMISE:
             _, *last = _PROMISE.unpack_from(data)
             self.confirmed = last[0], last[1]
-        else:
+        elif kind not in (HISTORY, STAMPS):
             raise unknown_kind(kind)
 
 

@@ -172,8 +172,8 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "A node was started on an older copy of its disk. It fetches what it lacks, and cannot lead until it has that."
-          description: "Find out what restored the copy: this can lose writes. When the node has caught up, restart it to clear the alarm."
+          summary: "A node was started on an older copy of its disk, or on a new one. It does not vote until it has rejoined."
+          description: "Start the other nodes, or use `recover` if they are lost. When it has rejoined, restart it to clear the alarm."
       - alert: CommittedEntriesLost
         expr: "ridethrough_server_conflict_index > 0"
         for: 0ms

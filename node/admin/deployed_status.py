@@ -155,6 +155,7 @@ def is_readable(status: StatusFields) -> bool:
         texts = [status["role"], status["tier"], status.get("version", ""), facts.get("leader") or ""]
         texts += [*(status.get("failed") or ()), *(status.get("behind") or ()), *(status.get("critical_domains") or ())]
         texts += [*(status.get("silent") or ()), *(status.get("slow") or ()), *(status.get("missed") or ())]
+        texts += status.get("rejoining", ())
         texts += [status.get("committee_unsaved", ""), facts.get("handover_hangs") or "", facts.get("snapshots_differ") or ""]
         if advice := status.get("timing_advice"):
             numbers += [cast(int, status["round_trip_us"]), *advice.values()]

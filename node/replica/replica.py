@@ -97,7 +97,10 @@ BULK_PAUSE_US: Final = 250_000
 bulk load only this often. They wait before they enter the log, because other writes and reads would have to wait behind an entry.
 The pause is much shorter than the time after which a client sends a command again."""
 
-ROLLED_BACK: Final = "this node lacks an entry that it had acknowledged: it runs on an older copy of its disk"
+ROLLED_BACK: Final = (
+    "this node runs on an older copy of its disk, or on a new one. It counts for no quorum until it has rejoined, which it does "
+    "by itself once a quorum of the others runs. If too many of them are lost for good, use `ridethrough cluster recover`"
+)
 LOG_CONFLICT: Final = (
     "the leader has committed another entry than this node: a node that voted for it ran on an older copy of its disk, and "
     "acknowledged writes may be lost. This node takes no further part, and keeps its log"
@@ -620,6 +623,7 @@ class Replica:
             "lost_up_to_index": core.lost_up_to,
             "rolled_back_from_index": core.rolled_back_from,
             "conflict_index": core.conflict_index,
+            "rejoining": list(core.rejoining),
             "chain": state.chain.hex(),
             "digest": own.digest.hex() if own else None,
             "digest_index": own.index if own else None,
@@ -792,6 +796,8 @@ class Replica:
             self._epoch_changed()
         if old.rolled_back_from != new.rolled_back_from:
             self._effects.events.append(("rolled_back", {"index": new.rolled_back_from, "reason": ROLLED_BACK}))
+        if self.node in old.rejoining and self.node not in new.rejoining:
+            self._effects.events.append(("rejoined", {"index": new.commit_index}))
         if old.conflict_index != new.conflict_index:
             self._keep_evidence()
         if (old.role, old.term, old.leader) != (new.role, new.term, new.leader):

@@ -72,6 +72,9 @@ class StatusFields(OptionalFields):
     rolled_back_from_index: int
     conflict_index: int
     """This field and the one before are signs of an older copy of a disk, see `CoreView`. 0 if there is none."""
+    rejoining: list[str]
+    """Members that count for no quorum, because their disks have lost promises. A Raft leader knows that of its followers, and
+    any other node only of itself. Nodes before 0.9.0 do not say."""
     chain: str
     digest: str | None
     digest_index: int | None
@@ -158,8 +161,9 @@ def is_follower(status: Mapping[str, Any]) -> bool:
 
 
 def is_rejoining(status: Mapping[str, Any]) -> bool:
-    """Return whether this is the status of a BFT member that has lost its disk, and does not sign yet."""
-    return bool(status.get("facts", {}).get("rejoining"))
+    """Return whether this is the status of a member whose disk was lost or set back, and that does not vote yet."""
+    # A BFT member of 0.8.0 says it only in its facts.
+    return status.get("node") in status.get("rejoining", ()) or bool(status.get("facts", {}).get("rejoining"))
 
 
 def known_usage(status: Mapping[str, Any]) -> dict[str, UsageFields]:

@@ -44,6 +44,7 @@ def with_leader(
     if not view.match_index:
         return Tolerance(heard=heard, silent=silent, slow=slow)
 
+    is_behind = {voter: voter in view.rejoining or is_behind[voter] for voter in is_behind}
     behind = [voter for voter in is_behind if is_behind[voter] and voter not in silent]
     if any(is_behind[voter] is None and voter not in silent for voter in is_behind):
         # To count such a voter might be wrong, and not to count it would raise an alarm at each change of the leader.

@@ -200,7 +200,7 @@ def _draw(seed: int, options: Options, mixed_share: float, committee_share: floa
     if subject.rejoins:
         plan = _with_declared_wipes(plan)
         if all_faults and topology.damageable:
-            plan = _with_rejoins(plan, topology)
+            plan = _with_blackout(_with_rejoins(plan, topology))
     if plan.changes_committee:
         return _with_changes_of_committee(plan, topology, options)
     if not subject.changes_members:
@@ -595,8 +595,12 @@ NO_REBOOT_SHARE: Final = 0.6
 """Share of the failing writes and fsyncs after which only the process is restarted."""
 OLDER_DISK_SHARE: Final = 0.08
 """Share of the runs in which a follower restarts on an older copy of its disk, besides the other faults."""
-BLACKOUT_SHARE: Final = 0.1
-"""Of the runs without damage and with fixed members, the share with an older disk after a blackout."""
+BLACKOUT_SHARE: Final = 0.2
+"""Of Raft's runs without damage and with fixed members, the share with an older or fresh disk after a blackout."""
+BFT_BLACKOUT_SHARE: Final = 0.5
+"""The same for BFT, where few runs have neither damage nor lies."""
+STAMPS_PULSE_US: Final = 50_000
+"""The time between two probes in such a run. The nodes must get to know a disk well within the fault's `met`."""
 DECLARED_SHARE: Final = 0.8
 """Share of the wiped disks of BFT members that the operator declares lost."""
 REJOINS_SHARE: Final = 0.3
@@ -621,22 +625,34 @@ def _with_process_restarts(plan: Plan) -> Plan:
 
 
 def _with_blackout(plan: Plan) -> Plan:
-    """In a share of the runs, give a node an older disk after a blackout. Mostly, the nodes with the entries that it forgets
-    return in time to save them."""
+    """In a share of the runs, a node returns from a blackout with an older disk, or with that of a new installation."""
     rng = Streams(plan.seed).fresh("older disk after a blackout")
-    if rng.random() >= BLACKOUT_SHARE or plan.founders not in (0, plan.nodes):
+    share = BLACKOUT_SHARE if plan.protocol == "raft" else BFT_BLACKOUT_SHARE
+    if rng.random() >= share or plan.founders not in (0, plan.nodes):
         return plan
-    if any(KINDS[fault.kind].damages or fault.kind == MEMBERS for fault in plan.schedule):
+    if any(KINDS[fault.kind].damages or KINDS[fault.kind].lies or fault.kind == MEMBERS for fault in plan.schedule):
         return plan
-    params = {
+
+    params: Params = {
         "node": rng.choice(plan.node_names),
-        "age": rng.choice((10_000, 200_000, 600_000)),
-        "rest": rng.choice((1_000, 100_000)),
         "blackout": True,
-        "late": rng.choice((0, 0, 150_000, 700_000, 700_000)),
+        "met": rng.choice((0, 500_000, 500_000)),
+        "late": rng.choice((0, 150_000, 700_000, 700_000)),
     }
-    fault = Fault(_unused_number(plan), OLDER_DISK, CALM_US, plan.duration, params)
-    return replace(plan, schedule=_in_order(*plan.schedule, fault))
+    kind = rng.choice((OLDER_DISK, OLDER_DISK, "wipe"))
+    if kind == OLDER_DISK:
+        params |= {"age": rng.choice((10_000, 200_000, 600_000)), "rest": rng.choice((1_000, 100_000))}
+    fault = Fault(_unused_number(plan), kind, CALM_US, plan.duration, params)
+    plan = replace(plan, schedule=_in_order(*plan.schedule, fault))
+
+    if plan.protocol == "raft":
+        return _with_stamps(plan)
+    return replace(plan, over_budget=plan.over_budget or rng.random() < 0.5)
+
+
+def _with_stamps(plan: Plan) -> Plan:
+    """Let Raft's nodes send probes, as real ones always do, because these carry what they remember of each other's disks."""
+    return replace(plan, timing={"pulse": STAMPS_PULSE_US, "slow": 0, **plan.timing})
 
 
 def _with_older_disk(plan: Plan, topology: Topology) -> Plan:
@@ -649,7 +665,7 @@ def _with_older_disk(plan: Plan, topology: Topology) -> Plan:
         return plan  # a theme damages another node, and one more may be too many
     at = rng.randrange(CALM_US, plan.duration // 2)
     fault = Fault(_unused_number(plan), OLDER_DISK, at, plan.duration, KINDS[OLDER_DISK].draw(rng, topology))
-    return replace(plan, schedule=_in_order(*plan.schedule, fault))
+    return _with_stamps(replace(plan, schedule=_in_order(*plan.schedule, fault)))
 
 
 def _rejoin_params(rng: Random) -> Params:

@@ -78,6 +78,7 @@ _LATE: Final = {**_SOME, "low": optional(LOW), "high": optional(WAIT)}
 _ERRORS: Final = {"node": NODE, "rate": SHARE, "restart": optional(FLAG)}
 _LOSING: Final = {**_ERRORS, "reboot": optional(FLAG)}
 _REJOIN: Final = {"rejoin": optional(FLAG), "cuts": optional(whole(0, 1_000))}
+_BLACKOUT: Final = {"blackout": optional(FLAG), "met": optional(WAIT), "late": optional(WAIT)}
 _UNTIL_STARTED: Final = required(WAIT, "time until the restart")
 
 AMNESIA: Final = "amnesia"
@@ -304,8 +305,8 @@ ENTRIES: Final = (
     ),
     # -------------------------------------------------------------------------------------------------------------- disks
     Entry(
-        "wipe", "a node restarts with an empty disk", params={"node": NAME, **_REJOIN},
-        damages=True, note="Without `rejoin`, it must refuse to start, and counts as lost",
+        "wipe", "a node restarts with an empty disk", params={"node": NAME, **_BLACKOUT, **_REJOIN},
+        damages=True, note="Without `rejoin` or [`blackout`](#an-older-disk), it must refuse to start, and counts as lost",
     ),
     Entry("gone", "a node never returns", params={"node": NAME}, damages=True),
     Entry(
@@ -491,8 +492,7 @@ ENTRIES: Final = (
             "node": NAME,
             "age": required(WAIT, "minimum age of the copy"),
             "rest": _UNTIL_STARTED,
-            "blackout": optional(FLAG),
-            "late": optional(WAIT),
+            **_BLACKOUT,
             **_REJOIN,
         },
         damages=True, note="See [below](#an-older-disk)",

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Literal, Self, cast
 
 from consensus.raft.membership import read_texts
+from node.admin.awaited_members import explain_rejoining
 from node.admin.results import JsonResult as JsonResult
 from node.admin.results import LeaderMoved as LeaderMoved
 from node.admin.results import ModelUsage
@@ -297,7 +298,7 @@ class ReplicaStatus(JsonResult):
 
     @property
     def rejoining(self) -> bool:
-        """Whether this is a BFT member that has lost its disk, and does not sign yet."""
+        """Whether this member's disk was lost or set back, and it does not vote yet."""
         return is_rejoining(self.fields)
 
     def as_json(self) -> dict[str, Any]:
@@ -432,6 +433,7 @@ class ClusterStatus(JsonResult):
         lines += [f"domain {name} is silenced" for name, domain in self.domains.items() if domain.silenced]
         lines += [f"{fault.kind}: {', '.join(f'{a}>{b}' for a, b in fault.pairs)}" for fault in self.faults.values()]
         lines += [f"{kind}: {name}" for name, node in self.nodes.items() for kind in node.faults]
+        lines += explain_rejoining({name: node.reported for name, node in self.nodes.items()}, has_leader=self.leader is not None)
         return "\n".join(lines)
 
 

@@ -23,14 +23,14 @@ _PACKAGES: Final = {
     "consensus.bft": "block certificates chain committee core messages pacemaker rules signing status voter votes",
     "consensus.bft.epochs": "change dry_run last_blocks news transition",
     "consensus.bft.policy": "rotation trials waits",
-    "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining sources sync tree withheld",
+    "consensus.bft.storage": "checkpoints ledger mempool payload reads records rejoining rollback sources sync tree withheld",
     "consensus.bft.tuning": "attendance health pacing pauses slowness switch",
     "consensus.raft": (
         "core election follower leader log member_change membership messages persistent progress reads records recovery timing"
     ),
     "consensus.raft.extensions": (
-        "adaptive_timeouts commit_domains disk_rollback disk_space disk_speed eligibility flow_control leadership_transfer "
-        "log_lending probes signs_of_life step_down survey"
+        "adaptive_timeouts announcements commit_domains disk_rollback disk_space disk_speed eligibility flow_control "
+        "leadership_transfer log_conflicts log_lending probes signs_of_life stamps step_down survey"
     ),
     "consensus.raft.extensions.slow_leader": "bandwidth_probe commit_times detector replacements",
     "node": "disk effects hash_tree limits machine protocol settings shares",
@@ -55,7 +55,7 @@ _PACKAGES: Final = {
     "sim.virtual.net": "network",
     "sim.virtual.oracles": (
         "bft bft_catching_up bft_chain bft_epochs bft_reader bft_reads bft_rejoining bft_rules bft_slow_members "
-        "byzantine durability oracle raft raft_evidence raft_features "
+        "byzantine durability oracle raft raft_evidence raft_features raft_older_disks "
         "raft_quorums raft_rules ranking slow_progress standard"
     ),
     "sim.virtual.phases": "healing",

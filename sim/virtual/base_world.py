@@ -144,8 +144,16 @@ class BaseWorld(RunContext):
         return {host.name: host.lost for host in self.hosts.values() if host.lost}
 
     def forgetful(self) -> list[str]:
-        """Returns the BFT members that have yet to rejoin (`Host.forgot`)."""
-        return [name for name in self.members if self.hosts[name].forgot and not self.hosts[name].lost]
+        """Returns the members that have yet to rejoin: those that were told so (`Host.forgot`), or have noticed it."""
+        hosts = [self.hosts[name] for name in self.members if not self.hosts[name].lost]
+        return [host.name for host in hosts if host.forgot or (host.name in self.damage.restored and self._is_rejoining(host))]
+
+    def _is_rejoining(self, host: Host) -> bool:
+        views = {name: core.observe() for name in self.names if (core := self.core(name)) is not None}
+        if host.name not in views or host.name not in views[host.name].rejoining:
+            return False
+        # A node that Raft has removed gets no entries.
+        return host.name in max(views.values(), key=lambda view: view.commit_index).members
 
     def has_lost_too_many(self) -> bool:
         """Whether more nodes are lost than the protocol tolerates, and the plan allows that."""

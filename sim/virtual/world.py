@@ -182,7 +182,7 @@ class World(BaseWorld):
             check_evidence_is_kept(self)
             return
         healing = Healing(self)
-        if self.has_lost_too_many() or (self.protocol.rejoins and not healing.wait_for_rejoins()):
+        if self.has_lost_too_many() or not healing.wait_for_rejoins():
             healing.check_lost_quorum()
         else:
             self._make_all_members()

@@ -208,7 +208,7 @@ def test_register_refuses_a_kind_that_is_taken_and_fields_of_unsupported_types()
         field: complex
 
     with pytest.raises(TypeError, match="no wire check"):
-        wire.register(19)(Odd)
+        wire.register(39)(Odd)
     with pytest.raises(KeyError):
         encode(Another(1))
 
@@ -220,7 +220,7 @@ def test_register_requires_the_types_of_all_fields_and_elements_of_lists_are_che
         items: list[bytes]
 
     with pytest.raises(TypeError, match="Listed has the fields place, items, not items"):
-        wire.register(19, {"items": list[bytes]})(Listed)
+        wire.register(39, {"items": list[bytes]})(Listed)
     with pytest.raises(WireError, match=r"AppendEntries\.entries: bad value"):
         decode(msgpack.packb([5, 1, 0, 0, 0, 0, ["text"]]))
     with pytest.raises(WireError, match=r"InstallSnapshot\.members: bad value"):
@@ -230,11 +230,11 @@ def test_register_requires_the_types_of_all_fields_and_elements_of_lists_are_che
 def test_register_can_be_told_the_element_type_of_a_list() -> None:
     compiled = dataclasses.make_dataclass("compiled", [("items", list)], slots=True)
     with pytest.raises(TypeError, match="no wire check"):
-        wire.register(19)(compiled)
-    wire.register(19, {"items": list[bytes]})(compiled)
+        wire.register(39)(compiled)
+    wire.register(39, {"items": list[bytes]})(compiled)
     assert decode(encode(compiled([b"x"]))) == compiled([b"x"])
     with pytest.raises(WireError, match=r"compiled\.items: bad value"):
-        decode(msgpack.packb([19, ["text"]]))
+        decode(msgpack.packb([39, ["text"]]))
 
 
 def test_a_message_of_a_later_version_is_unknown_to_an_older_receiver() -> None:
@@ -245,11 +245,11 @@ def test_a_message_of_a_later_version_is_unknown_to_an_older_receiver() -> None:
 def test_an_older_receiver_gets_only_the_fields_that_it_knows_and_they_have_default_values_on_the_way_back() -> None:
     reply = AppendEntriesReply(3, False, 9, 7, 2, 1, True, 4, lost=True)
     older = wire.encode_for(reply, wire.OLDEST)
-    assert len(msgpack.unpackb(older)) == len(msgpack.unpackb(wire.encode(reply))) - 1
+    assert len(msgpack.unpackb(older)) == len(msgpack.unpackb(wire.encode(reply))) - 2
     assert wire.decode(older) == dataclasses.replace(reply, lost=False)
     assert wire.encode_for(reply, wire.VERSION) == wire.encode(reply)
     shorter = msgpack.packb(msgpack.unpackb(older)[:-1])
-    with pytest.raises(wire.WireError, match="AppendEntriesReply has 9 fields, got 7"):
+    with pytest.raises(wire.WireError, match="AppendEntriesReply has 10 fields, got 7"):
         wire.decode(shorter)
 
 
@@ -260,13 +260,13 @@ def test_this_program_speaks_exactly_the_versions_from_the_oldest_to_its_own() -
 
 def test_a_field_of_any_type_takes_every_value_but_no_long_one_from_an_untrusted_sender() -> None:
     free = dataclasses.make_dataclass("free", [("value", Any)], slots=True)
-    wire.register(19)(free)
+    wire.register(39)(free)
     for value in (None, -1, "text", [[b"x"]]):
-        assert decode(encode(free(value)), {19}) == free(value)
+        assert decode(encode(free(value)), {39}) == free(value)
     long = free(bytes(wire.SHORT_BYTES))
     assert decode(encode(long)) == long
-    with pytest.raises(WireError, match=f"kind 19 may have at most {wire.SHORT_BYTES} bytes"):
-        decode(encode(long), {19})
+    with pytest.raises(WireError, match=f"kind 39 may have at most {wire.SHORT_BYTES} bytes"):
+        decode(encode(long), {39})
 
 
 def test_a_long_message_of_a_plugin_may_nest_even_if_its_sender_is_not_trusted() -> None:
@@ -285,7 +285,7 @@ def test_a_long_body_that_begins_with_an_empty_array_is_not_a_message() -> None:
 
 # ------------------------------------------------------------------------- values of each type of field, and limits
 
-KIND = 19
+KIND = 39
 
 
 @pytest.fixture(autouse=True)

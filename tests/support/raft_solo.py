@@ -35,9 +35,10 @@ class Solo(SoloCore[RaftCore]):
         journal: Sequence[Record] = (),
         snap: SnapshotMeta | None = None,
         timing: Timing | None = None,
+        seed: int = 1,
     ) -> None:
         self.members = members
-        super().__init__(RaftCore("n1", members, random.Random(1), timing), journal, snap)
+        super().__init__(RaftCore("n1", members, random.Random(seed), timing), journal, snap)
 
     @property
     def install(self) -> tuple[str, SnapshotMeta] | None:

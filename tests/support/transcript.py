@@ -338,7 +338,7 @@ class Session:
                 value = "[" + ", ".join(_entry(data) for data in value) + "]"
             elif isinstance(value, bytes):
                 value = hashlib.sha256(value).hexdigest()[:6] if value else "-"
-            if value is not False and name not in ("members", "root", "chain", "size"):
+            if value is not False and name not in ("members", "root", "chain", "size", "stamps", "nonce"):
                 shown.append(f"{name}={value}")
         return f"{kind} {' '.join(shown)}"
 

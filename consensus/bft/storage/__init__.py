@@ -11,4 +11,5 @@ sources      which peer is asked for them
 withheld     fetches a block that its leader has kept from this node
 reads        catches up with a quorum before a linearizable read
 rejoining    lets a member sign again after it has lost its disk
+rollback     finds out that a member runs on an older copy of its disk
 """

@@ -13,7 +13,8 @@ B0 or extends it (see `rules`). So a node that has committed the log up to that 
 A member omits its certificate if the request names the same block. This node then has that certificate or a higher one.
 
 A member that has forgotten its certificates (`rejoining`) does not answer, and does not count itself. `lineage` extends the
-proof to changes of the committee.
+proof to changes of the committee. A member on an older copy of its disk may not know that yet (`rollback`). Its answer gives it
+away if it has voted for a block whose parent is newer than the certificate that it now calls its highest.
 """
 
 from __future__ import annotations
@@ -64,6 +65,8 @@ class Reads:
         self._waiting: list[_Barriers] = []
         self._running: _Barriers | None = None
         self._answers: dict[NodeId, None] = {}
+        self._known = self._state.high_qc
+        """This node's highest certificate when the current exchange began."""
         self._targets: list[_Target] = []
         self._resend_at = NEVER
         self._resends = 0
@@ -91,6 +94,7 @@ class Reads:
         self._answers = {self._node: None}
         if self._state.forgot:
             self._answers.clear()
+        self._known = self._state.high_qc
         self.nonce += 1
         self._resend_at, self._resends = now + self._waits.resend, 0
         self._update_deadline()
@@ -104,6 +108,17 @@ class Reads:
     def wants(self, sender: NodeId, nonce: int) -> bool:
         """Whether an answer with this nonce belongs to the current exchange and is the sender's first one."""
         return self._running is not None and nonce == self.nonce and sender not in self._answers
+
+    def drop_own_answer(self) -> None:
+        """Called when this member finds that it has forgotten its certificates."""
+        self._answers.pop(self._node, None)
+
+    def is_outdated(self, sender: NodeId, round: int) -> bool:
+        """Whether a member whose answer has a certificate of `round` knew a higher one before the request."""
+        tip = self._tree.get(self._known.block)
+        if tip is None or round >= tip.block.parent.round:
+            return False
+        return any(signer == sender for signer, _ in self._known.votes)
 
     def answered(self, sender: NodeId) -> None:
         """Count a member's answer. If its certificate was higher than this node's, the caller has already adopted it."""

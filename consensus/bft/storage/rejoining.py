@@ -64,6 +64,16 @@ class Rejoining:
         """Whether this member is silent, or would be silent again after a power cut."""
         return self._ledger.state.forgot or self._ledger.journal.durable < self._ticket
 
+    def persisted(self, out: Out) -> None:
+        """Report the end of `unfinished`, once the journal says that this member has rejoined."""
+        if 0 < self._ticket <= self._ledger.journal.durable:
+            self._ticket = 0
+            out.changed = True
+
+    def begin_again(self) -> None:
+        """Called when a running member finds that it has forgotten. A nonce from before that proves nothing."""
+        self._nonce, self._fresh_round = b"", 0
+
     def advance(self, now: int, out: Out) -> bool:
         """Take the next step of a member that has forgotten. Return whether it may sign again. Raises ValueError if the core has
         no source of nonces."""

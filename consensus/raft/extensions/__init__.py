@@ -4,7 +4,7 @@ An extension may use the modules of the paper, but none of these knows an extens
 events to the extensions, and asks them for reasons to refuse, to wait or to step down.
 
 Some extensions also change the paper's state themselves. `log_lending` stores entries that do not come from a leader.
-`disk_rollback` resets the matchIndex of a peer that has lost entries, and uses up a vote that this server may have forgotten.
+`disk_rollback` resets the matchIndex of a peer that has lost entries, and has a leader append an entry without counting a peer.
 `signs_of_life`, `slow_leader` and `adaptive_timeouts` move the election timer, and the last also lets a precandidate give up.
 
 Who leads
@@ -21,6 +21,9 @@ Slow clusters
 Disks and power domains
     disk_space            a cluster with full disks still elects leaders and answers reads
     disk_speed            a server notices that its disk is slow or has stalled
-    disk_rollback         a server that runs on an older copy of its disk is found out
+    stamps                the servers remember how far each other's disks have got
+    disk_rollback         a server on an older copy of its disk counts for no quorum until it has rejoined
+    announcements         a server votes for no log that lacks an entry which a peer has committed
+    log_conflicts         a server keeps committed entries that the others have lost
     commit_domains        a committed entry is on disks in several power domains
 """

@@ -63,7 +63,7 @@ class CommitDomains:
         if not self.is_on or self.current().needed == 1:
             return False
         since = now - 2 * self._timeouts.election
-        answering = [peer for peer, progress in leader.progress.items() if progress.heard >= since]
+        answering = [peer for peer, progress in leader.progress.items() if progress.counts and progress.heard >= since]
         return not self.current().covered_by([*answering, self._state.node])
 
     def why_refuse_proposal(self, leader: LeaderState, now: int) -> Refusal | None:

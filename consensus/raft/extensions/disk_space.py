@@ -108,9 +108,9 @@ class DiskSpace:
 
         log = self._state.log
         peers = [leader.progress[name] for name in log.membership.successors if name != self._state.node]
-        has_successor = any(not peer.full and peer.match_index >= log.last_index for peer in peers)
+        has_successor = any(peer.counts and not peer.full and peer.match_index >= log.last_index for peer in peers)
         return has_successor and quorum.is_quorum(log.membership.quorums, self._peers_with_space(leader, now))
 
     def _peers_with_space(self, leader: LeaderState, now: int) -> list[NodeId]:
         since = now - 2 * self._timeouts.election
-        return [peer for peer, progress in leader.progress.items() if not progress.full and progress.heard >= since]
+        return [name for name, peer in leader.progress.items() if peer.counts and not peer.full and peer.heard >= since]

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from consensus.core import NEVER, NodeId
+from consensus.raft.records import Stamp
 from consensus.wire import register
 
 WINDOW: Final = 8
@@ -30,7 +31,7 @@ DISTANCE_US: Final = 24 * 3600 * 1_000_000
 """A longer round trip that has lasted for this long counts as distance. The network may have been rebuilt."""
 
 
-@register(16, since=8, added={"distances": 9, "received_bytes": 9})
+@register(16, since=8, added={"distances": 9, "received_bytes": 9, "stamps": 11})
 @dataclass(slots=True)
 class Pulse:
     """A probe. It asks another voter for an `Echo`, and tells it what the sender has measured and concluded. Times are in
@@ -56,9 +57,11 @@ class Pulse:
     """The shortest round trip that the link to each of `peers` has had."""
     received_bytes: int = 0
     """The most that the sender has lately received from a leader between two probes."""
+    stamps: list[Stamp] = field(default_factory=list, repr=False)
+    """What the sender remembers of the others' disks (`consensus.raft.extensions.stamps`)."""
 
 
-@register(17, since=8, added={"sync": 9})
+@register(17, since=8, added={"sync": 9, "stamp": 11})
 @dataclass(slots=True)
 class Echo:
     """The answer to the `Pulse` that was sent at `sent_at`, by the receiver's clock."""
@@ -66,6 +69,8 @@ class Echo:
     sent_at: int
     sync: int = 0
     """How long the sender's latest write has taken, or the one in progress so far."""
+    stamp: Stamp | None = field(default=None, repr=False)
+    """How far the sender's disk has got. It has found nothing against that disk in the probe's stamps."""
 
 
 class Link:

@@ -12,7 +12,7 @@ These are all the ways in which a leadership ends. The methods are those of `con
    link to that one, and so cannot ask it to take over: `_tick_as_leader`.
 4. It is shut down, or its state is in quarantine: `resign`.
 5. It installs a snapshot that shows its log to be out of date: `snapshot_installed`.
-6. It finds that it runs on an older copy of its disk: `_on_reminder`.
+6. It finds that it runs on an older copy of its disk: `_on_reminder` and `_judge_stamps`.
 7. It finds that another server has committed other entries than it has: `snapshot_offered`.
 """
 

@@ -303,8 +303,8 @@ ALARMS: Final = (
         bound=0,
         lasts_ms=0,
         urgent=True,
-        means="A node was started on an older copy of its disk. It fetches what it lacks, and cannot lead until it has that.",
-        todo="Find out what restored the copy: this can lose writes. When the node has caught up, restart it to clear the alarm.",
+        means="A node was started on an older copy of its disk, or on a new one. It does not vote until it has rejoined.",
+        todo="Start the other nodes, or use `recover` if they are lost. When it has rejoined, restart it to clear the alarm.",
     ),
     Alarm(
         name="CommittedEntriesLost",

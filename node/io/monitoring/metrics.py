@@ -40,7 +40,7 @@ _GAUGES: Final = (
     ("first_index", "server_first_index", "Index of the oldest entry held in memory"),
     ("last_index", "server_last_index", "Index of the newest entry in this node's log"),
     ("lost_up_to_index", "server_lost_up_to_index", "Newest entry that a damaged disk has lost, 0 if none is missing"),
-    ("rolled_back_from_index", "server_rolled_back_from_index", "Acknowledged entry that an older copy of the disk lacked, or 0"),
+    ("rolled_back_from_index", "server_rolled_back_from_index", "On an older copy of a disk: an entry of the later one, else 0"),
     ("conflict_index", "server_conflict_index", "Committed entry that differs from the leader's, or 0"),
     ("digest_agreed_index", "server_digest_agreed_index", "Newest index at which a majority had the same state digest"),
     ("quarantined", "server_quarantined", "1 if this node's state differs from the majority's"),

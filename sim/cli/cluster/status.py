@@ -11,6 +11,7 @@ import click
 
 from node.admin import deployed_status
 from node.admin.access import Access
+from node.admin.awaited_members import explain_rejoining
 from node.admin.errors import FAILED, ClusterError
 from node.admin.renewing import end_of_client
 from node.io.config.config import EPOCH
@@ -48,7 +49,8 @@ def status(links: bool, folder: Path) -> None:
     else:
         show(status_table(result))
         notes = (
-            partitions, unanswered, epochs, uncertified, other_members, tolerance, model, evidence, alarms, distance, versions,
+            partitions, unanswered, epochs, uncertified, other_members, tolerance, rejoining, model, evidence, alarms, distance,
+            versions,
         )  # fmt: skip
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
@@ -145,6 +147,11 @@ def tolerance(result: dict[str, Any]) -> list[str]:
                 parts.append("writes would survive the loss of any one domain")
         found.setdefault("; ".join(parts), []).append(name)
     return [f"as seen by {', '.join(names)}: {text}" for text, names in found.items()]
+
+
+def rejoining(result: dict[str, Any]) -> list[str]:
+    statuses = {name: node["status"] for name, node in result["nodes"].items()}
+    return explain_rejoining(statuses, has_leader=result["leader"] is not None)
 
 
 def status_table(result: dict[str, Any]) -> Grid:

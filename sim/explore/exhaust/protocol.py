@@ -197,7 +197,6 @@ def _reset(core: RaftCore, ticket: int) -> None:
     for write in state.unfinished_writes:
         write.ticket -= ticket
 
-    core.acknowledgements.of.clear()  # no disk is rolled back in a search
     core.survey.answered.clear()
     core.lending.loans.clear()  # they only space out repetitions in time, which stands still in a search
     core.disk_speed._finished_at = core.disk_speed._took = core.slowness.bandwidth.received_bytes = 0  # no probe is sent
@@ -215,7 +214,7 @@ def _reset(core: RaftCore, ticket: int) -> None:
     # What is left over from an earlier term makes no difference.
     if core.leading is None:
         core.step_down.begin_term(NOW)
-        core.rollback.begin_term(NOW)
+        core.announcements.begin_term(NOW)
     if core._offered[0] < state.term:
         core._offered = (0, 0)
 

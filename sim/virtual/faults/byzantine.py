@@ -6,7 +6,6 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from node.storage.journal import Journal
 from sim.faults import twins
 from sim.faults.byzantine.client_lies import STRATEGIES
 from sim.faults.catalogue import AMNESIA
@@ -15,9 +14,7 @@ from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import ActiveFault, Course
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.twins import run_twice
-from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 from sim.virtual.hosts.host import Host
-from sim.virtual.hosts.recovery import RESERVE_BYTES
 
 
 def _corruptible(world: BaseWorld, running: ActiveFault) -> Host | None:
@@ -79,14 +76,13 @@ def _amnesia(world: BaseWorld, running: ActiveFault) -> Course:
     host = _corruptible(world, running)
     if host is None or host.lost:
         return
-    host.lied, host.judged = True, False
+    host.turn_byzantine()
+    host.judged = False
     world.byzantine.setdefault(host.name, AMNESIA)
-    fresh = MemoryDisk()  # apart from the node's own disk, which other faults may have filled or broken
-    fresh.perform(Journal.create_ops(host.identity, reserve=RESERVE_BYTES))
     while not host.lost:
         host.cut_power(running)
         host.wipe()
-        host.disk.restore(fresh.image())
+        host.disk.restore(host.fresh_image())
         running.took_effect("forgot its disk")
         host.boot()
         yield running.fault.params["pace"]

@@ -15,6 +15,7 @@ from sim.faults.catalogue import AMID_THE_START, TRAPS
 from sim.faults.fault import Params, Topology
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import ActiveFault, Course
+from sim.virtual.faults.blackout import strike_before_blackout
 from sim.virtual.faults.kind import UNTIL_THE_END, built_in
 from sim.virtual.faults.rejoining import must_rejoin, replace_disk
 from sim.virtual.hosts.disk.faults import Halt
@@ -321,8 +322,11 @@ def _draw_battery(rng: Random, topology: Topology) -> Params:
 
 def _wipe(world: BaseWorld, running: ActiveFault) -> Course:
     """A node loses power, and its disk is erased. When power returns, it must refuse to start, and counts as lost. For
-    `rejoin`, see `sim.virtual.faults.rejoining`."""
+    `rejoin`, see `sim.virtual.faults.rejoining`, and for `blackout`, `sim.virtual.faults.blackout`."""
     host = world.hosts[running.fault.params["node"]]
+    if running.fault.params.get("blackout"):
+        yield from strike_before_blackout(world, running, is_fresh=True)
+        return
     if must_rejoin(world, running):
         yield from replace_disk(world, running, host)
         return

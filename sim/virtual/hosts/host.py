@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, Final
 
 from consensus import marks
+from consensus.bft.core import BftCore
 from node.disk import DiskError
 from node.io.config.plugins import is_plugin
 from node.protocol import ChangeCommittee
@@ -112,6 +113,8 @@ class Host(BaseHost):
         for hook in world.observers.recovered:
             hook(self, records)
         self.replica = replica
+        if self.lied and self.name not in world.damage.restored:
+            self.turn_byzantine()
         replica.set_battery(self.on_battery)
         self.sender.asserted.clear()
         self.crashed = ""
@@ -249,6 +252,12 @@ class Host(BaseHost):
         self.disk.restore(image)
         for hook in self.world.observers.restored:
             hook(self, forgotten)
+
+    def fresh_image(self) -> Image:
+        """Returns the disk of a new installation of this node."""
+        fresh = MemoryDisk()  # apart from the node's own disk, which other faults may have filled or broken
+        fresh.perform(Journal.create_ops(self.identity, reserve=RESERVE_BYTES))
+        return fresh.image()
 
     def declare_lost(self) -> None:
         """Tell a BFT member, as its operator, not to rely on its disk. Only allowed while the process does not run."""
@@ -505,9 +514,16 @@ class Host(BaseHost):
         for hook in world.observers.changed:
             hook(self, view)
 
+    def turn_byzantine(self) -> None:
+        """Note that faults sign with this node's key from now on. Its core would otherwise fall silent at each such signature."""
+        self.lied = True
+        if self.replica is not None and isinstance(self.replica.core, BftCore):
+            self.replica.core.notices_rollback = False
+
     def lie(self, strategy: Any, by: ActiveFault) -> None:
         """Make the node Byzantine: from now on `strategy` decides what it sends."""
-        self.sender.lies, self.lied = Lies(self, self.sender.links, strategy, by), True
+        self.sender.lies = Lies(self, self.sender.links, strategy, by)
+        self.turn_byzantine()
         self.world.byzantine[self.name] = strategy.name
         if is_plugin(self.world.plan.protocol):
             self.judged = False

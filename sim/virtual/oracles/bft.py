@@ -92,13 +92,17 @@ class Checkpoints(Oracle):
 
 class Blame(Oracle):
     """Evidence of equivocation (two contradictory signed messages) names only Byzantine members. In a run without Byzantine
-    members, no member rejects a message."""
+    members, no member rejects a message. Only a member whose disk was replaced reports that."""
 
     name = "blame"
 
     def __init__(self, world: BaseWorld) -> None:
         super().__init__(world)
         self._calls = 0
+
+    def event(self, host: Host, name: str, fields: dict[str, Any]) -> None:
+        if name == "rolled_back" and host.name not in self.world.damage.restored:
+            self.violated(f"{host.name} reports that it runs on an older copy of its disk, but it does not", host.name)
 
     def applied(self, host: Host, index: int, chain: bytes) -> None:
         self._calls += 1

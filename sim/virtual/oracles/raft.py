@@ -204,15 +204,17 @@ class RaftLog(JournalOracle):
         self.store(host, self._read(self._recorded[host.name], records, host.name))
 
     def recovered(self, host: Host, records: Sequence[Record]) -> None:
-        """Check that the journal still contains everything that was durable. A damaged or older journal may lack entries, but
-        neither the term nor the vote."""
+        """Check that the journal still contains everything that was durable. A damaged journal may lack entries, but neither
+        the term nor the vote. An older copy may lack anything."""
         name = host.name
         found, known = Shadow(), self._durable[name]
         # This also works if a snapshot has replaced the beginning of the log: the journal then starts with a `BASE` record.
         self._read(found, records, name)
-        if found.term < known.term:
+        if name in self._rolled_back:
+            self._candidate[name] = (0, 0)
+        elif found.term < known.term:
             self.violated(f"{name} had term {known.term} on its disk and comes back in term {found.term}", name)
-        if found.term == known.term and known.voted and found.voted != known.voted:
+        elif found.term == known.term and known.voted and found.voted != known.voted:
             self.violated(f"{name} had voted for {known.voted} in term {known.term} and comes back without this vote", name)
         if host.started_with_damage or name in self._rolled_back:
             self._rolled_back.discard(name)
@@ -355,6 +357,24 @@ class RaftLog(JournalOracle):
             self.violated(
                 f"leader completeness: {host.name} leads term {view.term} without the committed entry {last}", host.name
             )
+
+    def entries_so_far(self) -> set[tuple[int, int]]:
+        """Returns (index, term) of every entry that any node has recorded."""
+        return set(self._first_seen)
+
+    def has_new_entry_of_others(self, name: str, commit_index: int, old: set[tuple[int, int]]) -> bool:
+        """Whether this node's log has an entry up to `commit_index` that is not among the `old` ones, and that is on the disks of
+        a quorum of other nodes. Of an entry that came in a snapshot, only the former is checked."""
+        log = self._recorded[name]
+        if log.base and (log.base, log.base_term) not in old:
+            return True
+        for index, term in enumerate(log.terms[: max(commit_index - log.base, 0)], log.base + 1):
+            if (index, term) not in old:
+                prefix = log.prefixes[index - log.base - 1]
+                disks = [(other, disk) for other, disk in (*self._durable.items(), *self._wiped) if other != name]
+                held = [other for other, disk in disks if disk.prefix(index) == prefix or disk.base > index]
+                return is_quorum(self._voters[prefix], held) or self._is_later_quorum(index, prefix, held)
+        return False
 
     def log(self) -> list[bytes]:
         """Returns the committed entries, from index 1 on."""

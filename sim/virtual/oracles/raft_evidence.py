@@ -26,12 +26,23 @@ def entry_at_risk(world: BaseWorld) -> tuple[int, int] | None:
     return world.damage.at_risk
 
 
+def lacked_entry(world: BaseWorld, host: Host, view: CoreView) -> tuple[int, int] | None:
+    """Returns the entry at risk, if this node leads without it."""
+    core = world.core(host.name)
+    if view.role != "leader" or not isinstance(core, RaftCore) or core.leading is None:
+        return None
+    entry, log = entry_at_risk(world), core.state.log
+    if entry is None or entry[1] < log.base_index or log.agrees(entry[1], entry[0]):
+        return None
+    return entry
+
+
 class AnnouncedCommits(Oracle):
     """A node that starts announces its commit index. If a leader is elected without entries that an older disk has put at risk,
     then neither it nor the voters that it needed had heard such an announcement against its log.
 
-    In that case the loss is excused, and all oracles stop, because they assume one history (`sim.virtual.phases.lost_entries`).
-    In every other case, they report the loss."""
+    In that case the loss is excused, unless `RememberedDisks` has objected before. All oracles then stop, because they assume one
+    history (`sim.virtual.phases.lost_entries`). In every other case, they report the loss."""
 
     name = "announced commits"
     listens: ClassVar[tuple[type, ...]] = (PreVote,)
@@ -88,14 +99,11 @@ class AnnouncedCommits(Oracle):
 
     def changed(self, host: Host, view: CoreView) -> None:
         world = self.world
-        core = world.core(host.name)
-        if view.role != "leader" or not isinstance(core, RaftCore) or core.leading is None:
-            return
-        entry, log = entry_at_risk(world), core.state.log
-        if entry is None or entry[1] < log.base_index or log.agrees(entry[1], entry[0]):
+        entry, core = lacked_entry(world, host, view), world.core(host.name)
+        if entry is None or not isinstance(core, RaftCore) or core.leading is None:
             return
         end = core.leading.term_start - 1
-        informers = self._informers(host, log.term_at(end), end)
+        informers = self._informers(host, core.state.log.term_at(end), end)
         loss = f"{host.name} leads term {view.term} without the committed entry {entry[1]}"
         if informers:
             self.violated(f"{loss}, although {informers[0]} had told it that its log is too short", host.name)

@@ -186,7 +186,7 @@ class CandidatesPersist(Oracle):
             self._candidates[host.name] = (host.life, view.term)
         elif view.role == "follower" and view.leader is None and before == (host.life, view.term):
             replica = host.replica
-            if replica is not None and not (replica.quarantined or replica.stopping):
+            if replica is not None and not (replica.quarantined or replica.stopping or view.rejoining):
                 self.violated(f"{host.name} gives up as a candidate of term {view.term}, though nobody has won it", host.name)
 
 

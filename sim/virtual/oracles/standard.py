@@ -293,7 +293,8 @@ class UndamagedStart(Oracle):
                     )
 
     def forgot(self, host: Host) -> None:
-        if not host.forgot and host.name not in self.world.damage.excused:
+        damage = self.world.damage
+        if not host.forgot and host.name not in damage.excused and host.name not in damage.restored:
             self.violated(f"{host.name} gives up its disk, though it was not damaged", host.name)
 
     def lost(self, host: Host, why: str) -> None:

@@ -40,6 +40,8 @@ QUERY_WAIT_US: Final = 100_000
 """Microseconds without an answer after which a query is repeated."""
 HEAD_START_US: Final = 500_000
 """Microseconds between the start of the attack and the first query."""
+NOTICE_US: Final = 1_000_000
+"""Microseconds after a repair within which a node on an older disk has heard from all peers, and so has got all evidence."""
 HANDOVER_TIMEOUTS: Final = 3
 """A handover may take two of the configured election time-outs, after one for an attempt that was already under way."""
 
@@ -224,10 +226,14 @@ class Healing:
             )
 
     def wait_for_rejoins(self) -> bool:
-        """Repair everything, and check that the BFT members that have forgotten what they signed vote again. Returns False if
-        they cannot, because the plan has left no quorum without them."""
+        """Repair everything, and check that the members that have forgotten their promises vote again. Returns False if they
+        cannot, because the plan has left no quorum without them."""
         world = self._world
+        if not (world.protocol.rejoins or world.damage.restored):
+            return True
         self.heal()
+        if world.damage.restored:
+            world.timeline.run(world.timeline.now + NOTICE_US)
         # The others ignore the batches of a member that has sent an invalid one, and so its nonce.
         penalty = IGNORED_US if any(world.hosts[name].lied for name in world.forgetful()) else 0
         if self._wait_for_transfer(lambda: not world.forgetful(), extra_us=penalty) or self.divergence_has_spread():

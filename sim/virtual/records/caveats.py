@@ -13,7 +13,7 @@ UNNOTICED_LOSS: Final = "runs with a loss that no node could notice"
 
 _DISKS_MUST_REMEMBER: Final = (
     "That loss is outside Raft's promise, which assumes that a disk keeps what it has synced. After a blackout, a node started "
-    "on an older copy of its disk, and a majority elected a leader before it had heard of the writes."
+    "on an older copy of its disk, and a majority elected a leader in which nobody had met the later disk."
 )
 
 

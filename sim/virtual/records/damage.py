@@ -3,6 +3,18 @@ that they do not blame a node for what was done to it."""
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
+
+@dataclass(slots=True, frozen=True, eq=False)
+class DiskCopy:
+    """A copy of a node's disk that a fault will put back. It has the log up to `index`, and was made during the process with the
+    number `life`. The disk of a new installation has 0 for both."""
+
+    node: str
+    index: int
+    life: int
+
 
 class DamageRecord:
     """Which nodes have a damaged disk or a wrong state, and which committed entries may be lost."""
@@ -19,6 +31,10 @@ class DamageRecord:
         use."""
         self.divergence_noticed = False
         """Whether the nodes have found states to differ since `diverged` was last empty."""
+        self.copy: DiskCopy | None = None
+        """The copy for the latest blackout."""
+        self.restored: dict[str, None] = {}
+        """Nodes that were started on an older copy of their disk, or on a fresh one, and were not told so."""
         self.at_risk: tuple[int, int] | None = None
         """(term, index) of the last committed entry before a blackout, if an older disk has left it on too few nodes."""
         self.loss_excused = False

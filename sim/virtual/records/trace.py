@@ -101,7 +101,9 @@ def note_of(message: Any) -> str:
     # The bytes in built-in messages are signatures, hashes and clients' data, which would crowd out the rest.
     shows_bytes = not type(message).__module__.startswith(("consensus.", "node."))
     words = []
-    for name in getattr(message, "__dataclass_fields__", ()):
+    for name, declared in getattr(message, "__dataclass_fields__", {}).items():
+        if not declared.repr:
+            continue
         value = getattr(message, name, None)
         if type(value) is int:  # most fields
             words.append(f"{name}={value}")

@@ -11,14 +11,8 @@ from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_evidence import AnnouncedCommits
-from sim.virtual.oracles.raft_features import (
-    LatestMembers,
-    LeaderStability,
-    PromptReads,
-    QuietWitnesses,
-    RemovedServers,
-    RollbackAlarms,
-)
+from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, QuietWitnesses, RemovedServers
+from sim.virtual.oracles.raft_older_disks import RememberedDisks, RollbackAlarms, SilentUntilRejoined
 from sim.virtual.oracles.raft_rules import RULES
 from sim.virtual.oracles.slow_progress import SlowProgress
 from sim.virtual.oracles.standard import DivergenceIsFound
@@ -44,7 +38,8 @@ RAFT: Final = ProtocolSubject(
     "raft",
     RaftCore,
     oracles=(
-        AnnouncedCommits,  # first, because it may excuse a loss that the others would report
+        RememberedDisks,
+        AnnouncedCommits,  # early, because it may excuse a loss that the later ones would report
         RaftLog,
         *RULES,
         LeaderStability,
@@ -54,6 +49,7 @@ RAFT: Final = ProtocolSubject(
         LatestMembers,
         RemovedServers,
         RollbackAlarms,
+        SilentUntilRejoined,
         SlowProgress,
     ),
     planned=_raft,

@@ -7,7 +7,7 @@ from raft_solo import Solo, entries, snapshot
 
 from consensus.core import Role
 from consensus.raft import SafetyViolation, Timing, records
-from consensus.raft.extensions.disk_rollback import NO_TERM
+from consensus.raft.extensions.announcements import NO_TERM
 from consensus.raft.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 
 SMALL = Timing(retain_bytes=0)

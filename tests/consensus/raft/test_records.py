@@ -54,7 +54,7 @@ def test_the_highest_recorded_commit_index_counts() -> None:
         ([*log(2), *log(1, first=2)], "entry 2 has term 1, but the entry before it has the later term 2"),
         ([records.base(5, 3), *log(2, first=6)], "entry 6 has term 2, but the entry before it has the later term 3"),
         ([*log(1, 1), records.commit(2), *log(2, first=2)], "entry 2 is replaced"),
-        ([(9, b"")], "unknown record kind 9"),
+        ([(99, b"")], "unknown record kind 99"),
         ([(ENTRY, b"short")], "an entry has a header"),
         ([(HARD_STATE, b"x")], "record 0"),
         ([(BASE, b"x")], "record 0"),

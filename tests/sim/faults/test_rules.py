@@ -37,9 +37,9 @@ ADDED_LATER = {
     "write error": {"reboot"},
     "sync error": {"reboot"},
     "members": {"learners"},
-    "wipe": {"rejoin", "cuts"},
+    "wipe": {"blackout", "met", "late", "rejoin", "cuts"},
     "rot": {"rejoin", "cuts"},
-    "older disk": {"blackout", "late", "rejoin", "cuts"},
+    "older disk": {"blackout", "met", "late", "rejoin", "cuts"},
 }
 """Kind -> parameters that `sim.explore.swarm` adds to a drawn schedule."""
 

@@ -8,8 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from node.io.client.types import ClientError
 from node.kv import get, put
 from node.protocol import Consistency
+from node.storage.journal import first_segment, segment_name
+from node.storage.segment import Identity
 from sim.cli.cluster.status import alarms
 from sim.local import LocalCluster
 
@@ -35,6 +38,14 @@ def restore(cluster: LocalCluster, node: str) -> None:
     shutil.copytree(cluster.folder / "copy", cluster.folder / "nodes" / node)
 
 
+def install_anew(cluster: LocalCluster, node: str) -> None:
+    """Give the node the empty first journal that `deploy` writes."""
+    data = cluster.folder / "nodes" / node / "data"
+    shutil.rmtree(data)
+    data.mkdir()
+    (data / segment_name(1)).write_bytes(first_segment(Identity(cluster.status().cluster, node), 1, []))
+
+
 def wait_for_alarm(cluster: LocalCluster, alarm: str, node: str) -> str:
     """Returns the line that `cluster status` prints for it."""
 
@@ -44,28 +55,66 @@ def wait_for_alarm(cluster: LocalCluster, alarm: str, node: str) -> str:
     return lines(cluster.wait_for(lines, what=alarm))[0]
 
 
-def test_a_follower_on_an_older_disk_raises_an_alarm_catches_up_and_can_stand_in_for_another(cluster: LocalCluster) -> None:
-    leader = cluster.leader()
-    follower, other = (node for node in cluster.nodes if node != leader)
-    copy(cluster, follower)
-    cluster.kill(other)  # so that no election can succeed without the leader, and the follower must acknowledge the write
-    client = cluster.client()
-    client.submit(put(b"key", b"forgotten"))
-    cluster.kill(follower)
-    restore(cluster, follower)
-    cluster.start(follower)
-    assert "older copy of its disk" in wait_for_alarm(cluster, "DiskRolledBack", follower)
-    client.submit(put(b"later", b"value"))
+def wait_until_remembered(cluster: LocalCluster) -> None:
+    """Let the nodes store what they know of each other. An idle one does so with its next probe or two."""
     cluster.wait_caught_up()
-    assert b"forgotten" in client.query(get(b"key"), Consistency.LINEARIZABLE).result
-    assert cluster.verify().passed
+    cluster.sleep(3)
+
+
+@pytest.mark.parametrize("shape", [{"nodes": 3}, {"nodes": 3, "witnesses": 1}, {"nodes": 4, "protocol": "bft"}], ids=str)
+@pytest.mark.parametrize("disk", ["older", "fresh"])
+def test_writes_wait_for_the_intact_node_and_none_is_lost(tmp_path: Path, shape: dict, disk: str) -> None:
+    with LocalCluster(tmp_path / "c", machine="kv", record=False, **shape) as cluster, cluster.client() as client:
+        restored, intact, *_, behind = cluster.nodes
+        client.submit(put(b"first", b"value"))
+        copy(cluster, restored)
+        wait_until_remembered(cluster)
+        cluster.stop(behind)
+        client.submit(put(b"key", b"precious"))
+        cluster.kill(intact)
+        cluster.kill(restored)
+        if disk == "older":
+            restore(cluster, restored)
+        else:
+            install_anew(cluster, restored)
+
+        cluster.start(restored)
+        cluster.start(behind)
+        assert "older copy of its disk" in wait_for_alarm(cluster, "DiskRolledBack", restored)
+        with pytest.raises(ClientError):
+            client.submit(put(b"early", b"value"), deadline_s=2)
+        status = cluster.wait_for(lambda status: f"writes wait for {intact}" in str(status), what="the reason")
+        assert "recover" in str(status)
+
+        cluster.start(intact)
+        cluster.wait_caught_up()
+        assert b"precious" in client.query(get(b"key"), Consistency.LINEARIZABLE).result
+        cluster.kill(intact)  # the restored node has rejoined, so it can stand in
+        client.submit(put(b"later", b"value"))
+
+
+def test_folders_that_were_moved_to_another_disk_vote_at_once(cluster: LocalCluster) -> None:
+    cluster.client().submit(put(b"key", b"value"))
+    wait_until_remembered(cluster)
+    for node in cluster.nodes:
+        cluster.kill(node)
+    *moved, _ = cluster.nodes
+
+    for node in moved:
+        shutil.copytree(cluster.folder / "nodes" / node, cluster.folder / "copy")
+        restore(cluster, node)
+        shutil.rmtree(cluster.folder / "copy")
+        cluster.start(node)
+
+    cluster.client().submit(put(b"later", b"value"))
+    assert "DiskRolledBack" not in cluster.status().alarms
 
 
 def test_a_node_that_returns_with_a_write_which_an_older_disk_has_cost_the_others_names_the_cause(cluster: LocalCluster) -> None:
     keeper = cluster.leader()
     restored, behind = (node for node in cluster.nodes if node != keeper)
+    cluster.stop(behind)  # before the copy, so that it knows nothing against it
     copy(cluster, restored)
-    cluster.stop(behind)
     client = cluster.client()
     client.submit(put(b"key", b"precious"))
     cluster.kill(restored)

@@ -14,7 +14,7 @@ from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.storage.payload import Payloads
 from consensus.bft.storage.tree import Tree, TreeBlock
 from consensus.raft import reads
-from consensus.raft.extensions.disk_rollback import Announcements
+from consensus.raft.extensions.announcements import Announcements
 from consensus.raft.extensions.step_down import StepDown
 from sim.faults.fault import Fault
 from sim.virtual import plan
@@ -73,6 +73,9 @@ GUARDED = {
     "bft-a-liar-alters-the-first-command": "The oracle accepts any well-formed first command from a liar, as the nodes do.",
     "bft-a-liar-guesses-the-nonce-of-a-read": "An answer counts although it arrives in the turn that makes the request.",
     "bft-a-member-fetches-deleted-snapshots": "A member turns to a newer snapshot as soon as all peers have denied having one.",
+    "bft-a-member-catches-up-from-peers-that-limit-their-replies": (
+        "A member does not wait ever longer for batches while its peers are sending others."
+    ),
     "bft-a-member-that-waits-for-what-is-ordered": (
         "After installing a snapshot, a member does not wait for the batches that it covers."
     ),

@@ -37,6 +37,7 @@ from consensus.raft.extensions.slow_leader.bandwidth_probe import BandwidthProbe
 from consensus.raft.extensions.slow_leader.commit_times import CommitTimes
 from consensus.raft.extensions.slow_leader.replacements import Replacements
 from consensus.raft.persistent import PersistentState
+from consensus.raft.records import Stamp
 from consensus.raft.timing import SLOW_US
 
 LATE_COST: Final = 6
@@ -118,8 +119,8 @@ class SlownessDetector:
         if self._timing.pulse:
             self.deadline = now
 
-    def on_probe(self, sender: NodeId, probe: Pulse, now: int, out: Out) -> None:
-        out.now.append((sender, Echo(probe.sent_at, self.sync_time(now))))
+    def on_probe(self, sender: NodeId, probe: Pulse, stamp: Stamp | None, now: int, out: Out) -> None:
+        out.now.append((sender, Echo(probe.sent_at, self.sync_time(now), stamp)))
         peer = self._peers.get(sender)
         if peer is not None:
             peer.probe, peer.silent_for = probe, 0
@@ -232,6 +233,7 @@ class SlownessDetector:
             padding=b"",
             distances=[link.distance for link in links.values()],
             received_bytes=self.bandwidth.peak_bytes(),
+            stamps=self._election.stamps,
         )
 
     def _judge(self, name: NodeId, peer: Peer, own: Pulse, times: Mapping[NodeId, int], estimates: CommitTimes, now: int) -> None:

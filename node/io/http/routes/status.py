@@ -50,7 +50,7 @@ def reason_not_to_serve(status: dict[str, Any]) -> str | None:
     if status.get("witness"):
         return "this node is a witness: it votes and stores the log, but answers no queries"
     if is_rejoining(status):
-        return "this member has lost its disk, and has not rejoined yet"
+        return "this member's disk was lost or set back, and it has not rejoined yet; for that, a quorum of the others must run"
     if status.get("stopping"):
         return "the node is shutting down"
     return None

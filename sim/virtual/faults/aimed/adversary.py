@@ -330,7 +330,8 @@ def _aimed(world: BaseWorld, running: ActiveFault) -> Course:
     if any(link.gate is not None for link in world.network.peer_links()):
         return  # another such fault controls the links
     for name in doubled:
-        world.hosts[name].lied, world.hosts[name].judged = True, False
+        world.hosts[name].turn_byzantine()
+        world.hosts[name].judged = False
         world.byzantine.setdefault(name, KIND)
     if not running.fault.params["attacks"]:
         return

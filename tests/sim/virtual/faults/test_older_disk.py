@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 from consensus.raft import records
-from consensus.raft.extensions import disk_rollback
-from consensus.raft.extensions.disk_rollback import Confirmed, DiskRollback
-from consensus.raft.messages import PreVoteReply, RequestVote
+from consensus.raft.extensions import announcements
+from consensus.raft.extensions.disk_rollback import DiskRollback
 from sim.cli.partition.output import ending
 from sim.explore.replay import verdict_lines
 from sim.explore.request import Request
@@ -30,13 +29,10 @@ SEED = 1
 class Run:
     """Three busy nodes, just after a follower's disk was replaced. It starts `rest` microseconds later."""
 
-    def __init__(self, rest: int, has_voted: bool = True, **plan: object) -> None:
+    def __init__(self, rest: int, **plan: object) -> None:
         self.world = world = observed(Plan(1, nodes=3, clients=2, load=Load(pause=(30_000, 60_000), queries=0.0), **plan))
         world.begin()
-        if not has_voted:
-            world.hosts["n1"].hears_only = lambda sender, message: type(message) not in (PreVoteReply, RequestVote)
         self.wait(600_000)
-        world.hosts["n1"].hears_only = None
         self.leader = world.hosts[world.leader()]
         self.follower = next(host for host in world.hosts.values() if host is not self.leader)
         self.fault = world.inject(Fault(0, OLDER_DISK, 0, 0, {"node": self.follower.name, "age": 200_000, "rest": rest}))
@@ -61,14 +57,14 @@ def test_a_follower_on_an_older_disk_raises_the_alarm_and_catches_up() -> None:
 
 
 @pytest.mark.medium
-def test_it_is_also_reminded_of_entries_that_the_leader_has_since_replaced_by_a_snapshot() -> None:
-    run = Run(1_500_000, timing={"retain_bytes": 300}, settings={"snapshot_bytes": 2_500})
+def test_it_also_notices_if_the_leader_has_since_replaced_the_entries_by_a_snapshot() -> None:
+    run = Run(1_500_000, timing={"retain_bytes": 300, "pulse": 50_000, "slow": 0}, settings={"snapshot_bytes": 2_500})
     run.wait(1_400_000)
     leader = run.leader.replica.core.observe()
     acknowledged = leader.match_index[run.follower.name]
     assert acknowledged < leader.first_index - 1
     run.wait(2_000_000)
-    assert run.follower.applied > run.follower.view.rolled_back_from == acknowledged
+    assert run.follower.applied > run.follower.view.rolled_back_from > 0
     run.world.settle()
 
 
@@ -85,7 +81,7 @@ def test_the_fault_is_undone_if_the_leader_is_lost_before_it_can_remind_the_node
 @pytest.mark.parametrize("is_down", [False, True])
 @pytest.mark.parametrize("rest", [1_000, 900_000], ids=["between two looks", "started by another fault"])
 def test_the_fault_is_not_undone_once_the_reminder_is_durable(rest: int, is_down: bool) -> None:
-    run = Run(rest, has_voted=False)
+    run = Run(rest)
     run.follower.boot()
     run.wait_for_reminder()
     while run.follower.replica.busy:
@@ -97,11 +93,11 @@ def test_the_fault_is_not_undone_once_the_reminder_is_durable(rest: int, is_down
     run.world.end_fault(run.fault)
 
     assert (run.fault.effects["reminded"], run.fault.effects["undone"]) == (1, 0)
-    assert run.follower.replica.core.observe().voted_for == run.leader.name
+    assert run.follower.replica.core.state.forgot
 
 
 def test_a_fault_that_ends_while_the_reminder_is_written_leaves_nothing_to_a_later_power_cut() -> None:
-    run = Run(1_000, has_voted=False)
+    run = Run(1_000)
     acknowledged = run.leader.replica.core.observe().match_index[run.follower.name]
     run.wait_for_reminder()
     assert run.follower.disk.unsynced_bytes
@@ -110,20 +106,8 @@ def test_a_fault_that_ends_while_the_reminder_is_written_leaves_nothing_to_a_lat
     run.follower.cut_power()
     run.follower.boot()
 
-    assert run.follower.replica.core.state.position[1] == acknowledged
-
-
-def test_a_reminder_of_only_some_entries_leads_to_no_vote_that_the_fault_would_take_back() -> None:
-    run = Run(1_000, has_voted=False)
-    leader = run.leader.replica.core.observe()
-    run.leader.pause(run.world.timeline.now + 50_000)  # or it would send the full reminder
-    run.wait(10_000)
-
-    run.follower.hear_peer(run.leader.name, Confirmed(leader.term, leader.match_index[run.follower.name] - 1, leader.term, True))
-    run.wait(10_000)
-    run.world.end_fault(run.fault)
-
-    assert (run.fault.effects["undone"], run.world.notes["rolled_back"]) == (1, 0)
+    state = run.follower.replica.core.state
+    assert state.forgot or state.log.last_index == acknowledged
 
 
 def test_the_oracle_notices_a_node_that_raises_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,11 +127,11 @@ def test_the_oracle_notices_an_alarm_without_a_cause(event: str, on_follower: bo
     assert caught.value.oracle == "rollback alarms"
 
 
-def test_general_campaigns_draw_older_disks_with_blackouts_for_raft_and_declared_ones_for_bft() -> None:
+def test_general_campaigns_draw_older_and_fresh_disks_with_blackouts_and_for_bft_also_declared_ones() -> None:
     for options, is_raft in ((Options(), True), (Options(protocol="bft", nodes=4), False)):
-        faults = [fault for seed in range(100) for fault in draw(seed, options).schedule]
-        assert {fault.params.get("rejoin", False) for fault in faults if fault.kind == OLDER_DISK} == {not is_raft}
-        assert any(fault.params.get("blackout") for fault in faults) is is_raft
+        faults = [fault for seed in range(200) for fault in draw(seed, options).schedule]
+        assert any(fault.params.get("rejoin") for fault in faults if fault.kind == OLDER_DISK) is not is_raft
+        assert {fault.kind for fault in faults if fault.params.get("blackout")} == {OLDER_DISK, "wipe"}
         assert {fault.params.get("reboot", True) for fault in faults if fault.kind == "sync error"} == {True, False}
 
 
@@ -166,7 +150,7 @@ def test_after_a_blackout_an_older_disk_loses_nothing_if_all_nodes_return_togeth
     assert not {"log_conflict", "rolled_back", "runs with a loss that no node could notice"} & set(result.notes)
 
 
-def test_a_loss_is_excused_if_the_node_with_the_entries_is_late_and_that_node_keeps_them() -> None:
+def test_a_loss_is_excused_if_no_voter_has_met_the_later_disk_and_that_node_keeps_them() -> None:
     result = blackout(SEED, 700_000)
     assert (result.outcome, result.notes["runs with a conflict of logs"]) == ("ok", 1)
 
@@ -183,7 +167,7 @@ def test_a_pass_with_a_loss_says_why_that_is_outside_the_promise() -> None:
 
 
 def test_a_loss_is_not_excused_if_the_voters_had_been_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(disk_rollback, "_lacks_committed", lambda end, announced: False)
+    monkeypatch.setattr(announcements, "_lacks_committed", lambda end, announced: False)
     result = blackout(SEED, 0)
     assert (result.oracle, "too short" in result.text) == ("announced commits", True)
 
