@@ -289,8 +289,8 @@ Then start the cluster:
     {kubectl} wait statefulset/{NAME} --for=jsonpath='{{.status.readyReplicas}}'={pods} --timeout=24h &&
       {kubectl} delete configmap {NAME}-first-start && rm {FIRST_START}
 
-The last line is important. Without it, a node whose volume is lost would start with an empty journal. It has forgotten its
-votes, so the cluster could lose acknowledged writes.{after_loss}
+The last line deletes the empty journals. Without it, a node whose volume is lost would start with one. The others would notice
+that, but if all volumes were lost, the cluster would begin again without its data.{after_loss}
 
 HTTP clients use https://{NAME}-http.{namespace or NAMESPACE}.svc:{deployment.http_port}.
 If the pods run in another namespace, add its names to the certificates: renew them as below, with --namespace.

@@ -76,16 +76,16 @@ node, add --replace.
 `journalctl -u ridethrough` shows the node's log. The other hosts must reach the ports {member.address.port} (nodes and clients)
 and {deployment.http_port} (HTTP).
 
-The folder `data` is for the first start only. If the host's disk is lost, the node must not start from it again, because it has
-forgotten its votes. {_after_loss(deployment, member)}
+The folder `data` is for the first start. If the host's disk is lost, the node has forgotten its votes.
+{_after_loss(deployment, member)}
 """
 
 
 def _after_loss(deployment: Deployment, member: Member) -> str:
     if deployment.has_committee:
-        return f"""Run {INSTALLER} with --declare-lost. The node then signs nothing until it has rejoined. Do
-the same after you have restored an older copy of its disk. Let only one member rejoin at a time. First run
-`ridethrough cluster replace {member.id}` on the operator's folder, which also brings the newest committee into this one."""
+        return f"""Run {INSTALLER} with --declare-lost. The node then signs nothing until it has rejoined.
+Let only one member rejoin at a time. First run `ridethrough cluster replace {member.id}` on the operator's folder, which also
+brings the newest committee into this one."""
     return f"Replace it by a node with a new name: `ridethrough cluster replace {member.id} --host ADDRESS=DOMAIN`."
 
 

@@ -81,8 +81,7 @@ def require_quorum(name: str, others: Mapping[str, StatusFields | None], quorum:
     if signing < quorum:
         raise ClusterError(
             f"{name} is unchanged: it needs {quorum} other members to rejoin, but {signing} can sign ({', '.join(problems)})."
-            f" Bring them back first. If {name} has an older copy of its disk, do not start it meanwhile. If they are lost for"
-            " good, only `recover` helps",
+            " Bring them back first. If they are lost for good, only `recover` helps",
             FAILED,
         )
 
