@@ -36,7 +36,7 @@ def speaks(version: int) -> bool:
 MAX_FRAME_BYTES: Final = 8 << 20
 """Maximum length of an encoded message, in bytes. On a connection, each message is a frame: its length, then its body."""
 
-PEER_KINDS: Final = frozenset(range(1, 40)) | frozenset(range(45, 52))
+PEER_KINDS: Final = frozenset(range(1, 40)) | frozenset(range(45, 58))
 """The built-in kinds that a node passes from a peer to its replica: the protocols, hashes of states, snapshots, tunnels."""
 FIRST_PLUGIN_KIND: Final = 100
 """The kinds of protocols that are defined outside this repository begin here."""

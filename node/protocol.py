@@ -132,14 +132,40 @@ class SharedSettings:
 # --------------------------------------------------------------------------------------------- replica to replica
 
 
-@register(45)
+@register(45, added={"without_texts": 11, "code": 11, "has_acknowledged": 11})
 @dataclass(slots=True)
 class DigestReport:
-    """The hash of the sender's state (the digest) and the chain value, after exactly the entries up to `index` were applied."""
+    """The hash of the sender's state (the digest) and the chain value, after exactly the entries up to `index` were applied.
+
+    The other fields are set only with a user's machine (`node.replica.replay`). `without_texts`: see
+    `node.state.meaning.digest_without_texts`. `code`: see `node.settings.Settings`. `has_acknowledged`: whether the sender has
+    given clients results since a majority last confirmed its state."""
 
     index: int
     digest: bytes
     chain: bytes
+    without_texts: bytes = b""
+    code: bytes = b""
+    has_acknowledged: bool = False
+
+
+@register(56, since=11)
+@dataclass(slots=True)
+class ChecksWanted:
+    """Request for the checks of the entries after `index` (`node.replica.peer_checks`)."""
+
+    index: int
+
+
+@register(57, since=11)
+@dataclass(slots=True)
+class Checks:
+    """Answer to `ChecksWanted`. `checks`: each an encoded `node.storage.replay_checks.Check`. `reached_index`: the sender has
+    applied the entries up to there, and has no other checks of them. `complete`: whether it has no later checks either."""
+
+    checks: list[bytes]
+    reached_index: int
+    complete: bool
 
 
 @register(46)

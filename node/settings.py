@@ -46,6 +46,9 @@ class Settings:
     """The command with which the log of a new cluster begins (`node.requests.formats`). Empty: none."""
     hash: str = SHA256
     """The hash function for the entries that this node proposes (`consensus.hashing`)."""
+    code: bytes = bytes(6)
+    """Identifies the code of a user's machine: Python's major and minor version, and four bytes of a hash of the source. Zeros if
+    that is not known. A difference alone stops nothing (`node.replica.replay`)."""
     priority: int = 1
     """This node's priority as a leader, at least 1. With Raft, a leader hands over to a member with a higher priority."""
     witness: bool = False

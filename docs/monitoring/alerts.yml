@@ -146,7 +146,16 @@ groups:
           severity: page
         annotations:
           summary: "A node's state differs from the majority's. It serves no requests until it has fetched a correct state."
-          description: "Look for faulty memory or a faulty disk. Keep a copy of the node's data folder."
+          description: "Unless the code of your own machine has just changed, look for faulty memory or a faulty disk. Keep a copy of the node's data folder."
+      - alert: ReplayStopped
+        expr: "ridethrough_server_replay_stopped > 0"
+        for: 0ms
+        keep_firing_for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "Since its restart, a node's machine gives logged commands another meaning, or may do so. Its code or Python has probably changed. Nothing is lost."
+          description: "`ridethrough cluster status` says what has changed. Unless the node repairs itself from the others, start it with the earlier code and Python. See docs/how-to/bring-your-own.md#change-a-machine."
       - alert: SnapshotsDiffer
         expr: "ridethrough_server_snapshots_differ > 0"
         for: 5000ms

@@ -19,6 +19,8 @@ DIGEST_QUERY: Final = ""
 """The name of a query that every machine has. It returns the digest, so that tests can read from a class without queries."""
 MAX_ERROR_CHARACTERS: Final = 500
 
+_COMMAND_RAISED_PREFIX: Final = values.encode((COMMAND_RAISED, "", "", ""))[:-3]  # an empty text takes one byte
+
 
 class Call(NamedTuple):
     """The call of a method."""
@@ -63,6 +65,13 @@ def returned(value: object, max_bytes: int) -> bytes:
 def raised(status: int, method: str, error: BaseException) -> bytes:
     """Encode what a method has raised."""
     return values.encode((status, method, type(error).__name__, _stable_text(error)))
+
+
+def without_text(result: bytes) -> bytes:
+    """Returns the result of a command without the text of its exception, if it has raised one."""
+    if not result.startswith(_COMMAND_RAISED_PREFIX):
+        return result
+    return values.encode(values.decode(result, "the result")[:-1])
 
 
 def _stable_text(error: BaseException) -> str:

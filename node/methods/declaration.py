@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dis
 import inspect
 from collections.abc import Callable, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass
+from types import CodeType
 from typing import Any, ClassVar, Final
 
 COMMAND: Final = "command"
@@ -34,7 +36,7 @@ class StateMachine:
 
     max_state_bytes: ClassVar[int] = 256 << 10
     """A command fails if it makes the encoded state larger than this. Every call copies the state, so a class that raises the
-    limit gets slower. The limit decides what the commands in the log do, so it must not change in an existing cluster."""
+    limit gets slower. The limit decides what the commands in the log do, so changing it is like changing a command."""
 
 
 def command[F: Callable[..., Any]](method: F) -> F:
@@ -88,6 +90,20 @@ def _method(cls: type[StateMachine], name: str, role: str) -> Method:
         if option in signature.parameters:
             raise TypeError(f"the {role} {name} has a parameter {option}, which is an option of the client; rename it")
     return Method(role, function, signature)
+
+
+def deleted_attributes(cls: type[StateMachine]) -> set[str] | None:
+    """Returns the attributes that the methods of a class delete with `del`. None if they may delete any, with `delattr`."""
+    members = [inspect.unwrap(member) for base in cls.__mro__ for member in vars(base).values() if inspect.isfunction(member)]
+    unread = [member.__code__ for member in members if inspect.isfunction(member)]
+    deleted: set[str] = set()
+    while unread:
+        code = unread.pop()
+        if {"delattr", "__delattr__"} & {*code.co_names}:
+            return None
+        deleted.update(step.argval for step in dis.get_instructions(code) if step.opname == "DELETE_ATTR")
+        unread += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
+    return deleted
 
 
 def refuse_hidden_state(cls: type[StateMachine]) -> None:

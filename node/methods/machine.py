@@ -11,7 +11,7 @@ from typing import Final
 from node.machine import Machine, QueryError
 from node.methods import calls, values
 from node.methods.calls import Call
-from node.methods.declaration import COMMAND, QUERY, StateMachine, methods_of, refuse_hidden_state
+from node.methods.declaration import COMMAND, QUERY, StateMachine, deleted_attributes, methods_of, refuse_hidden_state
 
 MAX_RESULT_BYTES: Final = 4 << 10
 """The longest result of a command. Sessions remember results, to answer retries."""
@@ -33,7 +33,10 @@ class MethodMachine:
     """The machine for a `StateMachine`. It is a separate object, so that the user's methods may have any names.
 
     Between calls, the state exists only as the bytes of its snapshot, and every call gets a new instance that is decoded from
-    them. So a failed command leaves nothing behind, and a replica that has restored a snapshot cannot differ from the others."""
+    them. So a failed command leaves nothing behind, and a replica that has restored a snapshot cannot differ from the others.
+
+    A state that an earlier version of the class has made may lack an attribute that `__init__` sets now. It gets the new
+    attributes when a call first fails for lack of one. Until then, its bytes are those of replicas with the earlier class."""
 
     block_bytes = 32 << 10
 
@@ -42,13 +45,39 @@ class MethodMachine:
         self.declared = type(first)
         refuse_hidden_state(self.declared)
         self.methods = methods_of(self.declared)
-        self._state = self._encode(first)
+        self._state = self._first_state = self._encode(first)
+        self._deleted = deleted_attributes(self.declared)
 
     def instance(self) -> StateMachine:
         """Returns an instance of the user's class with a copy of the state."""
         made = object.__new__(self.declared)
         vars(made).update(values.decode(self._state, "the state", state=True))
         return made
+
+    def _run(self, call: Call, data: bytes) -> tuple[StateMachine, object]:
+        """Run a method on a copy of the state. Returns that copy and the result. `data`: the encoded `call`."""
+        function = self.methods[call.name].function
+        instance = self.instance()
+        try:
+            return instance, function(instance, *call.args, **call.kwargs)
+        except AttributeError as error:
+            added = self._added_attributes()
+            if error.obj is not instance or error.name not in added:
+                raise
+
+        # The first attempt may have changed its copy of the state, and its arguments.
+        instance, call = self.instance(), Call.decode(data)
+        vars(instance).update(added)
+        return instance, function(instance, *call.args, **call.kwargs)
+
+    def _added_attributes(self) -> dict[str, object]:
+        """Returns the attributes that `__init__` sets and the state lacks, with their starting values. One that a command may
+        have deleted stays absent, because commands in the log may have failed for that reason."""
+        if self._deleted is None:
+            return {}
+        present = vars(self.instance())
+        first = values.decode(self._first_state, "the state", state=True)
+        return {name: value for name, value in first.items() if name not in present and name not in self._deleted}
 
     def _encode(self, instance: StateMachine) -> bytes:
         try:
@@ -96,9 +125,10 @@ class MethodMachine:
     def _apply(self, command: bytes) -> bytes:
         name = "the command"
         try:
-            name, args, kwargs = self._parse(command, COMMAND)
-            instance = self.instance()
-            result = calls.returned(self.methods[name].function(instance, *args, **kwargs), MAX_RESULT_BYTES)
+            call = self._parse(command, COMMAND)
+            name = call.name
+            instance, value = self._run(call, command)
+            result = calls.returned(value, MAX_RESULT_BYTES)
             self._state = self._encode(instance)
         except MemoryError:
             raise  # the other replicas may have had enough memory
@@ -109,16 +139,17 @@ class MethodMachine:
 
     def query(self, query: bytes) -> bytes:
         try:
-            name, args, kwargs = self._parse(query, QUERY)
+            call = self._parse(query, QUERY)
         except ValueError as error:
             raise QueryError(str(error)) from None
-        if name == calls.DIGEST_QUERY:
+        if call.name == calls.DIGEST_QUERY:
             return calls.returned(self.digest(), MAX_ANSWER_BYTES)
         try:
-            return calls.returned(self.methods[name].function(self.instance(), *args, **kwargs), MAX_ANSWER_BYTES)
+            _, value = self._run(call, query)
+            return calls.returned(value, MAX_ANSWER_BYTES)
         except (Exception, SystemExit) as error:
             # An answer, not a refusal: a KeyError says something about the state, so it is checked like any other answer.
-            return calls.raised(calls.QUERY_RAISED, name, error)
+            return calls.raised(calls.QUERY_RAISED, call.name, error)
 
     def digest(self) -> bytes:
         return sha256(self._state).digest()

@@ -42,6 +42,10 @@ class Backlog:
         """Index of the newest entry that the core has delivered."""
         self.since_checkpoint: list[bytes] = []
         """Entries applied since the last checkpoint, an entry at which all replicas take a snapshot. Only used in a BFT log."""
+        self.waits = False
+        """Whether the next entry waits for the checks of peers (`node.replica.peer_checks`)."""
+        self.unchecked_to = 0
+        """The last entry that this node had applied before its start, if it has a check of it (`node.replica.replay`)."""
         self._checkpoint = (state.applied_index, state.applied_term)
         """Index and round of that checkpoint."""
         self._replay_to = replay_to
@@ -51,6 +55,11 @@ class Backlog:
         self._commands_at_digest = state.commands_applied
         self._skipped = 0
         self._gave_way = False
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether the replay has passed all its checks. Until then the state may be wrong, and no snapshot may preserve it."""
+        return self.state.applied_index >= self.unchecked_to
 
     def gives_way(self) -> bool:
         """Return whether the next entry should wait for one turn, because there is something to send or to write first. Other

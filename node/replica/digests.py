@@ -3,12 +3,15 @@
 While there are writes, the leader appends a *digest entry* to the log at regular intervals (by default once a second). A replica
 that applies this entry computes a hash of its state, the digest, and sends it to all members. At the same entry, all digests must
 be equal. A replica that has diverged stops serving until `node.replica.repair` has replaced its state.
+
+While the code of a user's machine is changed on one node after the other, replicas can differ although none is faulty. Then the
+results that clients have got must stand, so the node that has acknowledged them overrules members with other code.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -91,6 +94,14 @@ class Finding:
         return f"{self.node} differs from the majority in its {what} at index {self.index}"
 
 
+def _values(reports: Mapping[NodeId, DigestReport]) -> dict[NodeId, tuple[bytes, bytes]]:
+    """Return member -> the digest and the chain value to compare. The texts of exceptions count only if a report has no digest
+    without them."""
+    if all(report.without_texts for report in reports.values()):
+        return {member: (report.without_texts, report.chain) for member, report in reports.items()}
+    return {member: (report.digest, report.chain) for member, report in reports.items()}
+
+
 class DigestWatch:
     """Collects the digests that the members report for each digest entry, and compares them."""
 
@@ -103,7 +114,7 @@ class DigestWatch:
         """The newest report of this node."""
         self.agreed_index = 0
         """The newest digest entry at which a majority, including this node, had the same digest."""
-        self._by_index: dict[int, dict[NodeId, tuple[bytes, bytes]]] = {}  # index -> member -> (digest, chain value)
+        self._by_index: dict[int, dict[NodeId, DigestReport]] = {}
         self._found: dict[tuple[NodeId | None, int], None] = {}  # (node, index) of the findings returned so far
 
     def set_members(self, members: Sequence[NodeId], quorums: Sequence[Group]) -> None:
@@ -119,11 +130,14 @@ class DigestWatch:
     def confirms(self, report: DigestReport) -> bool:
         """Return whether a majority of the members has the same digest as this node's `report`. This node counts as one of
         them."""
-        value = (report.digest, report.chain)
-        agreeing = [member for member in self.members if self._report_of(member, report.index) == value]
-        return is_quorum(self.quorums, [self.node, *agreeing])
+        reports = {member: other for member in self.members if (other := self._report_of(member, report.index)) is not None}
+        reports[self.node] = report
+        values = _values(reports)
+        if self.node in self._overruled(reports, values):
+            return False
+        return is_quorum(self.quorums, [member for member, value in values.items() if value == values[self.node]])
 
-    def _report_of(self, member: NodeId, index: int) -> tuple[bytes, bytes] | None:
+    def _report_of(self, member: NodeId, index: int) -> DigestReport | None:
         return self._by_index.get(index, {}).get(member)
 
     def add(self, sender: NodeId, report: DigestReport) -> list[Finding]:
@@ -142,11 +156,14 @@ class DigestWatch:
                     return []  # the sender is applying old entries again
                 del by_index[oldest]
             by_index[report.index] = {}
-        by_index[report.index][sender] = (report.digest, report.chain)
+        by_index[report.index][sender] = report
         return self._compare(report.index)
 
     def _compare(self, index: int) -> list[Finding]:
-        reports = self._by_index[index]
+        reports = _values(self._by_index[index])
+        if overruled := self._overruled(self._by_index[index], reports):
+            sometimes("the node that has acknowledged results overrules members with other code")
+            return self._new([Finding(member, index, forked=False) for member in overruled])
         values = list(reports.values())
         value, count = values[0], values.count(values[0])
         if count < len(values):
@@ -171,6 +188,20 @@ class DigestWatch:
             ]
         )
 
+    def _overruled(self, reports: Mapping[NodeId, DigestReport], values: Mapping[NodeId, tuple[bytes, bytes]]) -> list[NodeId]:
+        """Return the members whose other code has given commands another meaning than was acknowledged. They may be a majority.
+        Empty if the majority must decide: if the code does not explain the difference, or two meanings were acknowledged."""
+        authors = [member for member, report in reports.items() if report.has_acknowledged]
+        if not authors:
+            return []
+        author = reports[authors[0]]
+        differing = [member for member, value in values.items() if value != values[authors[0]]]
+        for member in differing:
+            report = reports[member]
+            if report.has_acknowledged or report.code in (author.code, b"") or report.chain != author.chain:
+                return []
+        return differing
+
     def _new(self, findings: list[Finding]) -> list[Finding]:
         """Return the findings that have not been returned before."""
         new = [finding for finding in findings if (finding.node, finding.index) not in self._found]
@@ -187,8 +218,7 @@ class ByzantineDigestWatch(DigestWatch):
 
     def __init__(self, node: NodeId, members: Sequence[NodeId]) -> None:
         super().__init__(node, members)
-        # member -> index -> (digest, chain value)
-        self._reports: dict[NodeId, dict[int, tuple[bytes, bytes]]] = {member: {} for member in members}
+        self._reports: dict[NodeId, dict[int, DigestReport]] = {member: {} for member in members}
 
     def set_members(self, members: Sequence[NodeId], quorums: Sequence[Group]) -> None:
         super().set_members(members, quorums)
@@ -197,12 +227,17 @@ class ByzantineDigestWatch(DigestWatch):
     def knows(self, index: int) -> bool:
         return any(index in reports for reports in self._reports.values())
 
-    def _report_of(self, member: NodeId, index: int) -> tuple[bytes, bytes] | None:
+    def _report_of(self, member: NodeId, index: int) -> DigestReport | None:
         return self._reports[member].get(index)
+
+    def _overruled(self, reports: Mapping[NodeId, DigestReport], values: Mapping[NodeId, tuple[bytes, bytes]]) -> list[NodeId]:
+        return []  # no single member acknowledges anything, and a liar could claim that it has
 
     def add(self, sender: NodeId, report: DigestReport) -> list[Finding]:
         reports = self._reports.get(sender)
         if reports is None or len(report.digest) != _DIGEST or len(report.chain) != _DIGEST:
+            return []
+        if len(report.without_texts) > _DIGEST or len(report.code) > _DIGEST:
             return []
         index = report.index
         if index in reports:
@@ -210,7 +245,7 @@ class ByzantineDigestWatch(DigestWatch):
             return []
         if len(reports) >= KEPT:
             del reports[next(iter(reports))]
-        reports[index] = (report.digest, report.chain)
+        reports[index] = report
         if sender == self.node:
             self.own = report
         elif index not in self._reports[self.node]:

@@ -3,7 +3,10 @@
 Such a replica is put into *quarantine*: it answers no requests and applies no entries. It fetches a snapshot from a peer,
 replaces its state, and applies the log after the snapshot. At the next digest entry, a majority must confirm the new state. Then
 the replica serves again. A file on its disk records the quarantine, because after a restart the node would load the wrong state
-again."""
+again.
+
+A replica whose replay contradicts its checks is quarantined, too (`node.replica.replay`). It writes that file only when a peer's
+snapshot arrives. Until then its disk is right, and a start with the earlier code must simply work."""
 
 from __future__ import annotations
 
@@ -42,6 +45,7 @@ class Repair:
         """When `seek` is due."""
         self.forked = False
         """Whether the quarantine began in this process, because the majority has another log."""
+        self._least_index = 0  # this node's code gives the entries up to here another meaning, so a snapshot must cover them
         self._digests = digests
         self._backlog = backlog
         self._compaction = compaction
@@ -62,25 +66,39 @@ class Repair:
         backlog = self._backlog
         if backlog.state.witness:
             return self._compaction.index
-        return backlog.last_index - (len(backlog.entries) + 1 if self.halted else 0)
+        if not self.halted:
+            return backlog.last_index
+        return max(backlog.last_index - len(backlog.entries), self._least_index) - 1
 
     def begin(self, reason: str, now: int, effects: Effects) -> None:
         """Begin a quarantine. No more entries are applied until the state is replaced, even after a restart. `reason`: a text for
         operators and clients."""
+        self._halt(reason, now)
+        self.record(effects)
+
+    def begin_after_replay(self, reason: str, least_index: int, now: int) -> None:
+        """Like `begin`, but a restart ends this quarantine. `least_index`: the entry up to which a snapshot must reach."""
+        self._least_index = least_index
+        self._halt(reason, now)
+
+    def _halt(self, reason: str, now: int) -> None:
         self.reason, self.halted = reason, True
         self.stale_to, self.report = self._backlog.state.applied_index, None
         self.deadline = now
+        self._backlog.take_back()
+
+    def record(self, effects: Effects) -> None:
+        """Let the quarantine outlast a restart. Must precede the write of a peer's snapshot, which nobody has confirmed yet."""
         if not self._on_disk:
             self._on_disk = True
             # The file is empty, because writing to a full disk would wait for space. The new snapshot, which is written by the
             # same queue of jobs, would then wait, too.
             self._compaction.perform([Create(FILE), SyncDirectory()], effects)
-        self._backlog.take_back()
 
     def seek(self, now: int, leader: NodeId | None, effects: Effects) -> None:
         """Do the next step of the repair. If the state is wrong: rebuild it from the log if no entry is missing, else ask a peer
         for a snapshot. If the state has been replaced: ask the leader for a comparison of all states."""
-        if self.halted and self._backlog.holds_whole_log:
+        if self.halted and self._backlog.holds_whole_log and not self._least_index:
             sometimes("a state that had diverged is made anew from the whole log")
             size = self._backlog.reset()
             self._replaced(0)
@@ -114,6 +132,7 @@ class Repair:
     def _replaced(self, index: int) -> None:
         """Note that the state is now that of entry `index`. Later entries can be applied, but no requests are served yet."""
         self.halted = False
+        self._least_index = 0
         self.stale_to = max(self.stale_to, index)
         self._search.stop()
 

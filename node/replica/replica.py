@@ -23,6 +23,7 @@ dry_runs                       hashes of snapshots before that committee changes
 tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
 digests, repair                finding and replacing a diverged state
+replay                         a user's machine whose code may have changed since the last start
 output_check                   the messages and records of a plugin's core
 """
 
@@ -43,6 +44,8 @@ from node.protocol import (
     Answer,
     ChangeCommittee,
     ChangeMembers,
+    Checks,
+    ChecksWanted,
     Chunk,
     ChunkRequest,
     Code,
@@ -70,6 +73,7 @@ from node.replica.dry_runs import DryRunner
 from node.replica.lag import LagWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
 from node.replica.repair import Repair
+from node.replica.replay import Replay, ReplayDiffers, restore_own
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
 from node.replica.status import MISSED_US, OptionalFields, StatusFields
 from node.replica.tunnels import Forwarder, TunnelEnds
@@ -77,11 +81,13 @@ from node.requests.queries import QueryScheduler, Read
 from node.requests.signed import SignedWrites
 from node.requests.writes import CODES, IdleWatch, WriteBatcher
 from node.settings import Settings
+from node.state.meaning import is_users_machine
 from node.state.signed_requests import RequestCheck
 from node.state.state import Applied, DigestDue, PreparedSnapshot, ReplicatedState
 from node.storage.compaction import Compaction
 from node.storage.durability_gate import Gate
 from node.storage.journal import Recorder, RecoveredJournal
+from node.storage.replay_checks import CheckTable
 from node.storage.segment import Identity
 from node.storage.space import Space
 
@@ -106,7 +112,9 @@ LOG_CONFLICT: Final = (
     "acknowledged writes may be lost. This node takes no further part, and keeps its log"
 )
 
-_HANDLED_HERE: Final = frozenset((DigestReport, ChunkRequest, Chunk, StateWanted, StateOffer, FromClient, ToClient))
+_HANDLED_HERE: Final = frozenset(
+    (DigestReport, ChecksWanted, Checks, ChunkRequest, Chunk, StateWanted, StateOffer, FromClient, ToClient)
+)
 """Messages between replicas that this module handles. All others go to the core."""
 _NOTHING: Final = Effects()
 """Returned by every turn without effects. Never modified."""
@@ -157,7 +165,7 @@ class Replica:
         self._damaged = bool(recovered.after_damage)
         """Whether the journal or the newest snapshot has a damaged part."""
         if newest is not None:
-            state.restore(newest[1])
+            restore_own(state, newest[1])
         if recovered.after_damage:
             assert abilities.healing is not None  # `read_disk` accepts damage only for such a core
             abilities.healing.recover_damaged(recovered.records, meta, recovered.after_damage)
@@ -215,6 +223,12 @@ class Replica:
             search=search,
             at_checkpoints=at_checkpoints,
         )
+        self._replay: Replay | None = None
+        if is_users_machine(state):
+            self._replay = Replay(
+                checks=CheckTable(recovered.own), code=settings.code, disk=disk, backlog=backlog, digests=digests,
+                compaction=compaction, snapshots=self._snapshots, at_checkpoints=at_checkpoints,
+            )  # fmt: skip
         self._backups = Backups(settings, compaction, self._snapshots, repair, witness=state.witness, byzantine=signed, core=core)
         self._clients = clients = Clients(node, self.writes, self.signed, self.queries, repair, state.witness)
         clients.set_leader(view, self._effects)
@@ -256,6 +270,8 @@ class Replica:
         self._compaction.start(self.view.certified_snapshot, self._effects)
         self._update_space(now)
         self._report_final_snapshot(now)
+        if self._replay is not None:
+            self._replay.start(self.view, self.signed.required, self._effects)
 
     def _report_final_snapshot(self, now: int) -> None:
         """If this node starts from the snapshot that ends an epoch, its vote for it may have been lost with the power."""
@@ -293,7 +309,12 @@ class Replica:
         elif kind is ToClient:
             if self.shares_tunnels_with(sender):
                 self.forwarder.to_client(message, self._effects)
+        elif kind is ChecksWanted or kind is Checks:
+            if self._replay is not None:
+                self._replay.receive(sender, message, self._effects, bool(self.quarantined))
         elif kind is DigestReport:
+            if self._replay is not None:
+                self._replay.note_report(sender, message)
             self._compare_digest(sender, message, now)
         elif kind is ChunkRequest:
             self._compaction.serve(sender, message, now, self._effects, distrusted=bool(self.quarantined))
@@ -306,6 +327,8 @@ class Replica:
             self._consider_offer(sender, message, now)
         else:
             self._compaction.receive(sender, message, now, self._effects)
+            if self._repair.halted and self._compaction.fetched_pieces:
+                self._repair.record(self._effects)
             if self._repair.halted and not self._compaction.fetched_pieces:
                 # The transfer has ended, because the peer no longer has this snapshot. Ask for another one.
                 self._repair.deadline = now
@@ -419,6 +442,8 @@ class Replica:
     def job_done(self, lane: int, number: int, now: int) -> None:
         """Handle the end of disk job `number`. All earlier jobs of the same lane (queue) must also be done."""
         if lane == SNAPSHOT:
+            if self._replay is not None:
+                self._replay.job_done(number)
             if self._dry_runs is not None:
                 self._dry_runs.job_done(number, now, self._effects)
             if self._compaction.reserved(number):
@@ -461,6 +486,8 @@ class Replica:
         anyway."""
         if now >= self.writes.limit.due:
             self.writes.limit.follow(now)
+        if self._replay is not None:
+            self._replay.note_time(now, self.stopping)
         if self.idle_until(now) and now < self._idle.due and not self._snapshots.is_due(now, self._repair.reason):
             return _NOTHING
         core, queries = self.core, self.queries
@@ -481,8 +508,10 @@ class Replica:
         if self.state.digest_unfinished and now >= self._digest_schedule.portion_at:
             self._digest_schedule.portion_at = now + PORTION_PAUSE * self.settings.digest_parts
             self._handle(self.state.continue_digest(), now)
-        if self._to_apply and not self._repair.halted and not queries.blocking:
+        if self._to_apply and self._may_apply():
             self._apply(now)
+        if self._replay is not None:
+            self._tick_replay(self._replay, now)
         if self._dry_runs is not None:
             self._dry_runs.advance(bool(self._repair.reason), now, self._effects)
         if queries.returned:
@@ -497,10 +526,12 @@ class Replica:
             queries.answer(self.state, self.node, now, self._effects)
         if self._out.records or self._compaction.rotate:
             self._write()
+        if self._replay is not None and self._replay.checks.unwritten and not self._gate.full:
+            self._gate.write_unsynced(self._replay.checks.take_records(), self._effects)
         effects = self._effects
         if self.tunnel_ends.open:
             self.tunnel_ends.send_replies(now, effects)
-        applies = self._to_apply and not self._repair.halted and not queries.blocking
+        applies = self._to_apply and self._may_apply()
         again = bool(applies or (queries.answerable and queries.can_answer(now)))
         if not (again or effects.peers or effects.jobs or effects.clients or effects.bulk or effects.events):
             return _NOTHING
@@ -523,7 +554,7 @@ class Replica:
             or effects.events
             or effects.bulk
             or self._out.records
-            or (self._to_apply and not self._repair.halted and not queries.blocking)
+            or (self._to_apply and self._may_apply())
             or (self.writes.unproposed and not (self.holds_bulk_load and self._bulk_must_wait(now)))
             or queries.returned
             or (queries.answerable and queries.can_answer(now))
@@ -545,6 +576,8 @@ class Replica:
             due = self._digest_schedule.portion_at
         if self.holds_bulk_load and self._bulk_load_resumes_at < due:
             due = self._bulk_load_resumes_at
+        if self._replay is not None and self._replay.deadline < due:
+            due = self._replay.deadline
         if not self.stopping:
             other = self._repair.deadline
             if other < due:
@@ -559,6 +592,9 @@ class Replica:
         if self._does_chores and self._digest_schedule.deadline < due and self._may_propose_digest():
             due = self._digest_schedule.deadline
         return due
+
+    def _may_apply(self) -> bool:
+        return not (self._repair.halted or self.queries.blocking or self._backlog.waits)
 
     def _bulk_must_wait(self, now: int) -> bool:
         """Return whether the unproposed writes should wait, so that a snapshot or a digest can finish first (`BULK_PAUSE_US`)."""
@@ -675,6 +711,10 @@ class Replica:
             fields["surge_percent"] = state.abilities.surges.surge_percent(now)
         if state.checked is not None and state.checked.mistakes:
             fields["machine_mistake"] = "; ".join(state.checked.mistakes.values())
+        if self._replay is not None:
+            fields["replay_finished"] = self._replay.is_finished
+            if problem := self._replay.problem(now):
+                fields["replay_problem"] = problem
         if not state.witness and (attributes := attribute_digests(state.machine)):
             fields["attribute_digests"] = attributes
         if state.abilities.fading is not None and not state.witness:
@@ -722,7 +762,7 @@ class Replica:
     @property
     def busy(self) -> bool:
         """Whether a job of the journal is unfinished, or a snapshot is being written."""
-        return self._gate.busy or self._compaction.busy
+        return self._gate.busy or self._compaction.busy or (self._replay is not None and self._replay.busy)
 
     # ---------------------------------------------------------------------------------------- the core's output
 
@@ -839,16 +879,35 @@ class Replica:
                 sometimes("a digest mark waits for the digest of an earlier one")
                 self._handle(state.continue_digest(DIGEST_HASTE), now)
                 break
+            if self._replay is not None and self._replay.must_wait(queue[0], now):
+                break
             entry = queue.popleft()
             self._digest_schedule.note_entry(now)
             extra_before = state.extra_bytes_applied
-            self._handle(state.apply(entry, backlog.note_next(entry)), now)
+            if self._replay is None:
+                self._handle(state.apply(entry, backlog.note_next(entry)), now)
+            else:
+                self._apply_and_check(self._replay, entry, now)
             self.writes.limit.applied += len(entry)
             budget -= len(entry) + state.extra_bytes_applied - extra_before
         if budget <= 0 and queue:
             sometimes("more is committed than one turn applies")
         if self.abilities.committee_changes is not None:
             self.abilities.committee_changes.set_backlog(len(queue))
+
+    def _apply_and_check(self, replay: Replay, entry: bytes, now: int) -> None:
+        try:
+            applied = replay.apply(entry, self._backlog.note_next(entry), self._leads)
+        except ReplayDiffers as error:
+            self._quarantine_after_replay(replay, error, now)
+        else:
+            self._handle(applied, now)
+
+    def _tick_replay(self, replay: Replay, now: int) -> None:
+        try:
+            replay.tick(now, self._clients.other_leader, self._effects, self.stopping, bool(self.quarantined))
+        except ReplayDiffers as error:
+            self._quarantine_after_replay(replay, error, now)
 
     def _handle(self, applied: list[Applied], now: int) -> None:
         """Tell the clients, the other members and the log what has resulted from entries."""
@@ -872,6 +931,8 @@ class Replica:
         self._digest_schedule.compared_index = item.index
         self._digest_schedule.postpone(now, item.parts, self._snapshots.is_loading())
         report = DigestReport(item.index, item.digest, item.chain)
+        if self._replay is not None:
+            self._replay.complete(report)
         node = self.node
         self._effects.peers += [(peer, report) for peer in self.digests.members if peer != node]
         if self._repair.reason:
@@ -900,6 +961,16 @@ class Replica:
         continues to vote and to append entries."""
         sometimes("a replica has diverged and serves no more")
         self._repair.begin(reason, now, self._effects)
+        if self._replay is not None:
+            self._replay.diverged(self._effects)
+        self._stop_serving(reason, now)
+
+    def _quarantine_after_replay(self, replay: Replay, error: ReplayDiffers, now: int) -> None:
+        reason = f"quarantined: {error}"
+        self._repair.begin_after_replay(reason, replay.differs(error, self._effects), now)
+        self._stop_serving(reason, now)
+
+    def _stop_serving(self, reason: str, now: int) -> None:
         self.core.resign(now, self._out)
         self._carry_out(now)
         self._clients.refuse_waiting(Code.QUARANTINED, reason, self._effects)
@@ -909,6 +980,8 @@ class Replica:
         """Serve again if a majority has confirmed the digest of the new state. Else do nothing."""
         if self._repair.end_if_confirmed(self._effects):
             self._clients.forget_age()
+            if self._replay is not None:
+                self._replay.difference = ""
             if not self.stopping:
                 self.core.rejoin(now, self._out)
                 self._carry_out(now)
@@ -936,6 +1009,8 @@ class Replica:
                 records = self.core.state_records()
                 if self._plugin_check is not None:
                     check_records(records, "`state_records()`")
+                if self._replay is not None:
+                    records = [*records, *self._replay.checks.state_records(self._compaction.index)]
                 self._gate.rotate(records, out.ticket, self._effects)
 
     def _snapshot_job_done(self, number: int, now: int) -> None:
@@ -960,6 +1035,8 @@ class Replica:
                 self._effects.events.append(("bad_snapshot", fields))
                 self._compaction.remove(meta.index, self._effects)
                 return
+            if self._replay is not None:
+                self._replay.state_replaced()
             if delivered:
                 core.snapshot_taken(meta, now, out)
             else:

@@ -9,9 +9,10 @@ one, because it has another id. If they could, two majorities might exist."""
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from consensus.core import NodeId, Record
+from consensus.core import NodeId, Record, entry_kind
+from consensus.hashing import has_commands
 from consensus.raft import records, recovery
 from consensus.raft.log import Log
 from consensus.raft.membership import of_names
@@ -19,9 +20,11 @@ from consensus.raft.persistent import PersistentState
 from node.disk import Disk
 from node.machine import Machine
 from node.replica import repair
+from node.replica.replay import apply_checked
 from node.state.state import ReplicatedState
 from node.storage import snapshot
 from node.storage.journal import choose_segment
+from node.storage.replay_checks import NO_CODE, NO_STATE, Check, CheckTable
 from node.storage.segment import Identity
 from node.storage.snapshot import Manifest
 
@@ -37,6 +40,8 @@ class Remains:
     """Up to where the node had written down that its log is committed."""
     conflict_index: int = 0
     """Not 0 if the node has found that the others have lost entries which it has committed."""
+    checks: dict[int, Check] = field(default_factory=dict)
+    """Index -> what that entry has meant on this node, if its machine is a user's."""
 
 
 def read(disk: Disk, identity: Identity) -> Remains:
@@ -51,7 +56,8 @@ def read(disk: Disk, identity: Identity) -> Remains:
     recovery.recover(state, [record for batch in segment.batches for record in batch.records], newest[0] if newest else None)
     if state.lost != (0, 0):
         raise ValueError(f"entries up to {state.lost[1]} were lost with a damaged snapshot, and not all had been sent again")
-    return Remains(identity.node, newest[1] if newest else [], state.log, state.commit_index, state.conflict_index)
+    checks = CheckTable(data for batch in segment.batches for data in batch.own).by_index
+    return Remains(identity.node, newest[1] if newest else [], state.log, state.commit_index, state.conflict_index, checks)
 
 
 def most_up_to_date(remains: Sequence[Remains]) -> Remains:
@@ -72,14 +78,20 @@ def has_lost_entries(one: Remains, best: Remains) -> bool:
     return comparable and not best.log.agrees(index, one.log.term_at(index))
 
 
-def rebuild(remains: Remains, machine: Machine) -> ReplicatedState:
+def rebuild(remains: Remains, machine: Machine, code: bytes = NO_CODE) -> ReplicatedState:
     """Return the state after the last entry of the log. `machine`: a new state machine of the cluster's kind. Raises ValueError
-    if the snapshot is not one of this machine, and ApplyFailed if the machine fails on an entry."""
+    if the snapshot is not one of this machine, and ApplyFailed if the machine fails on an entry, or gives it another meaning
+    than the node did. `code`: as in `Settings`, for the text of that error."""
     state = ReplicatedState(machine)
     if remains.chunks:
         state.restore(remains.chunks)
+    last_hashed = max((check.index for check in remains.checks.values() if check.state != NO_STATE), default=0)
     for entry in remains.log.slice(state.applied_index + 1, remains.log.last_index):
-        state.apply(entry, compare=False)
+        check = remains.checks.get(state.applied_index + 1)
+        if check is not None and has_commands(entry_kind(entry)):
+            apply_checked(state, entry, check, code, with_state=check.index == last_hashed)
+        else:
+            state.apply(entry, compare=False)
     return state
 
 

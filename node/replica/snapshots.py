@@ -209,6 +209,8 @@ class SnapshotSchedule:
             return False
         if self._rests(now) and self._can_wait():
             return False
+        if not self._backlog.is_checked:
+            return False
         # A quarantined replica takes no snapshots, because its state is wrong. After a snapshot, the journal may continue in a
         # new file, which must repeat every entry that the snapshot does not cover. So a snapshot waits until all committed
         # entries are applied, unless the journal has reached its full size (`snapshot_bytes`).
@@ -267,7 +269,7 @@ class SnapshotSchedule:
         """Offer a snapshot of entry `index` or later to a peer. If there is none, take one, unless this node is a witness or
         snapshots are taken at checkpoints only. The peer will ask again."""
         offered = self._compaction.offer(peer, index, effects)
-        if not (offered or self._at_checkpoints or self._backlog.state.witness):
+        if not (offered or self._at_checkpoints or self._backlog.state.witness) and self._backlog.is_checked:
             self._compaction.take(self._backlog.state, self._members(), effects)
 
     def _members(self) -> Sequence[str]:

@@ -564,6 +564,17 @@ class Sessions:
         """Return the table as bytes, for a snapshot. Equal tables give equal bytes."""
         return self.freeze()()
 
+    def size(self) -> int:
+        """Return the number of sessions and remembered results together."""
+        return len(self._table) + self._rows
+
+    def dump_with(self, convert: Callable[[bytes], bytes]) -> bytes:
+        """Like `dump`, with `convert(result)` in place of each result."""
+        rows = self._as_rows()
+        for row in rows:
+            row[4] = [(*done[:4], convert(done[4])) for done in row[4]]
+        return _dump(rows, PACKER)
+
     def freeze(self) -> Callable[[], bytes]:
         """Return a function that encodes the table as it is now, like `dump`. The function may be called later, in another
         thread."""

@@ -75,6 +75,12 @@ class Gate:
         if self.journal_bytes > self._reserve_at:
             self._job_that_reserves([], 0, ticket, effects, next_segment=False)
 
+    def write_unsynced(self, records: Sequence[Record], effects: Effects) -> None:
+        """Write records of the node's own as one batch, without a sync."""
+        self._job(self._journal.append_unsynced(records), 0, self._last_ticket, effects)
+        if self.journal_bytes > self._reserve_at:
+            self._job_that_reserves([], 0, self._last_ticket, effects, next_segment=False)
+
     def rotate(self, state_records: Sequence[Record], ticket: int, effects: Effects) -> None:
         """Start a new journal segment that begins with the core's whole state. Does nothing if the state does not fit on the
         disk, because a write that waits for space would delay votes."""
@@ -148,7 +154,7 @@ class Gate:
         ticket = 0
         while self._unfinished_jobs and self._unfinished_jobs[0][0] <= number:
             _, ticket, position = self._unfinished_jobs.popleft()
-            if position:  # 0 if the job appended nothing
+            if position:  # 0 if the job made nothing durable
                 self._journal.note_synced(position)
         if self._reserving and number >= self._reserving:
             self._reserving = 0

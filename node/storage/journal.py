@@ -141,6 +141,8 @@ class RecoveredJournal:
     such damage."""
     outdated: bool = False
     """Whether the segment has an older format version. Older programs can read it until it is replaced by a new one."""
+    own: list[bytes] = field(default_factory=list)
+    """The node's own records (`Batch.own`), also those after a damaged part."""
 
 
 def merge(lists: Iterable[Sequence[Op]]) -> list[Op]:
@@ -191,6 +193,9 @@ class Recorder(Protocol):
 
     def append(self, records: Sequence[Record]) -> tuple[list[Op], int]:
         """As `Journal.append`."""
+
+    def append_unsynced(self, records: Sequence[Record]) -> list[Op]:
+        """As `Journal.append_unsynced`."""
 
     def rotate(self, state_records: Sequence[Record]) -> tuple[list[Op], int]:
         """As `Journal.rotate`."""
@@ -282,6 +287,7 @@ class Journal:
         names = disk.names()
         segment, number, newer = choose_segment(disk, names, identity, heal)
         recovered = RecoveredJournal([record for batch in segment.batches for record in batch.records])
+        recovered.own = [data for batch in (*segment.batches, *segment.later) for data in batch.own]
         last = segment.last
         incarnation = last.incarnation
         name = segment_name(number)
@@ -348,6 +354,12 @@ class Journal:
         data, self._chain = encode_batch(records, self._incarnation, self._synced, self._chain, self._seed)
         self._end += len(data)
         return [Append(self._name, data), Sync(self._name)], self.position
+
+    def append_unsynced(self, records: Sequence[Record]) -> list[Op]:
+        """Return the operations that append a batch for which nothing waits. It becomes durable with the next one."""
+        data, self._chain = encode_batch(records, self._incarnation, self._synced, self._chain, self._seed)
+        self._end += len(data)
+        return [Append(self._name, data)]
 
     def note_synced(self, position: int) -> None:
         """Note that the operations returned with `position` are done. Later batches record this, so that recovery can distinguish

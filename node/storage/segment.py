@@ -49,6 +49,10 @@ BATCH_HEADER_SIZE: Final = _BATCH.size
 MAX_INIT_BYTES: Final = _HEADER.size + 2 * 255 + _CRC.size + BATCH_HEADER_SIZE
 """Largest size of what `init` writes to the first segment of a new node: a header, and a batch without records."""
 MAX_PAYLOAD_BYTES: Final = (1 << 32) - 1
+OWN_KIND: Final = 255
+OWN_PREFIX: Final = b"RTcheck1"
+"""A batch may end with records of the node's own, which no core sees (`node.storage.replay_checks`). They have this kind, and
+their data begins with this prefix, because the core of a plugin may use every kind."""
 MAX_KIND: Final = 255
 
 
@@ -154,6 +158,9 @@ class Batch:
     chain: int
     """The chained CRC: it covers this batch and all earlier ones in the segment."""
     records: list[Record]
+    """The records of the core."""
+    own: list[bytes] = field(default_factory=list)
+    """The data of the node's own records, without `OWN_PREFIX`."""
 
 
 @dataclass(slots=True)
@@ -199,6 +206,15 @@ def _decode_records(data: bytes, start: int, end: int, count: int) -> list[Recor
         records.append((kind, data[position:stop]))
         position = stop
     return records if position == end else None
+
+
+def _take_own(records: list[Record]) -> list[bytes]:
+    """Remove the node's own records from the end of a batch's records, and return their data."""
+    own: list[bytes] = []
+    while records and records[-1][0] == OWN_KIND and records[-1][1].startswith(OWN_PREFIX):
+        own.append(records.pop()[1][len(OWN_PREFIX) :])
+    own.reverse()
+    return own
 
 
 def _fields_at(data: bytes, offset: int, seed: int) -> tuple[int, int, int, int, int] | None:
@@ -308,7 +324,8 @@ def _decode_run(data: bytes, offset: int, incarnation: int, chain: int, seed: in
         if records is None:
             run.damage = run.proof = "a batch whose CRC is correct, but whose record lengths do not match its size"
             return run
-        run.batches.append(Batch(offset, end, batch_incarnation, synced_upto, batch_chain, records))
+        own = _take_own(records)
+        run.batches.append(Batch(offset, end, batch_incarnation, synced_upto, batch_chain, records, own))
         offset, chain, incarnation = end, batch_chain, batch_incarnation
 
 

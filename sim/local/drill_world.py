@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import subprocess
 import sys
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -277,8 +278,10 @@ disk.close()
 
 def _python(program: Path) -> list[str]:
     """Return the beginning of a command that runs Python code with the modules of the other version. `program`: the folder with
-    its sources."""
-    return ["env", f"PYTHONPATH={program}", sys.executable, "-P"]
+    its sources. If it has an environment `.venv`, that version runs with its own Python and libraries."""
+    own = program.absolute() / ".venv" / "bin" / "python"
+    python = str(own) if os.path.lexists(own) else sys.executable  # a broken one must fail, and not test our Python in silence
+    return ["env", f"PYTHONPATH={program.absolute()}", python, "-P"]
 
 
 def node_command(program: Path) -> list[str]:

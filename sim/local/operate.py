@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
 STATUS_SECONDS: Final = 0.7
 """How long a node may take to answer a status request."""
+_REPLAY_POLL_SECONDS: Final = 0.1
 _FIRST_COMMAND_SECONDS: Final = 2.0
 
 
@@ -159,6 +160,9 @@ async def _await_leader(cluster: LocalClusterFolder, seconds: float) -> tuple[di
                 gone = {name: last.describe() for name, last in exits.items() if last is not None}
                 if not _may_elect(cluster, gone):
                     raise ClusterError("; ".join(_describe_gone(gone)), FAILED)
+                if plugins.is_plugin(cluster.machine) and await _is_replaying(client, nodes.keys() - gone.keys()):
+                    await trio.sleep(_REPLAY_POLL_SECONDS)
+                    continue
                 try:
                     # Wait only for the members that the leader names. Other nodes may run, too, if a change of the members was
                     # interrupted.
@@ -167,6 +171,8 @@ async def _await_leader(cluster: LocalClusterFolder, seconds: float) -> tuple[di
                     await client.wait_connected(len(running), leader=True, timeout_s=0.2)
                     if "ranking" in cluster.settings:
                         await _await_first_command(client)
+                    if plugins.is_plugin(cluster.machine) and await _is_replaying(client, running):
+                        continue
                     return gone, []
                 except NodeUnavailable as error:
                     problem = str(error)
@@ -175,6 +181,18 @@ async def _await_leader(cluster: LocalClusterFolder, seconds: float) -> tuple[di
         if client.leader in client.connected and _may_elect(cluster, [*gone, *late]):
             return gone, late
     raise ClusterError("; ".join([f"no leader served within {seconds:g} s: {problem}", *_describe_gone(gone)]), NOT_RUNNING)
+
+
+async def _is_replaying(client: Client, running: Collection[str]) -> bool:
+    """Return whether a node with a user's machine is still checking its replay. Raises ClusterError if all nodes have had to stop
+    theirs, so that none can repair another."""
+    answers = await ask_statuses(client, lambda: running, timeout_s=1.0) if running else {}
+    statuses = [answer for answer in answers.values() if not isinstance(answer, str)]
+    of_full_nodes = [status for status in statuses if not status.get("witness")]
+    if of_full_nodes and len(statuses) == len(running) and all("replay_problem" in status for status in of_full_nodes):
+        first = min(of_full_nodes, key=lambda status: status["node"])
+        raise ClusterError(f"no node can serve. On {first['node']}, {first['replay_problem']}", FAILED)
+    return any(status.get("replay_finished") is False and "replay_problem" not in status for status in of_full_nodes)
 
 
 async def _await_first_command(client: Client) -> None:

@@ -29,7 +29,7 @@ from node.io.disk.read_only_disk import ReadOnlyDisk
 from node.io.documents import read_toml
 from node.io.file_lookup import explain, glob, is_dir, is_file
 from node.io.schema import shown
-from node.io.server.machines import make_machine
+from node.io.server.machines import code_of, make_machine
 from node.machine import ApplyFailed, NewerCommand
 from node.replica import salvage
 from node.state.state import ReplicatedState
@@ -168,7 +168,8 @@ def _doubt_about_disks(history: History, newest: Committee, index: int, found: C
 
 def _rebuild(remains: salvage.Remains, machine: str) -> ReplicatedState:
     try:
-        return salvage.rebuild(remains, make_machine(machine))
+        made = make_machine(machine)
+        return salvage.rebuild(remains, made, code_of(made))
     except (ValueError, ApplyFailed) as error:
         raise ClusterError(f"the state of {remains.node} cannot be rebuilt: {error}", FAILED) from None
 

@@ -270,7 +270,20 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="A node's state differs from the majority's. It serves no requests until it has fetched a correct state.",
-        todo="Look for faulty memory or a faulty disk. Keep a copy of the node's data folder.",
+        todo="Unless the code of your own machine has just changed, look for faulty memory or a faulty disk. Keep a copy of the "
+        "node's data folder.",
+    ),
+    Alarm(
+        name="ReplayStopped",
+        metric="server_replay_stopped",
+        comparison=">",
+        bound=0,
+        lasts_ms=0,
+        urgent=True,
+        means="Since its restart, a node's machine gives logged commands another meaning, or may do so. Its code or Python has "
+        "probably changed. Nothing is lost.",
+        todo="`ridethrough cluster status` says what has changed. Unless the node repairs itself from the others, start it with "
+        "the earlier code and Python. See docs/how-to/bring-your-own.md#change-a-machine.",
     ),
     Alarm(
         name="SnapshotsDiffer",

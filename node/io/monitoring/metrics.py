@@ -44,6 +44,11 @@ _GAUGES: Final = (
     ("conflict_index", "server_conflict_index", "Committed entry that differs from the leader's, or 0"),
     ("digest_agreed_index", "server_digest_agreed_index", "Newest index at which a majority had the same state digest"),
     ("quarantined", "server_quarantined", "1 if this node's state differs from the majority's"),
+    (
+        "replay_problem",
+        "server_replay_stopped",
+        "1 while a user's machine cannot give logged commands their acknowledged meaning",
+    ),
     ("storage_stalled", "server_storage_stalled", "1 while the disk does not keep up"),
     ("age_us", "server_state_age_seconds", "Time since this node requested its last successful read barrier"),
     ("sessions", "server_sessions", "Client sessions that are open"),
@@ -90,7 +95,7 @@ _FACTS: Final = {
 _DEFAULT_FRESH_US: Final = 1_000_000
 """Assumed for nodes before 0.6.0, which do not report `fresh_us`."""
 _BOOLEANS: Final = frozenset(
-    {"quarantined", "storage_stalled", "disk_full", "disk_scarce", "writes_refused_for_space", "on_battery"}
+    {"quarantined", "replay_problem", "storage_stalled", "disk_full", "disk_scarce", "writes_refused_for_space", "on_battery"}
 )
 _FAILED: Final = "server_proposals_failed"
 _COUNTERS: Final = (

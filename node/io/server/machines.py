@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+import sys
+from hashlib import sha256
+from pathlib import Path
+
 import structlog
 
 from node.io.config import plugins
 from node.machine import Machine
+from node.methods.machine import MethodMachine
 
 log = structlog.get_logger()
 
@@ -27,3 +33,15 @@ def make_machine(name: str) -> Machine:
     from node.kv import KvMachine
 
     return KvMachine()
+
+
+def code_of(machine: Machine) -> bytes:
+    """Return `Settings.code` for a user's machine. The source is that of the modules which define its class and its bases."""
+    declared = machine.declared if isinstance(machine, MethodMachine) else type(machine)
+    source = sha256()
+    for module in dict.fromkeys(base.__module__ for base in declared.__mro__):
+        file = getattr(sys.modules.get(module), "__file__", None)
+        if file is not None and module.partition(".")[0] not in ("node", *sys.stdlib_module_names):
+            with contextlib.suppress(OSError):  # the module may be in an archive
+                source.update(Path(file).read_bytes())
+    return bytes(sys.version_info[:2]) + source.digest()[:4]

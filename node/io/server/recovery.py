@@ -19,7 +19,7 @@ from node.io.disk.file_disk import FileDisk
 from node.io.file_lookup import exists, is_dir
 from node.io.security.keys import SigningKeyError
 from node.io.server.applied_log import AppliedLog
-from node.io.server.machines import make_machine
+from node.io.server.machines import code_of, make_machine
 from node.io.server.protocols import make_core
 from node.machine import ApplyFailed, MachineMistake
 from node.replica.output_check import ProtocolError, RealMessageCheck
@@ -108,6 +108,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
         limits_revision=config.limits.revision,
         first_command=config.first_command,
         hash=config.storage.hash,
+        code=code_of(machine),
         priority=config.priority,
         witness=config.witness,
         queries_in_queue=config.limits.queries_in_queue,
@@ -146,7 +147,7 @@ def recover(config: NodeConfig, disk: FileDisk) -> Replica:
             domains={member.id: member.domain for member in config.members},
             plugin_check=plugin_check,
         )
-    except NewerFormat as error:
+    except (NewerFormat, MachineMistake) as error:
         raise NodeFailed(f"{config.data}: {error}", code=2) from None
     except ValueError as error:
         if found.recovered.after_damage:

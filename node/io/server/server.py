@@ -95,6 +95,8 @@ SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
 
+_ERRORS: Final = ("diverged", "replay_differs", "rolled_back", "log_conflict", "bad_message", "machine_mistake", "dry_run_failed")
+"""The events of the replica that are logged as errors."""
 _monotonic_ns: Final = time.monotonic_ns
 
 log = structlog.get_logger()
@@ -557,9 +559,9 @@ class Node:
                 self.metrics.event(name, fields)
             if name == "committee" and self._committee_watch is not None:
                 self._committee_watch.update()
-            if name in ("diverged", "rolled_back", "log_conflict", "bad_message", "machine_mistake", "dry_run_failed"):
+            if name in _ERRORS:
                 log.error(name, **fields)
-            elif name in ("disk_full", "bad_snapshot", "timeouts_too_short"):
+            elif name in ("disk_full", "bad_snapshot", "timeouts_too_short", "replay_waits", "replay_accepted"):
                 log.warning(name, **fields)
             else:
                 log.info(name, **fields)

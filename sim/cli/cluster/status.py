@@ -49,8 +49,8 @@ def status(links: bool, folder: Path) -> None:
     else:
         show(status_table(result))
         notes = (
-            partitions, unanswered, epochs, uncertified, other_members, tolerance, rejoining, model, evidence, alarms, distance,
-            versions,
+            partitions, unanswered, epochs, uncertified, other_members, tolerance, rejoining, model, evidence, replay_problems,
+            alarms, distance, versions,
         )  # fmt: skip
         for message in (*(line for note in notes for line in note(result)), _first_end(where)):
             hint(message)
@@ -209,6 +209,15 @@ def partitions(result: dict[str, Any]) -> list[str]:
     """Return one line for each partition that is in force."""
     active = [fault for fault in result.get("faults", {}).values() if cuts_links(fault["kind"])]
     return [f"partition: {describe_partition(fault['pairs'])}. `heal` ends it" for fault in active]
+
+
+def replay_problems(result: dict[str, Any]) -> list[str]:
+    """Return one line for each reason why nodes have stopped their replay, with the names of those nodes."""
+    found: dict[str, list[str]] = {}
+    for name, node in result["nodes"].items():
+        if problem := (node["status"] or {}).get("replay_problem"):
+            found.setdefault(problem, []).append(name)
+    return [f"{', '.join(names)}: {problem}" for problem, names in found.items()]
 
 
 def unanswered(result: dict[str, Any]) -> list[str]:

@@ -91,7 +91,8 @@ def list_(as_json: bool) -> None:
     "--before",
     type=click.Path(path_type=Path),
     metavar="FOLDER",
-    help="Start the nodes from this checkout of another version, until the scenario upgrades them. Needs --world local.",
+    help="Start the nodes from this checkout of another version, until the scenario upgrades them. If it has a .venv, they "
+    "use its Python. Needs --world local.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for the results.  [default: runs/<time>-<scenario>-<seed>]")
 @click.option("--ratings", type=click.Path(path_type=Path), help="Train with this table of ratings or other interactions.")

@@ -28,6 +28,7 @@ class WatchedJournal:
         self._host = host
         self._sender = sender
         self._journal = journal
+        self.append_unsynced = journal.append_unsynced
         self.rotate = journal.rotate
         self.note_synced = journal.note_synced
         self.reserve = journal.reserve

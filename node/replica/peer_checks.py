@@ -1,0 +1,97 @@
+"""Asks the other members what entries have meant, after a start with other code for a user's machine.
+
+A follower learns that an entry is committed a moment after the client does. So if a cluster stops, a majority may have the last
+entries in their logs without having applied them. With new code, they would give these entries a new meaning, and outvote the
+one node that has acknowledged the old one. So they first fetch that node's checks (`node.storage.replay_checks`)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from consensus.core import NEVER, NodeId
+from node.effects import Effects
+from node.protocol import Checks, ChecksWanted
+from node.replica.digests import DigestWatch
+from node.storage.replay_checks import NO_STATE, Check, CheckTable
+
+ASK_US: Final = 100_000
+"""Time between two requests. Peers that are still starting miss the first ones."""
+MAX_CHECKS: Final = 1024
+"""An answer has at most so many checks."""
+
+
+def answer(table: CheckTable, request: ChecksWanted, applied_index: int) -> Checks:
+    """Return the answer to a peer's request. `applied_index`: the last entry that this node has applied."""
+    checks = table.after(request.index)
+    if len(checks) > MAX_CHECKS:
+        return Checks([check.encode() for check in checks[:MAX_CHECKS]], checks[MAX_CHECKS - 1].index, complete=False)
+    return Checks([check.encode() for check in checks], applied_index, complete=True)
+
+
+class PeerChecks:
+    """The checks that peers have sent, and whether an entry must wait for more of them."""
+
+    def __init__(self, digests: DigestWatch, last_index: int, needed: int) -> None:
+        """`digests` knows the members. `last_index`: where this node's log ended at its start. An acknowledged entry is in the
+        log of a quorum, so those who get it later cannot outvote anybody. `needed`: how many peers must say the same, so that one
+        of them is honest."""
+        self.last_index = last_index
+        self.deadline = 0
+        """When `ask` is due."""
+        self._digests = digests
+        self._needed = needed
+        self._checks: dict[NodeId, dict[int, Check]] = {}  # from each peer's last answer
+        self._reached: dict[NodeId, int] = {}  # a peer has applied the entries up to here, and sent the checks that it has
+        self._complete: dict[NodeId, bool] = {}
+
+    @property
+    def silent(self) -> list[NodeId]:
+        """The peers that have not sent all their checks."""
+        node = self._digests.node
+        return [member for member in self._digests.members if member != node and not self._complete.get(member)]
+
+    def ask(self, applied_index: int, now: int, effects: Effects) -> None:
+        """Ask all peers for their checks, unless none is needed any more."""
+        if applied_index >= self.last_index or not self.silent:
+            self.deadline = NEVER
+            return
+        self.deadline = now + ASK_US
+        node = self._digests.node
+        effects.peers += [(member, ChecksWanted(applied_index)) for member in self._digests.members if member != node]
+
+    def receive(self, sender: NodeId, message: Checks) -> None:
+        """Note a peer's answer."""
+        if sender not in self._digests.members:
+            return
+        with suppress(ValueError):  # a Byzantine peer may send anything
+            self._checks[sender] = {check.index: check for check in map(Check.decode, message.checks[:MAX_CHECKS])}
+            self._reached[sender], self._complete[sender] = message.reached_index, message.complete
+
+    def note_older_release(self, sender: NodeId, applied_index: int) -> None:
+        """Note that a peer which has no checks has applied the entries up to `applied_index`."""
+        if sender in self._digests.members:
+            self._reached[sender] = applied_index
+
+    def check_of(self, index: int) -> Check | None:
+        """Return the check on which enough peers agree, with a hash of the state if they agree on that, too."""
+        claims = [checks[index] for checks in self._checks.values() if index in checks]
+        with_state = [claim for claim in claims if claim.state != NO_STATE]
+        return self._agreed(with_state) or self._agreed([replace(claim, state=NO_STATE) for claim in claims])
+
+    def _agreed(self, claims: list[Check]) -> Check | None:
+        counts = Counter((claim.chain, claim.results, claim.state) for claim in claims)
+        return next((claim for claim in claims if counts[claim.chain, claim.results, claim.state] >= self._needed), None)
+
+    def may_know_more(self, applied_index: int) -> bool:
+        """Whether a peer may have applied an entry after `applied_index`."""
+        return bool(self.silent) or any(reached > applied_index for reached in self._reached.values())
+
+    def must_wait(self, index: int) -> bool:
+        """Whether a peer that has not answered may have acknowledged entry `index`, for which this node has no check."""
+        if index > self.last_index or not self.silent or self.check_of(index) is not None:
+            return False
+        # If running peers have applied it and kept no check, the digests will show whether this node agrees with them.
+        return sum(reached >= index for reached in self._reached.values()) < self._needed
