@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from consensus.core import NEVER, NodeId
+from consensus.quorum import is_quorum
 from node.effects import Effects
 from node.protocol import Checks, ChecksWanted
 from node.replica.digests import DigestWatch
@@ -23,29 +24,30 @@ MAX_CHECKS: Final = 1024
 """An answer has at most so many checks."""
 
 
-def answer(table: CheckTable, request: ChecksWanted, applied_index: int) -> Checks:
-    """Return the answer to a peer's request. `applied_index`: the last entry that this node has applied."""
+def answer(table: CheckTable, request: ChecksWanted, applied_index: int, last_index: int) -> Checks:
+    """Return the answer to a peer's request. `applied_index`: the last entry that this node has applied. `last_index`: where its
+    log ended at its start."""
     checks = table.after(request.index)
-    if len(checks) > MAX_CHECKS:
-        return Checks([check.encode() for check in checks[:MAX_CHECKS]], checks[MAX_CHECKS - 1].index, complete=False)
-    return Checks([check.encode() for check in checks], applied_index, complete=True)
+    complete = len(checks) <= MAX_CHECKS
+    reached_index = applied_index if complete else checks[MAX_CHECKS - 1].index
+    return Checks([check.encode() for check in checks[:MAX_CHECKS]], reached_index, complete, last_index)
 
 
 class PeerChecks:
     """The checks that peers have sent, and whether an entry must wait for more of them."""
 
     def __init__(self, digests: DigestWatch, last_index: int, needed: int) -> None:
-        """`digests` knows the members. `last_index`: where this node's log ended at its start. An acknowledged entry is in the
-        log of a quorum, so those who get it later cannot outvote anybody. `needed`: how many peers must say the same, so that one
-        of them is honest."""
-        self.last_index = last_index
+        """`digests` knows the members. `last_index`: where this node's log ended at its start. `needed`: how many peers must say
+        the same, so that one of them is honest."""
         self.deadline = 0
         """When `ask` is due."""
         self._digests = digests
+        self._last_index = last_index
         self._needed = needed
         self._checks: dict[NodeId, dict[int, Check]] = {}  # from each peer's last answer
         self._reached: dict[NodeId, int] = {}  # a peer has applied the entries up to here, and sent the checks that it has
         self._complete: dict[NodeId, bool] = {}
+        self._log_ends: dict[NodeId, int] = {}  # from each peer's first answer, so that new writes do not prolong the search
 
     @property
     def silent(self) -> list[NodeId]:
@@ -53,9 +55,18 @@ class PeerChecks:
         node = self._digests.node
         return [member for member in self._digests.members if member != node and not self._complete.get(member)]
 
+    @property
+    def last_old_index(self) -> int:
+        """No later entry was acknowledged before this node started, because a quorum has each such entry in its log. NEVER until
+        a quorum has answered."""
+        if not is_quorum(self._digests.quorums, [self._digests.node, *self._log_ends]):
+            return NEVER
+        credible = sorted(self._log_ends.values(), reverse=True)[self._needed - 1 :]
+        return max([self._last_index, *credible])
+
     def ask(self, applied_index: int, now: int, effects: Effects) -> None:
-        """Ask all peers for their checks, unless none is needed any more."""
-        if applied_index >= self.last_index or not self.silent:
+        """Ask all peers for their checks, unless all have sent them."""
+        if not self.silent:
             self.deadline = NEVER
             return
         self.deadline = now + ASK_US
@@ -69,11 +80,13 @@ class PeerChecks:
         with suppress(ValueError):  # a Byzantine peer may send anything
             self._checks[sender] = {check.index: check for check in map(Check.decode, message.checks[:MAX_CHECKS])}
             self._reached[sender], self._complete[sender] = message.reached_index, message.complete
+            self._log_ends.setdefault(sender, max(message.last_index, message.reached_index))
 
     def note_older_release(self, sender: NodeId, applied_index: int) -> None:
         """Note that a peer which has no checks has applied the entries up to `applied_index`."""
         if sender in self._digests.members:
             self._reached[sender] = applied_index
+            self._log_ends.setdefault(sender, applied_index)
 
     def check_of(self, index: int) -> Check | None:
         """Return the check on which enough peers agree, with a hash of the state if they agree on that, too."""
@@ -86,12 +99,12 @@ class PeerChecks:
         return next((claim for claim in claims if counts[claim.chain, claim.results, claim.state] >= self._needed), None)
 
     def may_know_more(self, applied_index: int) -> bool:
-        """Whether a peer may have applied an entry after `applied_index`."""
-        return bool(self.silent) or any(reached > applied_index for reached in self._reached.values())
+        """Whether a peer may have acknowledged an entry after `applied_index`."""
+        return bool(self.silent) or any(checks and max(checks) > applied_index for checks in self._checks.values())
 
     def must_wait(self, index: int) -> bool:
         """Whether a peer that has not answered may have acknowledged entry `index`, for which this node has no check."""
-        if index > self.last_index or not self.silent or self.check_of(index) is not None:
+        if index > self.last_old_index or not self.silent or self.check_of(index) is not None:
             return False
         # If running peers have applied it and kept no check, the digests will show whether this node agrees with them.
         return sum(reached >= index for reached in self._reached.values()) < self._needed

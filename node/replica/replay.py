@@ -144,6 +144,7 @@ class Replay:
         self._at_checkpoints = at_checkpoints
 
         self._peers: PeerChecks | None = None
+        self._last_index_at_start = 0
         self._waits_since = 0
         self._has_reported_wait = False
         self._compare_at = NEVER  # when to ask the leader for a comparison of the digests
@@ -163,6 +164,7 @@ class Replay:
 
     def start(self, view: CoreView, is_byzantine: bool, effects: Effects) -> None:
         """Prepare the replay. `view`: that of the recovered core. `is_byzantine`: whether peers may lie."""
+        self._last_index_at_start = view.last_index
         if self._state.witness:
             return
         names = self._disk.names()
@@ -284,7 +286,7 @@ class Replay:
         """Handle a message about checks."""
         if isinstance(message, ChecksWanted):
             applied_index = 0 if self._state.witness or quarantined else self._state.applied_index
-            effects.peers.append((sender, peer_checks.answer(self.checks, message, applied_index)))
+            effects.peers.append((sender, peer_checks.answer(self.checks, message, applied_index, self._last_index_at_start)))
         elif self._peers is not None:
             self._peers.receive(sender, message)
             self._backlog.waits = False
@@ -343,7 +345,7 @@ class Replay:
             self.deadline = max(self._hash_at, now + 1)
 
     def _ask_peers(self, peers: PeerChecks, now: int, effects: Effects) -> None:
-        if self._state.applied_index >= peers.last_index:
+        if self._state.applied_index >= peers.last_old_index:
             self._peers = None
             return
         if now >= peers.deadline:

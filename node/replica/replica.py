@@ -524,10 +524,10 @@ class Replica:
             self._snapshots.take(now, self._clients.other_leader, self._effects)
         if now >= queries_due or (queries.answerable and queries.can_answer(now)):
             queries.answer(self.state, self.node, now, self._effects)
+        if self._replay is not None and self._replay.checks.unwritten and not self._gate.full:
+            self._gate.write_unsynced(self._replay.checks.take_records(), self._effects)  # first, to share the next sync
         if self._out.records or self._compaction.rotate:
             self._write()
-        if self._replay is not None and self._replay.checks.unwritten and not self._gate.full:
-            self._gate.write_unsynced(self._replay.checks.take_records(), self._effects)
         effects = self._effects
         if self.tunnel_ends.open:
             self.tunnel_ends.send_replies(now, effects)
@@ -713,8 +713,7 @@ class Replica:
             fields["machine_mistake"] = "; ".join(state.checked.mistakes.values())
         if self._replay is not None:
             fields["replay_finished"] = self._replay.is_finished
-            if problem := self._replay.problem(now):
-                fields["replay_problem"] = problem
+            fields["replay_problem"] = self._replay.problem(now) or None
         if not state.witness and (attributes := attribute_digests(state.machine)):
             fields["attribute_digests"] = attributes
         if state.abilities.fading is not None and not state.witness:

@@ -44,8 +44,8 @@ class OptionalFields(TypedDict, total=False):
     """What a user's machine has returned against its contract, if anything (`node.state.checked_machine`)."""
     replay_finished: bool
     """With a user's machine: whether the node has applied all entries that it may have acknowledged before its start."""
-    replay_problem: str
-    """Why it cannot (`node.replica.replay`), with what to do. Absent if nothing is wrong."""
+    replay_problem: str | None
+    """Why it cannot (`node.replica.replay`), with what to do. None if nothing is wrong."""
     attribute_digests: dict[str, str]
     """For a `StateMachine`: attribute -> a hash of its value at `applied_index`."""
     surge_percent: int

@@ -183,6 +183,11 @@ def merge(lists: Iterable[Sequence[Op]]) -> list[Op]:
     return merged
 
 
+def is_unsynced(ops: Sequence[Op]) -> bool:
+    """Whether operations of the journal only append, as those of `Journal.append_unsynced` do."""
+    return len(ops) == 1 and type(ops[0]) is Append
+
+
 class Recorder(Protocol):
     """The journal's interface to a replica. Tests and the simulator can wrap a `Journal` in another class with this interface, to
     observe its records."""

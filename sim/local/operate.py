@@ -189,10 +189,10 @@ async def _is_replaying(client: Client, running: Collection[str]) -> bool:
     answers = await ask_statuses(client, lambda: running, timeout_s=1.0) if running else {}
     statuses = [answer for answer in answers.values() if not isinstance(answer, str)]
     of_full_nodes = [status for status in statuses if not status.get("witness")]
-    if of_full_nodes and len(statuses) == len(running) and all("replay_problem" in status for status in of_full_nodes):
+    if of_full_nodes and len(statuses) == len(running) and all(status.get("replay_problem") for status in of_full_nodes):
         first = min(of_full_nodes, key=lambda status: status["node"])
         raise ClusterError(f"no node can serve. On {first['node']}, {first['replay_problem']}", FAILED)
-    return any(status.get("replay_finished") is False and "replay_problem" not in status for status in of_full_nodes)
+    return any(status.get("replay_finished") is False and not status.get("replay_problem") for status in of_full_nodes)
 
 
 async def _await_first_command(client: Client) -> None:

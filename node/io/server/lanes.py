@@ -25,8 +25,8 @@ import structlog
 import trio
 
 from node.chunks import REST
-from node.disk import SNAPSHOT, Disk, Job, NoSpace, Op
-from node.storage.journal import merge
+from node.disk import JOURNAL, SNAPSHOT, Disk, Job, NoSpace, Op
+from node.storage.journal import is_unsynced, merge
 
 SPACE_RETRY_S: Final = 0.25
 """Time between two attempts of an operation for which the disk has no space."""
@@ -74,9 +74,10 @@ class Lane:
         """`name`: name of the thread. `lane`: number of the lane, `JOURNAL` or `SNAPSHOT`.
 
         The lane reports through three callbacks. `done(lane, number, seconds)`: all jobs up to this number are done; `seconds` is
-        the time that the last operations took. `failed(error)`: the disk has failed. `waits(reason, over)`: the lane begins to
-        wait for disk space (`over` is False), or continues (True). They are called through `call_soon(function)`, which must call
-        the function in the replica's thread. Without it, they are called in the trio loop in which the lane was created.
+        the time that the last operations took, or 0 if the journal was not synced. `failed(error)`: the disk has failed.
+        `waits(reason, over)`: the lane begins to wait for disk space (`over` is False), or continues (True). They are called
+        through `call_soon(function)`, which must call the function in the replica's thread. Without it, they are called in the
+        trio loop in which the lane was created.
 
         `is_awaited()`: whether writes wait for the snapshot, so that it should not rest. It is called in the lane's thread."""
         self.ended = trio.Event()
@@ -91,6 +92,7 @@ class Lane:
         self._is_awaited = is_awaited
         self._stopping = threading.Event()
         self._last = 0
+        self._awaited: threading.Event | None = None
         self._queue: queue.SimpleQueue[Job | None] = queue.SimpleQueue()
         self._token = trio.lowlevel.current_trio_token()
         self._call_soon = call_soon or self._token.run_sync_soon
@@ -101,6 +103,13 @@ class Lane:
         self.idle = False
         self._last = job.number
         self._queue.put(job)
+
+    def put_and_wait(self, job: Job, seconds: float) -> None:
+        """Like `put`, but block for up to `seconds` until the job is performed. The lane must be idle."""
+        self._awaited = performed = threading.Event()
+        self.put(job)
+        performed.wait(seconds)
+        self._awaited = None
 
     def stop(self) -> None:
         """Tell the thread to end after the queued jobs; it gives up those for which the disk has no space. Does not wait: see
@@ -125,12 +134,15 @@ class Lane:
         if self._lane == SNAPSHOT:
             REST.set(Pacer(time.thread_time, self._stopping.wait, self._is_awaited).rest)
         try:
-            if not self._perform(jobs[0].ops if len(jobs) == 1 else merge([job.ops for job in jobs])):
+            ops = jobs[0].ops if len(jobs) == 1 else merge([job.ops for job in jobs])
+            if not self._perform(ops):
                 return False
         except Exception as error:  # report every error, because the node would otherwise wait for this job forever
             self._report(self._failed, error)
             return False
-        took = time.perf_counter() - began
+        took = 0.0 if self._lane == JOURNAL and is_unsynced(ops) else time.perf_counter() - began
+        if (awaited := self._awaited) is not None:
+            awaited.set()
         self._report(self._job_done, jobs[-1].number, took)  # the last number covers all earlier ones
         return not stop
 

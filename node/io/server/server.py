@@ -68,6 +68,7 @@ from node.replica.finality import Proof
 from node.replica.output_check import ProtocolError
 from node.replica.replica import Effects
 from node.requests.queries import Read
+from node.storage.journal import is_unsynced
 from node.storage.snapshot import SnapshotError
 from node.version import VERSION
 
@@ -91,6 +92,8 @@ MESSAGES_US: Final = 20_000
 """A turn stops handling messages from peers and disk threads after this time. The rest waits for the next turn."""
 TURN_WAIT_S: Final = 0.005
 """Longest time that `Node.between_turns` waits for the end of a turn."""
+CHECKS_WAIT_S: Final = 0.02
+"""Longest time that replies wait for an append without a sync. It takes microseconds, unless the disk hangs."""
 SHORTEST_WAIT_S: Final = 0.0002
 """Shortest wait for a deadline of the replica. It prevents a busy loop if the replica reports a deadline in the past again and
 again."""
@@ -541,16 +544,28 @@ class Node:
             self._peers.send(effects.peers)
         if effects.bulk:
             self._peers.send_bulk(effects.bulk)
+        jobs = effects.jobs
+        if jobs and effects.clients:
+            jobs = self._write_checks(jobs)
         for connection, message in effects.clients:
             connection.deliver(message)  # type: ignore[attr-defined]
         self.reactor.flush()
         # Send messages before the disk jobs start: the threads compete for Python's global lock, and the messages should not
         # wait.
-        for job in effects.jobs:
+        for job in jobs:
             self._lanes[job.lane].put(job)
         for connection, reason in effects.dropped:
             connection.expel(reason)  # type: ignore[attr-defined]
         self._report(effects.events)
+
+    def _write_checks(self, jobs: list[Job]) -> list[Job]:
+        """Hand the checks of a user's machine to the kernel before clients get the results, so that `kill -9` cannot part the
+        two (`node.replica.replay`). That is not done if they would wait behind a sync. Returns the remaining jobs."""
+        first = next((job for job in jobs if job.lane == JOURNAL), None)
+        if first is None or not is_unsynced(first.ops) or not self._lanes[JOURNAL].idle:
+            return jobs
+        self._lanes[JOURNAL].put_and_wait(first, CHECKS_WAIT_S)
+        return [job for job in jobs if job is not first]
 
     def _report(self, events: Sequence[tuple[str, dict[str, Any]]]) -> None:
         """Log events of the replica, and count them in the metrics."""
@@ -572,7 +587,7 @@ class Node:
         self.reactor.wake()
 
     def _job_done(self, lane: int, number: int, took: float) -> None:
-        if lane == JOURNAL and self.metrics is not None:
+        if lane == JOURNAL and took and self.metrics is not None:
             self.metrics.fsync(took)
         self.post(lambda: self.replica.job_done(lane, number, now_us()))
 
