@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from node.disk import JOURNAL, SNAPSHOT, Append, DiskError, Job, NoSpace, Op, Sync, SyncDirectory
-from node.storage.journal import merge
+from node.storage.journal import is_unsynced, merge
 from sim.virtual.hosts.base import BaseHost
 from sim.virtual.hosts.turn_queue import JOB_DONE
 
@@ -49,7 +49,7 @@ class DiskLanes:
         """Queue jobs, and start those whose lane is idle."""
         host = self._host
         for job in jobs:
-            if job.lane == JOURNAL:
+            if job.lane == JOURNAL and not is_unsynced(job.ops):  # such a job has none of the core's records
                 for hook in host.world.observers.written:
                     hook(host, job.number)
             self._queues[job.lane].append(job)

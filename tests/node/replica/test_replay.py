@@ -161,18 +161,37 @@ def test_nodes_that_are_killed_and_changed_one_by_one_all_get_the_acknowledged_s
     assert cluster.problem("n1") == ""
 
 
-@pytest.mark.parametrize(("nodes", "protocol"), [(3, "raft"), (4, "bft")])
-def test_the_last_node_with_the_earlier_code_is_not_outvoted(nodes, protocol):
-    cluster = sold_out(nodes, protocol)
-    last, *others = cluster.names
-    cluster.kill(*others)
+def test_the_last_node_with_the_earlier_code_repairs_a_changed_majority():
+    cluster = sold_out(3)
+    cluster.kill("n2", "n3")
 
-    cluster.start(OverbookedHall, *others)
-    cluster.run(25_000)  # an idle BFT cluster needs one checkpoint for the snapshot, and another to confirm it
+    cluster.start(OverbookedHall, "n2", "n3")
+    cluster.run(4000)
 
-    assert "diverged" not in cluster.events[last]
     assert cluster.quarantined == []
-    assert [cluster.instance(name).guests for name in cluster.names] == [GUESTS] * nodes
+    assert [cluster.instance(name).guests for name in cluster.names] == [GUESTS] * 3
+
+
+def test_the_last_bft_member_with_the_earlier_code_is_not_outvoted():
+    cluster = sold_out(4, "bft")
+    cluster.kill("n2", "n3", "n4")
+
+    cluster.start(OverbookedHall, "n2", "n3", "n4")
+    cluster.run(10_000)
+
+    assert cluster.quarantined == ["n2", "n3", "n4"]
+    assert cluster.instance("n1").guests == GUESTS
+
+
+def test_a_bft_member_repairs_itself_at_the_next_checkpoint():
+    cluster = sold_out(4, "bft")
+    cluster.kill("n1")
+
+    cluster.start(OverbookedHall, "n1")
+    cluster.run(60_000, until=lambda: "repaired" in cluster.events["n1"])
+
+    assert cluster.quarantined == []
+    assert cluster.instance("n1").guests == GUESTS
 
 
 def stopped_before_followers_applied(end) -> tuple[Cluster, str, list[str]]:

@@ -27,11 +27,11 @@ def usage(**used: int) -> dict[str, Any]:
 CALM: dict[str, Any] = {
     "role": "leader", "leader": "n1", "term": 3, "age_us": 120_000, "silent": [], "missed": [], "spare": 1, "slow": [],
     "storage_stalled": False, "tier": "fresh",
-    "quarantined": None, "replay_problem": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
+    "quarantined": None, "disk_scarce": False, "certificates": {"own": 90, "authority": 900}, "on_battery": False,
     "match_index": {"n2": 5, "n3": 5}, "disk_free_bytes": 1 << 40, "commands_applied": 7, "uptime_us": 9_000_000,
     "rolled_back_from_index": 0, "conflict_index": 0, "surge_percent": 6, "usage": usage(users=799),
     "critical_domains": ["A"], "newly_critical_domains": [], "timeout_us": 120_000, "round_trip_us": 400, "slow_disks": False,
-    "slow_links": False, "sync_us": 300, "behind": [],
+    "slow_links": False, "sync_us": 300, "behind": [], "replay_problem": None,
 }  # fmt: skip
 WRONG: dict[str, dict[str, Any]] = {
     "OnBattery": {"on_battery": True},
