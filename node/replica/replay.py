@@ -39,6 +39,8 @@ ACCEPT_FILE: Final = "accept-replay"
 """If the operator creates this file in the data folder, the next start drops all checks, and removes the file."""
 PATIENCE_US: Final = 3_000_000
 """A node that has waited this long for the checks of its peers says so in its status. Nodes that start together need less."""
+MAX_COMPARISONS: Final = 20
+"""How often a node with new code asks for a comparison of all states. Too few members may be running to confirm its own."""
 
 HASHING_SHARE: Final = 10
 """Hashing the state for checks takes at most a tenth of the time. A machine's `digest` may read all of a large state."""
@@ -148,6 +150,7 @@ class Replay:
         self._waits_since = 0
         self._has_reported_wait = False
         self._compare_at = NEVER  # when to ask the leader for a comparison of the digests
+        self._comparisons_asked = 0
         self._first_compared_state = 0  # the states after earlier entries are not compared, which shortens the replay
         self._acknowledged_index = 0  # the last entry whose results this node has given as the leader
 
@@ -359,10 +362,11 @@ class Replay:
     def _ask_for_comparison(self, now: int, leader: NodeId | None, effects: Effects) -> None:
         """An idle cluster compares no digests. But entries without checks may have got another meaning here, and that must come
         out while the other members still have the old one."""
-        if self._digests.agreed_index or self._at_checkpoints:
+        if self._digests.agreed_index or self._at_checkpoints or self._comparisons_asked == MAX_COMPARISONS:
             self._compare_at = NEVER
             return
-        if now >= self._compare_at and leader is not None:
+        if now >= self._compare_at and leader is not None and not self._backlog.entries:
+            self._comparisons_asked += 1
             self._compare_at = now + PACE_US
             effects.peers.append((leader, StateWanted(0)))
         self.deadline = min(self.deadline, max(self._compare_at, now + peer_checks.ASK_US))

@@ -79,6 +79,7 @@ SENTENCES: Final = {
     "unrecorded": "{count:,} operations were not recorded, because of `record=False` or the limit of the recording",
     "log_incomplete": "the disks do not have the log from its first entry on, so it cannot be replayed",
     "plugin_missing": "this script cannot load the cluster's own code, and so cannot replay the log ({error})",
+    "code_changed": "the machine's code or Python has changed since the log began, so no one version can replay all of it",
     "commit_unknown": "for {count:,} of the latest operations, the disks do not show a commit; call `wait_caught_up` first",
     "syncs_unseen": "only a VirtualCluster can see all disks at that moment",
     "holders_unknown": "for {count:,} of the writes, the harness cannot tell which disks had them",

@@ -505,6 +505,7 @@ class LocalCluster(ScriptedCluster):
                 machine=cluster.machine,
                 limits=limits,
                 first_state=verification.first_state_of(cluster) if operations else None,
+                codes=lambda: verification.codes_of(cluster),
             )
             return verification.verify(evidence)
 

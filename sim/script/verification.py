@@ -6,16 +6,20 @@ node has every write.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
 from node.admin.errors import ClusterError
+from node.disk import DiskError
 from node.io.config import config, plugins
 from node.io.config.abilities import abilities_of
-from node.io.server.machines import make_machine
+from node.io.disk.read_only_disk import ReadOnlyDisk
+from node.io.server.machines import code_of, make_machine
 from node.settings import Settings
-from node.storage import first_state
+from node.storage import first_state, replay_checks
+from node.storage.journal import read_segments
 from sim.check.audit.audit import ArchivedLog, AuditReport
 from sim.check.catalogue import LINEARIZABLE, kind_of
 from sim.check.formats.own import convert
@@ -56,6 +60,8 @@ class Evidence:
     """The state before entry 1, if this is a BFT cluster that was recovered from a backup."""
     digests: Mapping[str, tuple[int, bytes]] = field(default_factory=dict)
     """Node -> (applied index, digest of its state now), if that can be read. It replaces the older digest in `status`."""
+    codes: Callable[[], set[bytes]] = set
+    """Returns the versions of a user's machine with which nodes have applied entries (`Settings.code`)."""
     oracles: Check | None = None
     """What the simulator's oracles have found."""
     quorums: Sequence[Result] | None = None
@@ -203,10 +209,27 @@ def _replay(evidence: Evidence, operations: Sequence[Operation]) -> tuple[list[R
 
     results: list[Result] = [*map(check_of, replay.findings)]
     results.append(check_digests(digests, replay.digests, lambda: _explain_digests(evidence)))
+    if any(isinstance(result, Check) and not result.passed for result in results) and _has_code_changed(evidence):
+        return [NotMade(name, because("code_changed")) for name in (WRITES, ANSWERS, DIGESTS)], replay.positions
     last_write = max((operation.index or 0 for operation in operations if operation.op == "write"), default=0)
     if not any(index >= last_write for index, _ in digests.values()):
         results.append(NotMade(DIGESTS, because("no_digest_reported")))
     return results, replay.positions
+
+
+def codes_of(cluster: LocalClusterFolder) -> set[bytes]:
+    """Return the values for `Evidence.codes`, from the checks in the nodes' journals."""
+    codes: set[bytes] = set()
+    for folder in cluster.data_folders().values():
+        with suppress(OSError, DiskError):  # a running node may rename a file
+            for view in read_segments(ReadOnlyDisk(folder)):
+                codes |= {replay_checks.Check.decode(data).code for batch in view.batches for data in batch.own}
+    return codes - {replay_checks.NO_CODE}
+
+
+def _has_code_changed(evidence: Evidence) -> bool:
+    codes = evidence.codes()
+    return bool(codes) and codes != {code_of(make_machine(evidence.machine))}
 
 
 def _explain_digests(evidence: Evidence) -> str:

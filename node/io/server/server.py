@@ -411,7 +411,7 @@ class Node:
 
     def _snapshot_is_awaited(self) -> bool:
         """Called in the thread of snapshots."""
-        return self.replica.writes_await_snapshot
+        return self.leaving or self.replica.writes_await_snapshot
 
     async def _run_http(self, thread: HttpThread) -> None:
         # After a power cut, all nodes on one machine start and elect leaders at the same time. Start HTTP when that is done.
