@@ -15,13 +15,14 @@ from node.disk import Append, Create, Disk, Op, Remove, Rename, Sync, SyncDirect
 from node.state.state import StateCopy
 
 FILE: Final = "state-at-stop"
+VERSION: Final = 1
 _PARTIAL: Final = f"{FILE}.partial"
 _HASH_BYTES: Final = 32
 
 
 def write_ops(state: StateCopy) -> Sequence[Op]:
-    """Return the operations that replace the file. Its content is a hash, and then the msgpack array [index, chunks]."""
-    body = msgpack.packb([state.index, list(state.chunks())])
+    """Return the operations that replace the file. Its content is a hash, and then the msgpack array [version, index, chunks]."""
+    body = msgpack.packb([VERSION, state.index, list(state.chunks())])
     data = sha256(body).digest() + body
     return [Remove(_PARTIAL), Create(_PARTIAL), Append(_PARTIAL, data), Sync(_PARTIAL), Rename(_PARTIAL, FILE), SyncDirectory()]
 
@@ -33,13 +34,16 @@ def remove_ops(disk: Disk) -> list[Op]:
 
 
 def read(disk: Disk) -> tuple[int, list[bytes]] | None:
-    """Return (index of the last applied entry, chunks of the state). None if the file is missing or damaged: the log still has
-    everything. Raises DiskError."""
+    """Return (index of the last applied entry, chunks of the state). None if the file is missing, damaged, or of a later release:
+    the log still has everything. Raises DiskError."""
     if FILE not in disk.names():
         return None
     data = disk.read(FILE)
     body = data[_HASH_BYTES:]
     if sha256(body).digest() != data[:_HASH_BYTES]:
         return None
-    index, chunks = msgpack.unpackb(body)
+    version, *fields = msgpack.unpackb(body)
+    if version != VERSION:
+        return None
+    index, chunks = fields
     return index, chunks

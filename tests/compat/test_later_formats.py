@@ -36,7 +36,7 @@ from node.ranking import commands
 from node.ranking.model import snapshots as ranking_snapshots
 from node.replica import finality
 from node.state import blocks, state
-from node.storage import segment, snapshot
+from node.storage import saved_state, segment, snapshot
 from node.storage.journal import Identity, Journal
 from sim.bench import results
 from sim.crash import CrashTestError
@@ -264,6 +264,7 @@ def test_the_reference_page_has_the_present_versions():
     rows = re.findall(r"^\| ([^|]+) \| (\d+) \|", (ROOT / "docs/reference/formats.md").read_text(), re.M)
     assert {name: int(version) for name, version in rows} == {
         "journal segment": segment.VERSION, "snapshot file": snapshot.VERSION, "replicated state": state.VERSION,
+        "check of an entry": int(segment.OWN_PREFIX[-1:]), "`state-at-stop`": saved_state.VERSION,
         "ranking snapshot": ranking_snapshots.FORMAT, "key-value snapshot": kv_snapshots.FORMAT,
         "ranking commands": commands.FORMAT, "wire messages": wire.VERSION, "finality proof": finality.VERSION,
         "durability marks": durability_marks.VERSION, "applied entries": applied_log.FORMAT, "cluster folder": layout.VERSION,

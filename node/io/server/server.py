@@ -68,6 +68,7 @@ from node.replica.finality import Proof
 from node.replica.output_check import ProtocolError
 from node.replica.replica import Effects
 from node.requests.queries import Read
+from node.state.meaning import is_users_machine
 from node.storage.journal import is_unsynced
 from node.storage.snapshot import SnapshotError
 from node.version import VERSION
@@ -178,6 +179,7 @@ class Node:
         self.lineage: Lineage | None = None if changes is None else changes.lineage
         """The committees of a BFT cluster. Any thread may read `Lineage.newest`."""
         self._committee_watch: CommitteeWatch | None = None
+        self._has_checks = is_users_machine(self.replica.state)
         self.leaving = False
         self._inbox: deque[Callable[[], None]] = deque()
         """Functions that the next turn calls: they pass messages of peers and results of disk threads to the replica."""
@@ -545,7 +547,7 @@ class Node:
         if effects.bulk:
             self._peers.send_bulk(effects.bulk)
         jobs = effects.jobs
-        if jobs and effects.clients:
+        if self._has_checks and effects.clients:
             jobs = self._write_checks(jobs)
         for connection, message in effects.clients:
             connection.deliver(message)  # type: ignore[attr-defined]
