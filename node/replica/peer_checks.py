@@ -2,7 +2,10 @@
 
 A follower learns that an entry is committed a moment after the client does. So if a cluster stops, a majority may have the last
 entries in their logs without having applied them. With new code, they would give these entries a new meaning, and outvote the
-one node that has acknowledged the old one. So they first fetch that node's checks (`node.storage.replay_checks`)."""
+one node that has acknowledged the old one. So they first fetch that node's checks (`node.storage.replay_checks`).
+
+A node without any check cannot tell whether its code is new, so it asks, too. But its peers may run a release that does not
+answer. So it waits for them only briefly, unless some of them turn out to have checks."""
 
 from __future__ import annotations
 
@@ -20,6 +23,8 @@ from node.storage.replay_checks import NO_STATE, Check, CheckTable
 
 ASK_US: Final = 100_000
 """Time between two requests. Peers that are still starting miss the first ones."""
+BRIEF_WAIT_US: Final = 3 * ASK_US
+"""How long an entry waits if nobody is known to have checks. The peer that has sent it is running, and answers at once."""
 MAX_CHECKS: Final = 1024
 """An answer has at most so many checks."""
 
@@ -36,14 +41,16 @@ def answer(table: CheckTable, request: ChecksWanted, applied_index: int, last_in
 class PeerChecks:
     """The checks that peers have sent, and whether an entry must wait for more of them."""
 
-    def __init__(self, digests: DigestWatch, last_index: int, needed: int) -> None:
+    def __init__(self, digests: DigestWatch, last_index: int, needed: int, *, has_checks: bool) -> None:
         """`digests` knows the members. `last_index`: where this node's log ended at its start. `needed`: how many peers must say
-        the same, so that one of them is honest."""
+        the same, so that one of them is honest. `has_checks`: whether this node has any."""
         self.deadline = 0
         """When `ask` is due."""
         self._digests = digests
         self._last_index = last_index
         self._needed = needed
+        self._has_checks = has_checks
+        self._with_checks: dict[NodeId, None] = {}  # the peers that have sent any
         self._checks: dict[NodeId, dict[int, Check]] = {}  # from each peer's last answer
         self._reached: dict[NodeId, int] = {}  # a peer has applied the entries up to here, and sent the checks that it has
         self._complete: dict[NodeId, bool] = {}
@@ -54,6 +61,11 @@ class PeerChecks:
         """The peers that have not sent all their checks."""
         node = self._digests.node
         return [member for member in self._digests.members if member != node and not self._complete.get(member)]
+
+    @property
+    def expects_checks(self) -> bool:
+        """Whether the cluster is known to keep checks."""
+        return self._has_checks or len(self._with_checks) >= self._needed
 
     @property
     def last_old_index(self) -> int:
@@ -80,6 +92,8 @@ class PeerChecks:
         with suppress(ValueError):  # a Byzantine peer may send anything
             self._checks[sender] = {check.index: check for check in map(Check.decode, message.checks[:MAX_CHECKS])}
             self._reached[sender], self._complete[sender] = message.reached_index, message.complete
+            if message.checks:
+                self._with_checks[sender] = None
             self._log_ends.setdefault(sender, max(message.last_index, message.reached_index))
 
     def note_older_release(self, sender: NodeId, applied_index: int) -> None:
@@ -100,6 +114,8 @@ class PeerChecks:
 
     def may_know_more(self, applied_index: int) -> bool:
         """Whether a peer may have acknowledged an entry after `applied_index`."""
+        if not self.expects_checks:
+            return False
         return bool(self.silent) or any(checks and max(checks) > applied_index for checks in self._checks.values())
 
     def must_wait(self, index: int) -> bool:

@@ -147,6 +147,7 @@ class Replay:
 
         self._peers: PeerChecks | None = None
         self._last_index_at_start = 0
+        self._applied_before = 0  # a release without checks has applied the entries up to here, so they wait for nobody
         self._waits_since = 0
         self._has_reported_wait = False
         self._compare_at = NEVER  # when to ask the leader for a comparison of the digests
@@ -188,9 +189,11 @@ class Replay:
         if earlier == self._code:
             return
         self._compare_at = self.deadline = 0
-        if earlier != NO_CODE:
+        if ACCEPT_FILE not in names:
             liars = (len(view.members) - 1) // 3 if is_byzantine else 0
-            self._peers = PeerChecks(self._digests, view.last_index, needed=liars + 1)
+            self._peers = PeerChecks(self._digests, view.last_index, needed=liars + 1, has_checks=earlier != NO_CODE)
+            if earlier == NO_CODE:
+                self._applied_before = view.commit_index
 
     def _resume(self, effects: Effects) -> None:
         """Continue with the state that was saved at the last orderly shutdown, unless a snapshot is newer."""
@@ -209,11 +212,15 @@ class Replay:
         if self._peers is None:
             return False
         index, _, kind = entry_position(entry)
-        is_unchecked = has_commands(kind) and index > self._state.applied_index and index not in self.checks.by_index
+        is_new = index > max(self._state.applied_index, self._applied_before)
+        is_unchecked = has_commands(kind) and is_new and index not in self.checks.by_index
         if not is_unchecked or not self._peers.must_wait(index):
             self._waits_since = 0
             return False
         self._waits_since = self._waits_since or now
+        if not self._peers.expects_checks and now - self._waits_since >= peer_checks.BRIEF_WAIT_US:
+            self._peers = None
+            return False
         self._backlog.waits = True
         return True
 
@@ -350,6 +357,7 @@ class Replay:
     def _ask_peers(self, peers: PeerChecks, now: int, effects: Effects) -> None:
         if self._state.applied_index >= peers.last_old_index:
             self._peers = None
+            self._backlog.waits = False
             return
         if now >= peers.deadline:
             peers.ask(self._state.applied_index, now, effects)

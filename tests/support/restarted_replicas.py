@@ -37,7 +37,10 @@ BFT_TIMING = BftTiming(idle=20_000, round=100_000, resend=50_000, mark_heights=3
 class Cluster:
     """`ops`: node -> all that it has done with its disk. `events`: node -> the names of its events."""
 
-    def __init__(self, machine: type, nodes: int, protocol: str = "raft", settings: Settings | None = None) -> None:
+    def __init__(
+        self, machine: type, nodes: int, protocol: str = "raft", settings: Settings | None = None, *, late: str = ""
+    ) -> None:
+        """`late`: a node that is not started yet."""
         self.names = tuple(f"n{number}" for number in range(1, nodes + 1))
         self.is_bft = protocol == "bft"
         self.settings = settings or Settings()
@@ -54,7 +57,7 @@ class Cluster:
         self._session = self._seq = 0
         for name, disk in self.disks.items():
             disk.perform(Journal.create_ops(Identity("bench", name), RESERVE_BYTES))
-        self.start(machine)
+        self.start(machine, *(name for name in self.names if name != late))
         self.run(1000)
 
     def start(self, declared: type, *names: str, python: tuple[int, int] = (3, 15)) -> None:

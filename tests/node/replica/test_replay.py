@@ -241,6 +241,30 @@ def test_a_follower_that_had_not_even_received_the_last_command_gives_it_no_new_
     assert cluster.quarantined == list(cluster.names)
 
 
+def test_a_node_that_has_never_applied_a_command_gives_the_log_no_new_meaning():
+    cluster = Cluster(Hall, 3, late="n3")
+    for who in (*GUESTS, "dora"):
+        cluster.call("book", who)
+    cluster.kill()
+
+    cluster.start(OverbookedHall)
+    cluster.run(4000)
+
+    serving = [name for name in cluster.names if name not in cluster.quarantined]
+    assert [name for name in serving if "dora" in cluster.instance(name).guests] == []
+
+
+def test_a_node_without_checks_goes_on_beside_a_release_that_sends_none():
+    cluster = Cluster(Hall, 3, late="n3")
+    cluster.call("book", "anna")
+    cluster.delivers = lambda source, dest, message: type(message) is not Checks
+
+    cluster.start(Hall, "n3")
+    cluster.run(700)
+
+    assert cluster.instance("n3").guests == ["anna"]
+
+
 def test_such_followers_wait_for_the_leader_and_name_it():
     cluster, leader, followers = stopped_before_followers_applied(Cluster.stop)
 
