@@ -39,7 +39,7 @@ from node.protocol import (
     ("who", "message", "reason"),
     [
         (CLIENT, Ping(1), "the first message must be Hello, not Ping"),
-        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 4 to 10"),
+        (CLIENT, Hello(99, CLUSTER, "client"), "wire version 99; this node speaks versions 4 to 11"),
         (CLIENT, Hello(wire.VERSION, "aaaaaa", "client"), "cluster aaaaaa; this node belongs to 3f2a9c01"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "boss"), "unknown role 'boss'; known: peer, bulk, client"),
         (CLIENT, Hello(wire.VERSION, CLUSTER, "peer"), "client 'c1' is not a peer of n1"),
