@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import subprocess
 import sys
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -19,7 +18,7 @@ from node.io.client.client import Client, open_client
 from node.io.client.types import EventHook
 from node.io.config import config
 from node.io.config.config import BY_DOMAINS, BY_NAMES
-from node.io.file_lookup import is_dir
+from node.io.file_lookup import exists, is_dir
 from node.ranking.switching import MODEL_KEY
 from sim.check.records import WorldRecord
 from sim.faults.byzantine.naming import strategy_name
@@ -280,7 +279,8 @@ def _python(program: Path) -> list[str]:
     """Return the beginning of a command that runs Python code with the modules of the other version. `program`: the folder with
     its sources. If it has an environment `.venv`, that version runs with its own Python and libraries."""
     own = program.absolute() / ".venv" / "bin" / "python"
-    python = str(own) if os.path.lexists(own) else sys.executable  # a broken one must fail, and not test our Python in silence
+    # A broken link must fail, and not test our own Python in silence.
+    python = str(own) if exists(own, follow_links=False) else sys.executable
     return ["env", f"PYTHONPATH={program.absolute()}", python, "-P"]
 
 

@@ -316,3 +316,23 @@ def test_a_bft_cluster_of_0_7_0_changes_its_members_and_is_warned_while_its_quor
         assert warned == [True, True, True, False]
         assert cluster.nodes == ["n4", "n6", "n7", "n8"]
         assert cluster.status().nodes["n4"].reported["version"] == "0.7.0"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [{"nodes": 3}, {"nodes": 4, "protocol": "bft"}], ids=["raft", "bft"])
+def test_no_node_is_taken_for_an_older_disk_during_an_upgrade_from_0_8_0_with_blackouts(tmp_path, tmp_path_factory, options):
+    released = checkout("a8feb607", tmp_path_factory)
+    with Mixed(tmp_path, released, model=3, rules=3, **options) as cluster, cluster.feed() as feed:
+        for upgraded in cluster.names:
+            cluster.upgrade(upgraded)
+            feed.observe(1, 1)
+            for name in cluster.names:
+                cluster.kill(name)
+
+            for name in cluster.names[:-1]:  # a bare quorum, in which every node must vote
+                cluster.start(name, wait=60)
+            feed.observe(2, 2)
+            cluster.start(cluster.names[-1], wait=60)
+            cluster.wait_caught_up()
+
+        assert [name for name in cluster.names if "rolled_back" in cluster.log(name)] == []

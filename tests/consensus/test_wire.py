@@ -41,6 +41,8 @@ def values(hint: Any) -> Any:
         return st.dictionaries(st.text(max_size=5), plain, max_size=3)
     if type(None) in args:
         return st.none() | values(args[0])
+    if dataclasses.is_dataclass(hint):
+        return messages(hint)
     raise TypeError(f"no strategy for {hint!r}")
 
 

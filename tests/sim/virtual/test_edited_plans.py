@@ -22,7 +22,7 @@ def test_every_field_has_a_check() -> None:
     for kind in (Plan, LinkProperties, Load):
         assert {name for name, hint in get_type_hints(kind).items() if hint in (int, float)} == set(bounds(kind))
     for kind, checks in ((Settings, SETTINGS), *TIMINGS.values()):
-        assert {item.name for item in fields(kind)} - {"first_command"} == set(checks)  # that one comes from the machine
+        assert {item.name for item in fields(kind)} - {"first_command", "code"} == set(checks)  # those come from the machine
 
 
 @pytest.mark.parametrize(

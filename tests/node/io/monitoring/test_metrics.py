@@ -45,6 +45,7 @@ STATUS: dict[str, Any] = {
     "age_us": 250_000,
     "tier": "fresh",
     "quarantined": None,
+    "replay_problem": None,
     "sessions": 2,
     "commands_applied": 9000,
     "snapshot_index": 100,

@@ -129,7 +129,7 @@ def test_a_transfer_of_a_snapshot_excuses_no_other_change_of_the_leader(differen
 
 
 def view(role: str, term: int, leader: str | None = None) -> Any:
-    return SimpleNamespace(role=role, term=term, leader=leader)
+    return SimpleNamespace(role=role, term=term, leader=leader, rejoining=())
 
 
 def test_a_candidate_that_gives_up_without_a_winner_is_a_violation() -> None:

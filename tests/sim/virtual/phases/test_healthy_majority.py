@@ -70,7 +70,8 @@ def test_a_corrupted_piece_of_a_snapshot_is_rejected_and_fetched_again() -> None
         Fault(1, "corrupt", 2_500_000, 8_000_000, {"rate": 0.3}),
     )
     settings = {"timing": {"retain_bytes": 300}, "settings": {"snapshot_bytes": 2_000}}
-    result = observed(Plan(1, nodes=3, clients=2, schedule=faults, duration=8_000_000, **settings)).run()
+    # With about one seed in three, the fault hits no piece.
+    result = observed(Plan(3, nodes=3, clients=2, schedule=faults, duration=8_000_000, **settings)).run()
     assert result.outcome == "ok", result.text
     assert result.marks["a piece of a snapshot is not what was announced"]
     assert result.notes["installed"]

@@ -87,7 +87,8 @@ def test_pulses_only_add_to_what_a_seed_draws():
         plain, pulsed = draw(seed, pulses_share=0.0), draw(seed, pulses_share=1.0)
 
         assert all(fault in pulsed.schedule for fault in plain.schedule)
-        assert plain.timing.items() < pulsed.timing.items()
+        assert plain.timing.items() <= pulsed.timing.items()  # a plan with an older disk has pulses in any case
+        assert pulsed.timing["pulse"]
         assert replace(pulsed, schedule=plain.schedule, timing=plain.timing, sick_rounds=()) == plain
 
 
