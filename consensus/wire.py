@@ -85,6 +85,8 @@ _since: dict[type, int] = {}
 """Message class -> the version that added it."""
 _lists_of: dict[int, tuple[bool, ...] | None] = {}
 """For each kind: which of its fields are lists; None if one of them may be a map or of any type."""
+_may_nest: dict[int, bool] = {}
+"""For each kind: whether its fields are read within the limits of `consensus.nesting`, and not as flat lists."""
 _depths_of: dict[type, tuple[int, ...]] = {}
 """Message class -> how many levels of containers each field may have."""
 
@@ -215,6 +217,8 @@ def register[T](
         free = dict in origins or any(hints[name] is Any for name in names)
         _lists_of[kind] = None if free else tuple(origin is list for origin in origins)
         fields = {f"v.{name}": nesting.converter(hints[name], nesting.to_array) for name in names}
+        has_dataclass = any(convert is not None for convert in fields.values())
+        _may_nest[kind] = kind >= FIRST_PLUGIN_KIND or has_dataclass
         _fields_of[cls] = nesting.compile_fields("[kind, {}]", fields, {"kind": kind})
         return cls
 
@@ -418,8 +422,8 @@ def _unpack_untrusted(body: bytes, accepted: Collection[int], table: Table) -> A
 def _unpack_fields(body: bytes, accepted: Collection[int], table: Table) -> Any:
     """Unpack a body field by field and return [kind, *fields]. Only list fields may hold several values, and their
     elements must not be containers. Otherwise 4 MiB of empty or nested arrays would take seconds to unpack. msgpack's
-    own limits do not prevent that, because they apply to each container separately. The fields of a plugin's message may
-    nest, within the limits of `consensus.nesting`."""
+    own limits do not prevent that, because they apply to each container separately. A plugin's message, and one that
+    contains a dataclass, may nest within the limits of `consensus.nesting`."""
     unpacker = msgpack.Unpacker(
         raw=False,
         read_size=len(body),
@@ -439,7 +443,7 @@ def _unpack_fields(body: bytes, accepted: Collection[int], table: Table) -> Any:
     cls = _entry(value[0], length, accepted, table)[0]
     count = length - 1  # a sender of an older version leaves out the last fields
     lists = _lists_of[value[0]]
-    if value[0] >= FIRST_PLUGIN_KIND:
+    if _may_nest[value[0]]:
         reader = FieldReader(body, unpacker)
         try:
             value += [reader.field(depth) for depth in _depths_of[cls][:count]]
