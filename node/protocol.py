@@ -162,12 +162,13 @@ class ChecksWanted:
 class Checks:
     """Answer to `ChecksWanted`. `checks`: each an encoded `node.storage.replay_checks.Check`. `reached_index`: the sender has
     applied the entries up to there, and has no other checks of them. `complete`: whether it has no later checks either.
-    `last_index`: where its log ended at its start."""
+    `last_index`: where its log ended at its start. `leaders`: those that it has known, each from `encode_leader`."""
 
     checks: list[bytes]
     reached_index: int
     complete: bool
     last_index: int
+    leaders: list[bytes]
 
 
 @register(46)

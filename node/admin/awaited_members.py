@@ -22,5 +22,7 @@ def explain_rejoining(statuses: Mapping[str, StatusFields | None], *, has_leader
     if missing := [name for name in statuses if name not in answers]:
         lines.append(f"writes wait for {', '.join(missing)}, which may have the only copy of some. If lost for good, {recover}")
     else:
-        lines.append(f"writes wait for a quorum of the other members. If they are too few, {recover}")
+        lines.append(
+            f"writes wait for a quorum of the other members. If they are too few, as in a copy of a running cluster, {recover}"
+        )
     return lines

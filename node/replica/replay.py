@@ -50,10 +50,7 @@ QUICK_HASH_US: Final = 2_000
 """A hash that takes longer than this is computed after the clients have got their results."""
 _FIRST_GUESS_US: Final = 100
 
-_ADVICE: Final = (
-    "Nothing is lost: start the node with the earlier code and Python. To change them, stop it in an orderly way first "
-    "(docs/how-to/bring-your-own.md#change-a-machine)"
-)
+_GUIDE: Final = "docs/how-to/bring-your-own.md#change-a-machine"
 
 
 class ReplayDiffers(ApplyFailed):
@@ -61,11 +58,11 @@ class ReplayDiffers(ApplyFailed):
     do."""
 
     def __init__(self, check: Check, effect: str, code: bytes) -> None:
-        super().__init__(f"entry {check.index} now {effect}: {_probable_cause(check.code, code)}. {_ADVICE}")
+        super().__init__(f"entry {check.index} now {effect}: {_cause_and_advice(check.code, code)} ({_GUIDE})")
         self.index = check.index
 
 
-def _probable_cause(before: bytes, now: bytes) -> str:
+def _cause_and_advice(before: bytes, now: bytes) -> str:
     """The arguments are values of `Settings.code`."""
     causes = []
     if before[:2] != now[:2]:
@@ -73,8 +70,14 @@ def _probable_cause(before: bytes, now: bytes) -> str:
     if before[2:] != now[2:]:
         causes.append("the machine's code has changed")
     if causes and NO_CODE not in (before, now):
-        return ", and ".join(causes)
-    return "something that the machine imports or reads has changed, or it is not deterministic, or the hardware is faulty"
+        return (
+            f"{', and '.join(causes)}. Nothing is lost: start the node with the earlier code and Python. To change them, stop it "
+            "in an orderly way first"
+        )
+    return (
+        "something that the machine imports or reads has changed, or it is not deterministic, or the hardware is faulty. Nothing "
+        f"is lost: undo the change. To go on with what the replay gives, create the file `{ACCEPT_FILE}` in each data folder"
+    )
 
 
 def restore_own(state: ReplicatedState, chunks: Sequence[bytes]) -> None:
@@ -149,6 +152,7 @@ class Replay:
         self._last_index_at_start = 0
         self._applied_before = 0  # a release without checks has applied the entries up to here, so they wait for nobody
         self._waits_since = 0
+        self._waiting_term = 0  # that of the entry which waits
         self._has_reported_wait = False
         self._compare_at = NEVER  # when to ask the leader for a comparison of the digests
         self._comparisons_asked = 0
@@ -191,7 +195,7 @@ class Replay:
         self._compare_at = self.deadline = 0
         if ACCEPT_FILE not in names:
             liars = (len(view.members) - 1) // 3 if is_byzantine else 0
-            self._peers = PeerChecks(self._digests, view.last_index, needed=liars + 1, has_checks=earlier != NO_CODE)
+            self._peers = PeerChecks(self._digests, self.checks, view.last_index, needed=liars + 1, has_checks=earlier != NO_CODE)
             if earlier == NO_CODE:
                 self._applied_before = view.commit_index
 
@@ -211,13 +215,16 @@ class Replay:
         """Whether `entry`, the next one, must wait for the checks of peers. If so, `Backlog.waits` is set until one answers."""
         if self._peers is None:
             return False
-        index, _, kind = entry_position(entry)
+        index, term, kind = entry_position(entry)
         is_new = index > max(self._state.applied_index, self._applied_before)
         is_unchecked = has_commands(kind) and is_new and index not in self.checks.by_index
-        if not is_unchecked or not self._peers.must_wait(index):
+        if not is_unchecked or not self._peers.must_wait(index, term):
             self._waits_since = 0
             return False
         self._waits_since = self._waits_since or now
+        self._waiting_term = term
+        if now - self._waits_since >= peer_checks.MINORITY_WAIT_US:
+            self._peers.has_waited_for_minority = True
         if not self._peers.expects_checks and now - self._waits_since >= peer_checks.BRIEF_WAIT_US:
             self._peers = None
             return False
@@ -421,9 +428,9 @@ class Replay:
     def _wait_reason(self, now: int) -> str:
         if self._peers is None or not self._waits_since or now - self._waits_since < PATIENCE_US:
             return ""
-        silent = ", ".join(self._peers.silent)
+        silent = ", ".join(self._peers.awaited(self._waiting_term))
         return (
             f"the machine's code or Python has changed, and only {silent} can know which results of entry "
             f"{self._state.applied_index + 1} were acknowledged. Start {silent}, or start this node with the earlier code and "
-            "Python (docs/how-to/bring-your-own.md#change-a-machine)"
+            f"Python ({_GUIDE})"
         )

@@ -105,7 +105,7 @@ The pause is much shorter than the time after which a client sends a command aga
 
 ROLLED_BACK: Final = (
     "this node runs on an older copy of its disk, or on a new one. It counts for no quorum until it has rejoined, which it does "
-    "by itself once a quorum of the others runs. If too many of them are lost for good, use `ridethrough cluster recover`"
+    "by itself once a quorum of the others runs. If too few of them are intact, use `ridethrough cluster recover`"
 )
 LOG_CONFLICT: Final = (
     "the leader has committed another entry than this node: a node that voted for it ran on an older copy of its disk, and "
@@ -823,6 +823,8 @@ class Replica:
         self._does_chores = self._leads or self._shares_chores
         self.writes.term = new.term
         self._pass_view_to_batcher(new)
+        if self._replay is not None and new.leader is not None and self.abilities.member_changes is not None:  # Raft
+            self._replay.checks.note_leader(new.leader, new.term)
         if self._leads and old.role != "leader":
             self.writes.propose_first_command()
         has_news = (old.leader, old.term, old.membership) != (new.leader, new.term, new.membership)

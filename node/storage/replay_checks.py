@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from consensus.core import Record
+from consensus.core import NodeId, Record
 from node.storage.segment import OWN_KIND, OWN_PREFIX
 
 HASH_BYTES: Final = 8
@@ -22,6 +22,9 @@ KEPT_FOR_PEERS: Final = 1024
 """So many checks are kept although a snapshot covers their entries. A peer that stopped a moment earlier still needs them."""
 
 _CHECK: Final = struct.Struct(f"<Q{HASH_BYTES}s{HASH_BYTES}s{HASH_BYTES}s{CODE_BYTES}s")
+_LEADER_MARK: Final = b"\xff" * 8
+"""Stands where a check has its index."""
+_TERM_BYTES: Final = 8
 
 
 @dataclass(slots=True)
@@ -53,6 +56,20 @@ _VOID: Final = Check(0, bytes(HASH_BYTES), bytes(HASH_BYTES), NO_STATE, NO_CODE)
 """Stands in the journal to say that all checks before it are void."""
 
 
+def encode_leader(leader: NodeId, term: int) -> bytes:
+    return term.to_bytes(_TERM_BYTES, "little") + leader.encode()
+
+
+def decode_leader(data: bytes) -> tuple[NodeId, int]:
+    """Raises ValueError."""
+    return data[_TERM_BYTES:].decode(), int.from_bytes(data[:_TERM_BYTES], "little")
+
+
+def codes_in(stored: Iterable[bytes]) -> set[bytes]:
+    """Return the `Check.code` of all checks among a node's own records, also of those that are void by now."""
+    return {Check.decode(data).code for data in stored if not data.startswith(_LEADER_MARK)}
+
+
 class CheckTable:
     """The checks of one node, and the records that keep them in its journal."""
 
@@ -61,19 +78,29 @@ class CheckTable:
         self.by_index: dict[int, Check] = {}
         self.newest: Check | None = None
         """The check with the highest index."""
-        self.unwritten: dict[int, Check] = {}
-        """What `take_records` will return."""
+        self.leaders: dict[NodeId, int] = {}
+        """Member -> the last term in which this node has known it as Raft's leader. Only leaders acknowledge results, so this
+        tells whose checks a node with new code must hear."""
+        self.unwritten: dict[int | NodeId, bytes] = {}
+        """The data of the records that `take_records` will return, by the index of a check or the name of a leader."""
         for data in stored:
-            check = Check.decode(data)
-            if check.index:
+            if data.startswith(_LEADER_MARK):
+                self.note_leader(*decode_leader(data.removeprefix(_LEADER_MARK)))
+            elif (check := Check.decode(data)).index:
                 self.put(check)
             else:
                 self.void()
         self.unwritten.clear()
 
+    def note_leader(self, leader: NodeId, term: int) -> None:
+        if term > self.leaders.get(leader, 0):
+            self.leaders[leader] = term
+            self.unwritten[leader] = _LEADER_MARK + encode_leader(leader, term)
+
     def put(self, check: Check) -> None:
         """Add a check, or replace the one with its index."""
-        self.by_index[check.index] = self.unwritten[check.index] = check
+        self.by_index[check.index] = check
+        self.unwritten[check.index] = check.encode()
         if self.newest is None or check.index >= self.newest.index:
             self.newest = check
 
@@ -81,7 +108,7 @@ class CheckTable:
         """Drop all checks, also from the journal."""
         self.by_index.clear()
         self.newest = None
-        self.unwritten = {0: _VOID}
+        self.unwritten = {key: data for key, data in self.unwritten.items() if key in self.leaders} | {0: _VOID.encode()}
 
     def after(self, index: int) -> list[Check]:
         """Return the checks of the entries after `index`, in order."""
@@ -98,8 +125,9 @@ class CheckTable:
         covered = sorted(index for index in self.by_index if index <= snapshot_index)
         for index in covered[:-KEPT_FOR_PEERS]:
             del self.by_index[index]
-        return _records(self.by_index.values())
+        leaders = [_LEADER_MARK + encode_leader(leader, term) for leader, term in self.leaders.items()]
+        return _records([*leaders, *(check.encode() for check in self.by_index.values())])
 
 
-def _records(checks: Iterable[Check]) -> list[Record]:
-    return [(OWN_KIND, OWN_PREFIX + check.encode()) for check in checks]
+def _records(contents: Iterable[bytes]) -> list[Record]:
+    return [(OWN_KIND, OWN_PREFIX + data) for data in contents]

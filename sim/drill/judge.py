@@ -172,7 +172,8 @@ def judge(
         say("checking the votes and timeouts that the nodes signed")
         signatures = signatures or _signatures_of(Path(facts["cluster"]))
         signed = collect_folders(run.data_folders)
-        more += bft_promises.judge(signed, signatures, run.byzantine)
+        harmed = [name for name, node in facts["nodes"].items() if node.get("disk")]
+        more += bft_promises.judge(signed, signatures, run.byzantine, damaged=harmed)
         more.append(check_evidence(facts["evidence"], signatures, run.byzantine, later_epochs=signed.members))
         journals = {node: read_folder(data) for node, data in run.data_folders.items() if node not in run.byzantine}
         more.append(check_leaders(journals, signatures.members, signatures.stop))

@@ -16,6 +16,7 @@ import trio
 from consensus.quorum import has_majority
 from node import ranking
 from node.admin import blocking, connection, proofs
+from node.admin.awaited_members import explain_rejoining
 from node.admin.deployment import files as deployment
 from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.known_committees import folders_of_others
@@ -31,7 +32,7 @@ from node.protocol import Consistency
 from node.ranking import queries
 from node.ranking.compiling.groups import OF_NEW_CLUSTERS
 from node.replica.finality import ProofResult
-from node.replica.status import StatusFields
+from node.replica.status import StatusFields, is_rejoining
 from node.storage.journal import JournalVersion
 from sim.faults.byzantine.lie_counts import LIES_FILE, read_lies
 from sim.local import access
@@ -173,14 +174,27 @@ async def _await_leader(cluster: LocalClusterFolder, seconds: float) -> tuple[di
                         await _await_first_command(client)
                     if plugins.is_plugin(cluster.machine) and await _is_replaying(client, running):
                         continue
+                    if cluster.has_committee:  # each member that answers counts as a leader
+                        await _refuse_older_copies(cluster, client, gone)
                     return gone, []
                 except NodeUnavailable as error:
                     problem = str(error)
+                    await _refuse_older_copies(cluster, client, gone)
         late = [name for name in client.members if name not in gone and name not in client.connected]
         # With BFT, every node that answers counts as a leader for the client.
         if client.leader in client.connected and _may_elect(cluster, [*gone, *late]):
             return gone, late
     raise ClusterError("; ".join([f"no leader served within {seconds:g} s: {problem}", *_describe_gone(gone)]), NOT_RUNNING)
+
+
+async def _refuse_older_copies(cluster: LocalClusterFolder, client: Client, gone: Collection[str]) -> None:
+    """Raise ClusterError if so many nodes run on older copies of their disks that they can never rejoin."""
+    connected = sorted(client.connected)
+    answers = await ask_statuses(client, lambda: connected, timeout_s=STATUS_SECONDS) if connected else {}
+    statuses = {name: answer for name, answer in answers.items() if not isinstance(answer, str)}
+    rejoining = [name for name, status in statuses.items() if is_rejoining(status)]
+    if not _may_elect(cluster, {*gone, *rejoining}):
+        raise ClusterError("; ".join(explain_rejoining({**statuses, **dict.fromkeys(gone)}, has_leader=False)), FAILED)
 
 
 async def _is_replaying(client: Client, running: Collection[str]) -> bool:

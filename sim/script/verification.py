@@ -223,7 +223,7 @@ def codes_of(cluster: LocalClusterFolder) -> set[bytes]:
     for folder in cluster.data_folders().values():
         with suppress(OSError, DiskError):  # a running node may rename a file
             for view in read_segments(ReadOnlyDisk(folder)):
-                codes |= {replay_checks.Check.decode(data).code for batch in view.batches for data in batch.own}
+                codes |= replay_checks.codes_in(data for batch in view.batches for data in batch.own)
     return codes - {replay_checks.NO_CODE}
 
 

@@ -124,23 +124,33 @@ class Cluster:
     def call(self, name: str, *args: object) -> bytes:
         return self.submit(encode_call(name, *args))
 
+    def begin_call(self, name: str, *args: object) -> None:
+        """Like `call`, in the open session, but without any waiting."""
+        self._send(self._submission(encode_call(name, *args)))
+
     def submit(self, command: bytes) -> bytes:
         """Returns the command's result as soon as one node has given it. No further message is delivered after that."""
         if not self._session:
             for replica in self.replicas.values() if self.is_bft else ():
                 replica.receive_client("client", Introduce(self._signer.key), self.now)
             self._session = self._request(self._signer.open(1) if self.is_bft else OpenSession(1), SessionOpened).session
+        return self._request(self._submission(command), Outcome).results[0]
+
+    def _submission(self, command: bytes) -> Any:
         self._seq += 1
         fields = (self._session, self._seq - 1, [self._seq], [command])
-        return self._request(self._signer.submit(*fields) if self.is_bft else Submit(*fields), Outcome).results[0]
+        return self._signer.submit(*fields) if self.is_bft else Submit(*fields)
+
+    def _send(self, message: Any) -> None:
+        serving = [name for name in self.replicas if name not in self.quarantined]
+        self.replicas[serving[0] if self.is_bft else self.leader].receive_client("client", message, self.now)
 
     def _request(self, message: Any, kind: type) -> Any:
         def replies() -> list[Any]:
             return [reply for reply in self._replies if type(reply) is kind and getattr(reply, "seqs", wanted) == wanted]
 
         wanted = [self._seq]
-        serving = [name for name in self.replicas if name not in self.quarantined]
-        self.replicas[serving[0] if self.is_bft else self.leader].receive_client("client", message, self.now)
+        self._send(message)
         self.run(5000, until=replies)
         return replies()[0]
 

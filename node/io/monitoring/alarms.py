@@ -317,7 +317,7 @@ ALARMS: Final = (
         lasts_ms=0,
         urgent=True,
         means="A node was started on an older copy of its disk, or on a new one. It does not vote until it has rejoined.",
-        todo="Start the other nodes, or use `recover` if they are lost. When it has rejoined, restart it to clear the alarm.",
+        todo="It needs a quorum of intact nodes: start them, or use `recover`. When it has rejoined, a restart clears the alarm.",
     ),
     Alarm(
         name="CommittedEntriesLost",

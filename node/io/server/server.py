@@ -496,6 +496,8 @@ class Node:
             self._rate_limited(log.warning, "slow_turn", "", ms=(now - times.began) // 1000, part=slow)
             if self.metrics is not None:
                 self.metrics.slow_turn(slow)
+        if replica.stopping:
+            self._shutdown_deadline += (now - times.began) / 1e6  # a user's machine may take long to save its state
         if again or self._inbox or self._intake:
             return 0
         wait = (replica.deadline - now) / 1e6

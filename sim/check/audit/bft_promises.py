@@ -230,8 +230,11 @@ def collect_folders(folders: Mapping[str, Path]) -> CollectedMessages:
     return collect({node: chain(read_set_aside(folder), read_folder(folder)) for node, folder in folders.items()})
 
 
-def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Collection[str] = ()) -> list[Check]:
-    """Check the signed messages that `collect` has read. Those of the nodes in `byzantine` are not checked."""
+def judge(
+    collected: CollectedMessages, signatures: Signatures, byzantine: Collection[str] = (), damaged: Collection[str] = ()
+) -> list[Check]:
+    """Check the signed messages that `collect` has read. Those of the nodes in `byzantine` are not checked. `damaged`: the nodes
+    whose disks a fault has damaged or erased. No other one may lack a message, even if it has noticed that and has rejoined."""
     honest = {
         node: (own, collected.received.get(node, SignedMessages()))
         for node, own in collected.own.items()
@@ -240,7 +243,7 @@ def judge(collected: CollectedMessages, signatures: Signatures, byzantine: Colle
     return [
         _check_contradictions(honest, collected.problems),
         _check_signatures(honest, signatures, {signatures.epoch: signatures.members, **collected.members}),
-        _check_recorded(honest, collected.rejoined),
+        _check_recorded(honest, {node: above for node, above in collected.rejoined.items() if node in damaged}),
     ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
+from consensus.bft.core import BftCore
 from consensus.core import NEVER, Core, CoreView, Out
 from node.disk import DiskError
 from node.storage.disk_contents import read_disk
@@ -24,6 +25,8 @@ class SecondCore:
         self._host, self._core = host, core
         self._out = Out()
         self.is_running = True
+        if isinstance(core, BftCore):
+            core.notices_rollback = False  # it would fall silent at the first signature of the other instance
         copy = MemoryDisk()
         copy.restore(host.disk.image())
         try:

@@ -23,7 +23,8 @@ from node.replica import salvage
 from node.replica.replay import ACCEPT_FILE, ReplayDiffers
 from node.replica.replica import Settings
 from node.storage.journal import read_segments
-from node.storage.segment import Identity
+from node.storage.replay_checks import CheckTable
+from node.storage.segment import OWN_PREFIX, Identity
 
 GUESTS = ["anna", "ben", "cleo"]
 SHAPES = pytest.mark.parametrize(("nodes", "protocol"), [(1, "raft"), (3, "raft"), (4, "bft")])
@@ -296,6 +297,43 @@ def test_a_harmless_change_does_not_wait_for_a_dead_member():
     cluster.run(1000)
 
     assert cluster.replicas[changed].state.applied_index >= acknowledged_index
+
+
+def stopped_with_a_write_in_flight(nodes: int, protocol: str) -> tuple[Cluster, list[str]]:
+    """Returns a stopped cluster whose logs end with a booking that nobody has applied, and its members without a dead one."""
+    cluster = Cluster(Hall, nodes, protocol)
+    cluster.call("book", "anna")
+    cluster.run(200)
+    cluster.kill("n4" if protocol == "bft" else cluster.followers[0])
+    cluster.call("book", "ben")
+    cluster.run(200)
+    alive = list(cluster.replicas)
+
+    log_end = max(replica.core.observe().last_index for replica in cluster.replicas.values())
+    cluster.begin_call("book", "cleo")
+    cluster.run(2000, until=lambda: all(replica.core.observe().last_index > log_end for replica in cluster.replicas.values()))
+    assert [cluster.instance(name).guests for name in alive] == [GUESTS[:2]] * len(alive)
+    cluster.stop()
+    return cluster, alive
+
+
+@pytest.mark.parametrize(("nodes", "protocol"), [(3, "raft"), (5, "raft"), (4, "bft")])
+def test_a_change_under_load_does_not_wait_for_a_member_that_cannot_have_acknowledged_anything(nodes, protocol):
+    cluster, alive = stopped_with_a_write_in_flight(nodes, protocol)
+
+    cluster.start(PoliteHall, *alive)
+    cluster.run(2500)
+
+    assert [cluster.instance(name).guests for name in alive] == [GUESTS] * len(alive)
+
+
+def test_the_leaders_outlast_a_new_segment_and_void_checks():
+    known = CheckTable([])
+    known.note_leader("n2", 7)
+    known.void()
+
+    for records in (known.take_records(), known.state_records(snapshot_index=100)):
+        assert CheckTable(data.removeprefix(OWN_PREFIX) for _, data in records).leaders == {"n2": 7}
 
 
 def test_one_liar_cannot_stop_a_bft_member_with_invented_checks():

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from node.admin.errors import ClusterError
 from node.io.client.types import ClientError
 from node.kv import get, put
 from node.protocol import Consistency
@@ -91,6 +92,20 @@ def test_writes_wait_for_the_intact_node_and_none_is_lost(tmp_path: Path, shape:
         assert b"precious" in client.query(get(b"key"), Consistency.LINEARIZABLE).result
         cluster.kill(intact)  # the restored node has rejoined, so it can stand in
         client.submit(put(b"later", b"value"))
+
+
+@pytest.mark.parametrize("shape", [{"nodes": 3}, {"nodes": 4, "protocol": "bft"}], ids=str)
+def test_a_copy_of_a_running_cluster_says_at_once_why_it_cannot_start(tmp_path: Path, shape: dict) -> None:
+    with LocalCluster(tmp_path / "c", machine="kv", record=False, **shape) as cluster, cluster.client() as client:
+        for node in cluster.nodes:
+            client.submit(put(node.encode(), b"value"))
+            wait_until_remembered(cluster)
+            shutil.copytree(cluster.folder / "nodes" / node, tmp_path / "copies" / node)
+    shutil.rmtree(tmp_path / "c" / "nodes")
+    shutil.copytree(tmp_path / "copies", tmp_path / "c" / "nodes")
+
+    with pytest.raises(ClusterError, match=r"set back.* n1, n2.*`ridethrough cluster recover`"):
+        cluster.up()
 
 
 def test_folders_that_were_moved_to_another_disk_vote_at_once(cluster: LocalCluster) -> None:

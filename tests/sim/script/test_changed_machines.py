@@ -92,3 +92,42 @@ def test_a_command_and_the_attributes_change_without_losing_the_state(source, no
 
     assert not verified.failed
     assert "writes_in_log" in verified.not_checked  # no one version of the class explains the whole log
+
+
+SLOW_TO_SAVE = """
+import time
+
+class Slow:
+    def __init__(self):
+        self.count = 0
+
+    def check(self, command):
+        return None
+
+    def apply(self, commands):
+        self.count += len(commands)
+        return [b""] * len(commands)
+
+    def query(self, query):
+        return str(self.count).encode()
+
+    def digest(self):
+        return self.query(b"")
+
+    def snapshot(self):
+        time.sleep(3.5 if self.count else 0)
+        return [self.digest()]
+
+    def restore(self, chunks):
+        self.count = int(b"".join(chunks))
+"""
+
+
+def test_a_machine_that_takes_long_to_save_its_state_stops_in_an_orderly_way(source):
+    source.write_text(SLOW_TO_SAVE)
+    with LocalCluster("cluster", nodes=1, domains=1, machine="till:Slow") as cluster:
+        cluster.client().submit(b"one")
+
+        cluster.stop("n1")
+
+        assert cluster.status().nodes["n1"].last_exit.code == 0

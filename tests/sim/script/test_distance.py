@@ -74,7 +74,9 @@ def test_the_status_names_slow_disks_and_the_time_out_while_they_last(protocol):
 
         assert "AllDisksSlow" not in cluster.status().alarms
     [line] = [line for line in alarms(status) if "AllDisksSlow" in line]
-    assert "300 ms" in line
+    sync_ms = status["nodes"]["n1"]["status"]["sync_us"] // 1000
+    assert 300 <= sync_ms <= 600  # a write may wait for the one before it
+    assert f"a write to disk takes {sync_ms} ms" in line
     assert f"{status['nodes']['n1']['status']['timeout_us'] // 1000} ms" in line
     assert not raised & {"AllLinksSlow", "TimeoutsTooShort", "MemberSilent", "DiskHangs"}
 

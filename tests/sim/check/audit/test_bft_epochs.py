@@ -27,11 +27,12 @@ def audit(journals: Journals) -> ArchivedLog:
     return ArchivedLog({name: Path(name) for name in journals}, lambda folder: translate(journals[folder.name]), members=4)
 
 
-def failed_promises(cluster: ChangingCluster, journals: Journals) -> list[str]:
+def failed_promises(cluster: ChangingCluster, journals: Journals, damaged: tuple[str, ...] = ()) -> list[str]:
     def verify(node: str, data: bytes, signature: bytes) -> bool:
         return cluster.ring.verify(cluster.key_of(node).key, data, signature)
 
-    checks = [*judge(collect(journals), Signatures("bench", 1, verify, NAMES, 1)), check_leaders(journals, NAMES, 1)]
+    signatures = Signatures("bench", 1, verify, NAMES, 1)
+    checks = [*judge(collect(journals), signatures, damaged=damaged), check_leaders(journals, NAMES, 1)]
     assert all(check.counted for check in checks)
     return [check.detail for check in checks if not check.passed]
 
@@ -72,7 +73,7 @@ def test_the_log_and_the_promises_are_followed_over_all_epochs(cluster) -> None:
     assert log.report.passed, log.report
     assert log.report.nodes["n1"].gaps
     assert len(list(log)) == log.report.agreed_index > cluster.core("n2").committee.start_index
-    assert failed_promises(cluster, journals) == []
+    assert failed_promises(cluster, journals, damaged=("n3",)) == []
 
 
 def test_handovers_to_different_committees_are_reported_although_the_entries_agree() -> None:

@@ -55,10 +55,10 @@ def said(given_up: int = 0, **messages: Any) -> Record:
     return bft.LastSigned(EPOCH, Safety(timeout_round=given_up), **messages).record()
 
 
-def judged(liars: tuple[str, ...] = (), **journals: list[Record]) -> dict[str, Check]:
+def judged(liars: tuple[str, ...] = (), damaged: tuple[str, ...] = (), **journals: list[Record]) -> dict[str, Check]:
     """Checks the journals of some nodes. Returns name -> result of each check."""
     found = collect({node: [("s", record) for record in records] for node, records in journals.items()})
-    return {check.name: check for check in judge(found, SIGNATURES, liars)}
+    return {check.name: check for check in judge(found, SIGNATURES, liars, damaged)}
 
 
 def failed(checks: dict[str, Check]) -> list[str]:
@@ -213,9 +213,11 @@ def test_the_records_are_read_as_the_core_writes_them() -> None:
 
 def test_after_a_loss_only_messages_up_to_the_round_of_rejoining_may_be_missing_in_the_own_journal() -> None:
     anew = [bft.forgotten(), bft.rejoined(5), said(vote=vote("a", 7, block(7)))]
-    assert failed(judged(a=anew, b=[said(high_qc=qc(5, block(5), "a"))])) == []
+    assert failed(judged(damaged=("a",), a=anew, b=[said(high_qc=qc(5, block(5), "a"))])) == []
+    # No fault has touched its disk, so it had sent that vote before it was durable.
+    assert failed(judged(a=anew, b=[said(high_qc=qc(5, block(5), "a"))])) == ["words_on_disk"]
     # It has rejoined too early: it could vote in round 6 a second time.
-    assert failed(judged(a=anew, b=[said(high_qc=qc(6, block(6), "a"))])) == ["words_on_disk"]
+    assert failed(judged(damaged=("a",), a=anew, b=[said(high_qc=qc(6, block(6), "a"))])) == ["words_on_disk"]
 
 
 @pytest.mark.parametrize(

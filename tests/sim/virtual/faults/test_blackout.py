@@ -14,7 +14,7 @@ from sim.virtual.world import observed
 
 pytestmark = [pytest.mark.simulation, pytest.mark.medium]
 
-SEED = 1
+SEED = 5
 """With this seed, n1 follows, and a node that lacks the entries gets to know its later disk."""
 KINDS = {"older disk": {"age": 200_000, "rest": 1_000}, "wipe": {}}
 
