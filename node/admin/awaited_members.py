@@ -11,7 +11,7 @@ def explain_rejoining(statuses: Mapping[str, StatusFields | None], *, has_leader
     """Return sentences about the members that have yet to rejoin, and about whom the writes then wait for. `statuses`: member ->
     its status, or None if it does not answer."""
     answers = {name: status for name, status in statuses.items() if status is not None}
-    rejoining = [name for name, status in answers.items() if is_rejoining(status)]
+    rejoining = sorted(name for name, status in answers.items() if is_rejoining(status))
     if not rejoining:
         return []
     lines = [f"rejoining after a disk was lost or set back, and counting for no quorum until then: {', '.join(rejoining)}"]
