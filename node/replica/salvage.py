@@ -1,7 +1,7 @@
 """Rebuilds the state of a Raft cluster from its nodes' disks: for backups, and after a disaster that took a majority of them.
 
 Of any majority of the nodes, the one with the most up-to-date log has every acknowledged write (Raft paper, section 5.4.1). So
-with a majority of the disks nothing is lost. With fewer disks, the result is the best that is left.
+with a majority of the disks nothing is lost, unless some are older copies. With fewer, the result is the best that is left.
 
 Nothing on the disks is changed. The rebuilt state becomes the first snapshot of a *new* cluster. The old nodes cannot join that
 one, because it has another id. If they could, two majorities might exist."""
@@ -14,9 +14,11 @@ from dataclasses import dataclass, field
 from consensus.core import NodeId, Record, entry_kind
 from consensus.hashing import has_commands
 from consensus.raft import records, recovery
+from consensus.raft.extensions.stamps import DiskHistory
 from consensus.raft.log import Log
 from consensus.raft.membership import of_names
 from consensus.raft.persistent import PersistentState
+from consensus.raft.records import Stamp
 from node.disk import Disk
 from node.machine import Machine
 from node.replica import repair
@@ -36,6 +38,11 @@ class Remains:
     node: NodeId
     chunks: list[bytes]
     log: Log
+    history: DiskHistory
+    stamps: list[Stamp]
+    """What the node remembered of its peers' disks."""
+    forgot: bool
+    """Whether the node had found out that this disk is an older copy, and had not rejoined yet."""
     commit_index: int = 0
     """Up to where the node had written down that its log is committed."""
     conflict_index: int = 0
@@ -53,11 +60,30 @@ def read(disk: Disk, identity: Identity) -> Remains:
     segment, _, _ = choose_segment(disk, disk.names(), identity)
     newest = snapshot.newest(disk, identity)
     state = PersistentState(identity.node, of_names(()))
-    recovery.recover(state, [record for batch in segment.batches for record in batch.records], newest[0] if newest else None)
+    journal = [record for batch in segment.batches for record in batch.records]
+    recovery.recover(state, journal, newest[0] if newest else None)
     if state.lost != (0, 0):
         raise ValueError(f"entries up to {state.lost[1]} were lost with a damaged snapshot, and not all had been sent again")
-    checks = CheckTable(data for batch in segment.batches for data in batch.own).by_index
-    return Remains(identity.node, newest[1] if newest else [], state.log, state.commit_index, state.conflict_index, checks)
+    history = DiskHistory(state)
+    history.recover(journal, is_damaged=bool(segment.later))
+    return Remains(
+        node=identity.node,
+        chunks=newest[1] if newest else [],
+        log=state.log,
+        history=history,
+        stamps=records.last_stamps(journal),
+        forgot=state.forgot,
+        commit_index=state.commit_index,
+        conflict_index=state.conflict_index,
+        checks=CheckTable(data for batch in segment.batches for data in batch.own).by_index,
+    )
+
+
+def is_older_copy(one: Remains, others: Sequence[Remains]) -> bool:
+    """Return whether the disk `one` is known to lack something that its node once had. `others` must not have been read later
+    than it while their nodes ran."""
+    stamps = [stamp for other in others for stamp in other.stamps if stamp.member == one.node]
+    return one.forgot or not all(map(one.history.includes, stamps))
 
 
 def most_up_to_date(remains: Sequence[Remains]) -> Remains:

@@ -161,7 +161,9 @@ def _has_all_of(history: History, needed: Block | None, tip: Block | None) -> bo
 
 def _state_from_disks(cluster: Source) -> tuple[Manifest, Sequence[bytes], list[str]]:
     """Return the manifest and the chunks of a snapshot, and what a recovered cluster does not get."""
-    found = survey_disks(cluster, {})
+    found = survey_disks(cluster, {}, may_run=True)
+    if found.doubt:
+        raise ClusterError(f"the disks could lack acknowledged writes: {found.doubt}. Start the other nodes first", FAILED)
     if not found.complete:
         raise _too_few_disks(cluster, found.lost)
     manifest, chunks = salvage.snapshot_of(found.state, Identity(cluster.files.cluster, "backup"), cluster.names)

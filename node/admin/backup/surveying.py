@@ -70,8 +70,8 @@ class Survey:
     description: Description | None = None
     """BFT only: the old cluster, as the operator's own folder or fingerprint confirms it."""
     doubt: str = ""
-    """BFT only: why a change of the committee makes this state doubtful, in words. If that is why it is not `complete`, it may
-    lack writes. Otherwise it comes from a backup of a committee that has ended."""
+    """Why older copies of disks, or a change of a BFT committee, make this state doubtful, in words. If that is why it is not
+    `complete`, it may lack writes. Otherwise it comes from a backup of a committee that has ended."""
 
     @property
     def index(self) -> int:
@@ -108,8 +108,9 @@ def survey(
     return survey_disks(load(source), disks or {})
 
 
-def survey_disks(cluster: Source, disks: Mapping[str, Path | None]) -> Survey:
-    """Like `survey`, for a cluster whose folder has been read."""
+def survey_disks(cluster: Source, disks: Mapping[str, Path | None], *, may_run: bool = False) -> Survey:
+    """Like `survey`, for a cluster whose folder has been read. `may_run`: whether its nodes may go on while the disks are read,
+    so that the first ones seem to be older copies."""
     folders = folders_to_read(cluster, disks)
     if (description := cluster.description) is not None:
         return _survey_bft_disks(cluster, description, folders)
@@ -126,10 +127,13 @@ def survey_disks(cluster: Source, disks: Mapping[str, Path | None]) -> Survey:
     ]
     not_kept += cluster.peculiarities(members)
     state = _rebuild(best, cluster.machine)
-    complete = is_quorum(members.quorums, found)
+    older = [one.node for one in remains if salvage.is_older_copy(one, [] if may_run else remains)]
+    complete = is_quorum(members.quorums, [node for node in found if node not in older])
+    doubt = f"some are older copies ({', '.join(older)}), and the others are no majority"
     return Survey(
         machine=cluster.machine,
         complete=complete,
+        doubt=doubt if older and not complete else "",
         found=found,
         lost=lost,
         source=best.node,

@@ -403,7 +403,7 @@ def recover(
     The new cluster is a local one. With --to systemd, NEW_FOLDER gets the files for several hosts instead, as from `deploy`.
     If a BFT cluster has several operators, add --committee and --keys to get the files of your own member only.
 
-    If less than a majority of the disks (with BFT, less than a quorum) can still be read, some acknowledged writes may be
+    If less than a majority of the disks (with BFT, less than a quorum) is readable and up to date, acknowledged writes may be
     lost. The command then lists what is left, and goes on only with --unsafe and after asking you.
 
     The command warns of anything that it cannot carry over, and of a committee that differs from the old cluster or has

@@ -57,6 +57,22 @@ def test_the_state_comes_from_the_log_that_ends_in_the_latest_term(tmp_path: Pat
     assert (found.state.applied_index, found.state.applied_term) == (3, 2)
 
 
+@pytest.mark.parametrize("known_to", ["n2", "n3"])
+def test_a_disk_that_is_known_to_be_an_older_copy_counts_for_no_majority(tmp_path: Path, known_to: str) -> None:
+    cluster = stopped_cluster(tmp_path / "c", n1=[1, 1, 1])
+    evidence = {"n2": records.history(7, [], 3, forgot=True), "n3": records.stamps([records.Stamp("n2", 8, 1, 2)])}
+    for node in ("n2", "n3"):
+        more = [evidence[node]] if node == known_to else []
+        write_log(cluster.node_folder(node) / "data", Identity(cluster.cluster, node), [1], *more)
+    assert disaster.survey(cluster.folder).complete
+
+    shutil.rmtree(cluster.node_folder("n1") / "data")
+    found = disaster.survey(cluster.folder)
+
+    assert not found.complete
+    assert "older copies (n2)" in found.doubt
+
+
 def test_one_lost_disk_of_three_loses_nothing_but_two_may(tmp_path: Path) -> None:
     cluster = stopped_cluster(tmp_path / "c", n1=[1, 1], n2=[1, 1], n3=[1])
     shutil.rmtree(cluster.node_folder("n1") / "data")
