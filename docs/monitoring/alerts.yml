@@ -182,7 +182,7 @@ groups:
           severity: page
         annotations:
           summary: "A node was started on an older copy of its disk, or on a new one. It does not vote until it has rejoined."
-          description: "Start the other nodes, or use `recover` if they are lost. When it has rejoined, restart it to clear the alarm."
+          description: "It needs a quorum of intact nodes: start them, or use `recover`. When it has rejoined, a restart clears the alarm."
       - alert: CommittedEntriesLost
         expr: "ridethrough_server_conflict_index > 0"
         for: 0ms
