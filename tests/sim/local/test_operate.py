@@ -38,7 +38,7 @@ class FixedClient:
             await trio.sleep(timeout_s)
             raise NodeUnavailable("somebody is missing")
 
-    async def status(self, _: str) -> dict[str, Any]:
+    async def status(self, _: str, timeout_s: float = 0) -> dict[str, Any]:
         """`up` asks who votes after the members have changed. Here, only the leader does."""
         return {"members": [name if name == self.leader else f"{name} learner" for name in self.members]}
 
