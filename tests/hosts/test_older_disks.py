@@ -11,7 +11,7 @@ pytestmark = pytest.mark.slow
 
 PAGE = "run-on-several-machines.md"
 CLUSTER = "clusters/production"
-DATA, COPY = "/var/lib/private/ridethrough/data", "/root/last-night"
+DATA, COPY = "/var/lib/private/ridethrough/data", "/var/lib/last-night"
 
 
 def install(hosts, number):

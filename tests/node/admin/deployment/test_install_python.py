@@ -77,7 +77,7 @@ def test_another_python_gets_other_folders_than_those_of_the_running_node(monkey
     assert install.short_hash(b"requirements") != before
 
 
-@pytest.mark.parametrize("folder", ["/root/.local", "/home/anna", "/tmp/build", "/var/tmp/build", "/run/user/0"])
+@pytest.mark.parametrize("folder", ["/root", "/home/anna", "/tmp/build", "/var/tmp/build", "/run/user/0"])
 def test_a_python_in_a_folder_that_the_unit_hides_is_refused(folder):
     with pytest.raises(Refused, match="cannot see"):
         install.check_reach(Path(folder, "bin/python3").resolve())
