@@ -354,6 +354,30 @@ def test_one_liar_cannot_stop_a_bft_member_with_invented_checks():
     assert "replay_differs" not in cluster.events["n1"]
 
 
+@pytest.mark.parametrize("changed", [PoliteHall, OverbookedHall])
+def test_bft_members_go_by_the_one_peer_that_has_applied_an_entry_while_another_is_silent(changed):
+    cluster = sold_out(4, "bft")
+    cluster.kill("n4")
+    before = cluster.replicas["n1"].state.applied_index
+
+    def behind():
+        return [name for name, replica in cluster.replicas.items() if replica.state.applied_index == before]
+
+    cluster.begin_call("book", "emil")
+    cluster.run(2000, until=lambda: len(behind()) == 2)
+    restarted = behind()
+    cluster.stop(*restarted)
+
+    cluster.start(changed, *restarted)
+    cluster.run(3000)
+
+    assert len(restarted) == 2
+    if changed is OverbookedHall:
+        assert cluster.quarantined == restarted
+    else:
+        assert (cluster.quarantined, behind()) == ([], [])
+
+
 def test_what_a_leader_with_the_earlier_code_acknowledges_is_not_outvoted_by_changed_followers():
     cluster = sold_out(3)
     leader = cluster.leader
