@@ -125,8 +125,8 @@ def test_the_dashboard_says_that_there_is_no_quorum_only_while_there_is_none(pro
 
 
 def test_the_dashboard_shows_a_running_drill_but_its_switches_are_disabled(tmp_path: Path, pytestconfig: pytest.Config) -> None:
-    run = tmp_path / "quick-drill"
-    command = [sys.executable, "scripts/drill.py", "run", "quick", "--synthetic", "--seed", "7", "--out", str(run)]
+    run = tmp_path / "default-drill"
+    command = [sys.executable, "scripts/drill.py", "run", "default", "--synthetic", "--seed", "7", "--out", str(run)]
     drill = subprocess.Popen(
         command, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, preexec_fn=tie_to_this_process()
     )

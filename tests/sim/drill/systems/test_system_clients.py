@@ -36,7 +36,7 @@ class Single(Memory):
 def test_a_scenario_for_the_ranking_model_gets_the_nodes_of_the_system_and_a_key_value_load() -> None:
     fitted, changes = fit(load("quick"), Subject("it", Single()))
     assert (fitted.cluster.nodes, fitted.cluster.domains, fitted.workload.machine) == (1, 1, "kv")
-    assert changes == ["a key-value load replaces the scenario's (ranking)", "it runs on 1 node, not on the scenario's 5"]
+    assert changes == ["a key-value load replaces the scenario's (ranking)", "it runs on 1 node, not on the scenario's 3"]
 
 
 @pytest.mark.parametrize(
