@@ -150,7 +150,7 @@ def invent(folder: Path, seconds: int = 24, seed: int = 3, fault: str = "") -> P
     run.rng.shuffle(rows)
     (folder / "metrics.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     (folder / "scenario.toml").write_text("[cluster]\nnodes = 5\ndomains = 3\n# angle <brackets> & such\n")
-    settings = dataclasses.replace(load("quick"), cluster=load("default").cluster)
+    settings = dataclasses.replace(load("quick"), cluster=load("default").cluster)  # five nodes, like NODES
     facts = {
         "load_begin_us": run.start, "load_end_us": run.end, "links": "relay", "data": "synthetic stream, seed 3",
         "nodes": {node: {"domain": domain} for node, domain in NODES.items()}, "settings": dataclasses.asdict(settings),
