@@ -46,7 +46,7 @@ class Settings:
     """The command with which the log of a new cluster begins (`node.requests.formats`). Empty: none."""
     hash: str = SHA256
     """The hash function for the entries that this node proposes (`consensus.hashing`)."""
-    code: bytes = bytes(6)
+    code: bytes = b"\0" * 6
     """Identifies the code of a user's machine: Python's major and minor version, and four bytes of a hash of the source. Zeros if
     that is not known. A difference alone stops nothing (`node.replica.replay`)."""
     priority: int = 1
