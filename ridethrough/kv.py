@@ -1,9 +1,14 @@
-"""Commands and queries of the key-value store, as bytes: `client.submit(kv.put(b"key", b"value"))`."""
+"""The commands and queries of the key-value store, which a cluster with `machine="kv"` runs.
+
+with SyncClient("clusters/default") as client:
+    client.submit(kv.put("colour", "green"))
+    print(kv.text_of(client.query(kv.get("colour"))))
+"""
 
 from ridethrough._packages import require
 
 require("node")
 
-from node.kv import append, cas, get, put, value_of  # noqa: E402
+from node.kv import append, cas, get, put, text_of, value_of  # noqa: E402
 
-__all__ = ["append", "cas", "get", "put", "value_of"]
+__all__ = ["append", "cas", "get", "put", "text_of", "value_of"]

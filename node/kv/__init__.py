@@ -20,6 +20,7 @@ The code that encodes snapshots stays interpreted, because a compiled loop never
 node's main loop.
 """
 
-from node.kv.machine import KvMachine, append, cas, get, put, value_of
+from node.kv.machine import KvMachine
+from node.kv.requests import append, cas, get, put, text_of, value_of
 
-__all__ = ["KvMachine", "append", "cas", "get", "put", "value_of"]
+__all__ = ["KvMachine", "append", "cas", "get", "put", "text_of", "value_of"]

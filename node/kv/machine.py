@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import sha256
-from typing import Any, Final, cast
+from typing import Any, Final
 from zlib import crc32
 
 import msgpack
@@ -66,32 +66,6 @@ def _pack(value: Any) -> bytes:
 
 
 _DONE: Final = _pack([OK])
-
-
-def put(key: bytes, value: bytes) -> bytes:
-    """Return a command that sets a key."""
-    return _pack([PUT, key, value])
-
-
-def append(key: bytes, value: bytes) -> bytes:
-    """Return a command that appends bytes to the value of a key. A missing value counts as empty."""
-    return _pack([APPEND, key, value])
-
-
-def cas(key: bytes, expected: bytes | None, value: bytes) -> bytes:
-    """Return a command that sets a key if its value is `expected` (None: if the key does not exist)."""
-    return _pack([CAS, key, expected, value])
-
-
-def get(key: bytes) -> bytes:
-    """Return a query for the value of a key."""
-    return _pack([GET, key])
-
-
-def value_of(result: bytes) -> bytes | None:
-    """Return the value in the result of a `get`, or None if the key has none."""
-    (value,) = msgpack.unpackb(result)
-    return cast("bytes | None", value)
 
 
 def _problem(command: Any) -> str | None:

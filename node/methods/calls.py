@@ -67,9 +67,14 @@ def raised(status: int, method: str, error: BaseException) -> bytes:
     return values.encode((status, method, type(error).__name__, _stable_text(error)))
 
 
+def has_raised(result: bytes) -> bool:
+    """Returns whether this is the result of a command that has raised an exception."""
+    return result.startswith(_COMMAND_RAISED_PREFIX)
+
+
 def without_text(result: bytes) -> bytes:
     """Returns the result of a command without the text of its exception, if it has raised one."""
-    if not result.startswith(_COMMAND_RAISED_PREFIX):
+    if not has_raised(result):
         return result
     return values.encode(values.decode(result, "the result")[:-1])
 

@@ -40,6 +40,7 @@ from typing import Any, Final
 import msgpack
 
 from consensus.wire import SMALL, unpack_arrays
+from node.encoded import RankingCommand
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
 from node.ranking.settings import EXPIRE_KEY, FORGETTING_KEY, RULES, STEADY_FORGETTING, ModelSettings, RankingSettings
 
@@ -368,7 +369,7 @@ def _pack(kind: Kind, *fields: Any) -> bytes:
         raise CommandError(f"{kind.name}: a number in it is below -2**63") from None
     except UnicodeEncodeError:
         raise CommandError(f"{kind.name}: a text in it holds half a surrogate pair, which has no UTF-8 encoding") from None
-    return data
+    return RankingCommand(data)
 
 
 def _as_integer(value: Any) -> int:

@@ -24,6 +24,7 @@ from typing import Any, Final
 import msgpack
 
 from consensus.wire import unpack_arrays
+from node.encoded import RankingQuery
 from node.machine import QueryError
 from node.ranking.commands import RULES_KEY, SERVING, show
 from node.ranking.ids import EXPECTED, Id, are_small_integers, large_as_text, stored
@@ -187,7 +188,7 @@ def _pack(fields: tuple[Any, ...]) -> bytes:
         data: bytes = msgpack.packb(fields, default=operator.index)
     except OverflowError:
         raise QueryError("an id or k is below -2**63") from None
-    return data
+    return RankingQuery(data)
 
 
 def stats() -> bytes:
@@ -198,15 +199,13 @@ def stats() -> bytes:
     interactions since the switch), and `faded_votes` (how many of these the rule against floods has taken away). With the
     rules 3, `expired_users` and `expired_items` say how many the setting `expire` has dropped. `settings` has
     `forgetting` only if that has ever been 1 or 2."""
-    data: bytes = msgpack.packb((int(QueryKind.STATS),))
-    return data
+    return _pack((int(QueryKind.STATS),))
 
 
 def imported(source: str) -> bytes:
     """Return an IMPORTED query: how many rows have been recorded by IMPORT commands with this `source` (the name of the imported
     data)? The answer is an integer in msgpack."""
-    data: bytes = msgpack.packb((int(QueryKind.IMPORTED), source))
-    return data
+    return _pack((int(QueryKind.IMPORTED), source))
 
 
 def rows(table: str, version: str = SERVING, first: int = 0, *, details: bool = False) -> bytes:

@@ -13,13 +13,13 @@ from typing import Final, cast
 
 import trio
 
+from node import kv
 from node.admin.errors import ClusterError
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
 from node.io.client.sync import SyncClient
 from node.io.client.types import ClientError, NotDone
 from node.io.config.config import BFT, Limits
-from node.kv import machine as kv
 from node.replica.status import StatusFields
 from sim.bench.systems.system import BenchError
 from sim.report import plots

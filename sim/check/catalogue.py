@@ -116,6 +116,7 @@ CHECKS: Final = {
     "compare_and_set": CheckKind("compare-and-set works"),
     # Only `verify` of a script has these. The last two name what it has left out, and never fail.
     "writes_on_quorum": CheckKind("each write was on a quorum of disks when it was acknowledged"),
+    "refusals_told": CheckKind("writes that changed nothing looked like successes"),
     "all_operations": CheckKind("all operations were right"),
     "linearizable_reads": CheckKind("reads are linearizable"),
     # Time

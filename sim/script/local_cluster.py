@@ -25,9 +25,10 @@ from node.admin.members.changes import WAIT_SECONDS as CHANGE_SECONDS
 from node.admin.members.member_changes import Progress
 from node.io import fork
 from node.io.client.client import Client, open_client
-from node.io.client.feed import Feed, SyncFeed
+from node.io.client.feed import Feed
 from node.io.client.file import CLIENT_FILE, ClusterAddress
 from node.io.client.sync import SyncClient
+from node.io.client.sync_feed import SyncFeed
 from node.io.client.types import Settings
 from node.io.config import config
 from node.io.config.config import BFT, RAFT
@@ -343,7 +344,7 @@ class LocalCluster(ScriptedCluster):
         """What a client needs to reach the cluster."""
         return operate.address_of(self._load())
 
-    def feed(self, *, read_own_writes: bool = True, at: str | None = None) -> SyncFeed:
+    def feed(self, *, read_own_writes: bool | None = None, at: str | None = None) -> SyncFeed:
         """Return a blocking client of the ranking model. It is closed with the cluster at the latest."""
         _refuse_in_trio("feed")
         require_ranking(self._require_running().machine)
@@ -358,8 +359,7 @@ class LocalCluster(ScriptedCluster):
         cluster = self._require_running()
         if at is not None:
             cluster = _seen_from(cluster, groups.nodes_in(self.domains, at)[0])
-        to = operate.address_of(cluster)
-        made = SyncClient(to.members, to.tls, cluster=to.cluster, name=name, settings=settings, signing=to.signing)
+        made = SyncClient(operate.address_of(cluster), name=name, settings=settings)
         self._keep_until_closed(made)
 
         async def record(client: Client) -> None:
@@ -374,19 +374,18 @@ class LocalCluster(ScriptedCluster):
         # Several threads may do this at once, so the set is changed in place, and only a copy of it is iterated.
         self._open_clients -= {known for known in self._open_clients.copy() if known.closed}
 
-    def open_feed(self, *, read_own_writes: bool = True) -> AbstractAsyncContextManager[Feed]:
-        """Like `feed`, for trio: `async with cluster.open_feed() as feed`."""
+    def open_feed(self, *, read_own_writes: bool | None = None) -> AbstractAsyncContextManager[Feed]:
+        """Like `feed`, for asyncio and trio: `async with cluster.open_feed() as feed`."""
         require_ranking(self._require_running().machine)
         return _as_feed(self.open_client(name="feed"), read_own_writes)
 
     def open_client(self, *, name: str = "client", settings: Settings | None = None) -> AbstractAsyncContextManager[Client]:
-        """Like `client`, for trio: `async with cluster.open_client() as client`."""
+        """Like `client`, for asyncio and trio: `async with cluster.open_client() as client`."""
         return self._open_recorded(self._require_running(), name, settings)
 
     @contextlib.asynccontextmanager
     async def _open_recorded(self, cluster: LocalClusterFolder, name: str, settings: Settings | None) -> AsyncIterator[Client]:
-        to = operate.address_of(cluster)
-        async with open_client(to.members, to.tls, cluster=to.cluster, name=name, settings=settings, signing=to.signing) as made:
+        async with open_client(operate.address_of(cluster), name=name, settings=settings) as made:
             self._recording.attach(made, self._recording.unique_name(name), cluster.machine)
             yield made
 
@@ -587,7 +586,7 @@ class LocalCluster(ScriptedCluster):
 
 
 @contextlib.asynccontextmanager
-async def _as_feed(opened: AbstractAsyncContextManager[Client], read_own_writes: bool) -> AsyncIterator[Feed]:
+async def _as_feed(opened: AbstractAsyncContextManager[Client], read_own_writes: bool | None) -> AsyncIterator[Feed]:
     async with opened as client:
         yield Feed(client, read_own_writes=read_own_writes)
 

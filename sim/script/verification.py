@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
+import msgpack
+
 from node.admin.errors import ClusterError
 from node.disk import DiskError
 from node.io.config import config, plugins
@@ -185,6 +187,8 @@ def _check_operations(evidence: Evidence) -> Iterator[Result]:
     yield check_of(claims.check_bounded(operations))
     yield check_of(claims.check_ages_true(operations))
     yield check_of(claims.check_sessions(operations))
+    if evidence.machine in ("kv", "ranking"):
+        yield check_of(_check_refusals_told(operations))
     yield from _untested(operations)
     if evidence.quorums is None:
         yield NotMade(ON_QUORUM, because("syncs_unseen"))
@@ -192,6 +196,20 @@ def _check_operations(evidence: Evidence) -> Iterator[Result]:
         yield from evidence.quorums
     if evidence.machine == "kv":
         yield from _check_against_model(evidence, positions)
+
+
+def _check_refusals_told(operations: Sequence[Operation]) -> linear.Finding:
+    """Check that the client gave its caller an error, or a false result, for each command that changed nothing. The result of
+    such a command begins with a code other than 0, in the key-value store as in the ranking model."""
+    found = linear.Collector("refusals_told")
+    for operation in operations:
+        if operation.op != "write" or operation.outcome != "ok":
+            continue
+        if msgpack.unpackb(operation.result)[0] != 0:
+            found.counted += 1
+            if operation.error is None:
+                found.problem(f"{linear.describe(operation)} changed nothing, but the client reported a success")
+    return found.finding()
 
 
 def _replay(evidence: Evidence, operations: Sequence[Operation]) -> tuple[list[Result], linear.Positions]:

@@ -59,12 +59,13 @@ class VirtualClient(SyncClient):
             self._stepper.call(cancel)
         self._closed = True
 
+    def describe(self) -> str:
+        return self.inner.describe()
+
     @property
     def leader(self) -> str | None:
-        """See `Client.leader`."""
         return self.inner.leader
 
     @property
     def connected(self) -> tuple[str, ...]:
-        """See `Client.connected`."""
         return self.inner.connected

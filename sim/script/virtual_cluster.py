@@ -18,8 +18,8 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.admin.members import leadership
 from node.admin.members.changes import WAIT_SECONDS as CHANGE_SECONDS
 from node.admin.members.member_changes import Progress
-from node.io.client.feed import SyncFeed
 from node.io.client.sync import SyncClient
+from node.io.client.sync_feed import SyncFeed
 from node.io.client.types import Settings
 from node.io.config.plugins import is_plugin
 from node.io.file_lookup import exists
@@ -327,7 +327,7 @@ class VirtualCluster(ScriptedCluster):
 
     # Clients
 
-    def feed(self, *, read_own_writes: bool = True, at: str | None = None) -> SyncFeed:
+    def feed(self, *, read_own_writes: bool | None = None, at: str | None = None) -> SyncFeed:
         """Return a blocking client of the ranking model. It is closed with the cluster at the latest."""
         require_ranking(self._machine)
         return SyncFeed.over(self.client(name="feed", at=at), read_own_writes=read_own_writes)
@@ -688,7 +688,7 @@ class VirtualCluster(ScriptedCluster):
     def address(self) -> NoReturn:
         _refuse("addresses that other clients could use")
 
-    def open_feed(self, *, read_own_writes: bool = True) -> NoReturn:
+    def open_feed(self, *, read_own_writes: bool | None = None) -> NoReturn:
         _refuse("clients for your own event loop, which runs on real time", _WITH_TRIO)
 
     def open_client(self, *, name: str = "client", settings: Settings | None = None) -> NoReturn:

@@ -14,7 +14,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final
 
-import msgpack
 import trio
 
 from node import kv
@@ -23,11 +22,10 @@ from node.io import documents, fork
 from node.io.client import file as client_file
 from node.io.client.client import Client
 from node.io.client.sync import SyncClient
-from node.io.client.types import NotDone
+from node.io.client.types import Declined, NotDone
 from node.io.config.config import Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security import certificates
-from node.kv.machine import LONG_MISMATCH, MISMATCH, OK
 from node.protocol import Consistency
 from node.storage.journal import Journal
 from node.storage.segment import Identity
@@ -98,7 +96,7 @@ class Ridethrough(System):
         return connection.run(ask)
 
     def write(self, connection: SharedClient, key: str, value: str) -> None:
-        _submit(connection, kv.put(key.encode(), value.encode()))
+        _submit(connection, kv.put(key, value))
 
     def read(self, connection: SharedClient, key: str) -> str | None:
         return connection.run(lambda client: _query(client, connection.node, key))[1]
@@ -124,7 +122,7 @@ class Ridethrough(System):
         return found
 
     def compare_and_set(self, connection: SharedClient, key: str, expected: str, value: str) -> bool:
-        return _submit(connection, kv.cas(key.encode(), expected.encode(), value.encode())) == OK
+        return _submit(connection, kv.cas(key, expected, value))
 
     def leads(self, connection: SharedClient) -> bool:
         return connection.status(connection.node, timeout_s=TIMEOUT_S)["role"] == "leader"
@@ -150,21 +148,18 @@ def _configure(node: Node, cluster: Sequence[Node]) -> None:
 
 async def _query(client: Client, node: str, key: str) -> tuple[str, str | None]:
     """Return the node that has answered, and the value."""
-    query, timeout_ms = kv.get(key.encode()), round(TIMEOUT_S * 1000)
+    query, timeout_ms = kv.get(key), round(TIMEOUT_S * 1000)
     answer = await client.query(query, Consistency.LINEARIZABLE, patience_ms=timeout_ms, hedge_ms=None, prefer=node)
-    (value,) = msgpack.unpackb(answer.result)
+    value = kv.value_of(answer)
     return answer.node, None if value is None else value.decode(errors="replace")
 
 
-def _submit(connection: SharedClient, command: bytes) -> int:
-    """Return the code of a command's result."""
+def _submit(connection: SharedClient, command: bytes) -> bool:
+    """Return whether a command has had its effect."""
     try:
-        code, *details = msgpack.unpackb(connection.submit(command, deadline_s=TIMEOUT_S).result)
-    except NotDone as error:
+        return connection.submit(command, deadline_s=TIMEOUT_S).succeeded
+    except (NotDone, Declined) as error:
         raise Refused(str(error)) from None
-    if code not in (OK, MISMATCH, LONG_MISMATCH):
-        raise Refused(*details)
-    return int(code)
 
 
 def _create_journal(folder: str, node: str) -> None:

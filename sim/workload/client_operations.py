@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
-from node.io.client.types import ClientError, NotDone, OutcomeUnknown, QueryFailed, QueryResult
+from node.io.client.types import ClientError, Declined, NotDone, OutcomeUnknown, QueryFailed, QueryResult, Result
 from node.protocol import Consistency
 from node.ranking import queries
 from sim.check.history import Operation
@@ -18,19 +18,29 @@ NAMES: Final = {Consistency.ANY: "any", Consistency.BOUNDED: "bounded", Consiste
 
 
 def write_settled(operation: Operation, pending: PendingCommand, now_us: int) -> None:
-    """Record the outcome of a write: `ok`, `refused` (it took no effect and never will) or `unknown`."""
+    """Record the outcome of a write: `ok`, `refused` (it took no effect and never will) or `unknown`. A command that was
+    applied is `ok` even if the machine has turned it down. It then has an `error`, provided that the client has told its
+    caller."""
     operation.session, operation.seq = pending.session, getattr(pending, "seq", None)
     operation.attempts = max(pending.attempts, 1)
     try:
         outcome = pending.outcome()
+    except Declined as error:
+        _write_applied(operation, error.result, now_us)
+        operation.error = str(error)
     except OutcomeUnknown as error:
         operation.outcome, operation.error = "unknown", str(error)
     except ClientError as error:
         write_refused(operation, str(error), now_us)
     else:
-        operation.outcome, operation.returned = "ok", now_us
-        operation.index, operation.place = outcome.index, outcome.place
-        operation.chain, operation.result = outcome.chain, outcome.result
+        _write_applied(operation, outcome, now_us)
+        operation.error = None if outcome.succeeded else "the command has changed nothing"
+
+
+def _write_applied(operation: Operation, result: Result, now_us: int) -> None:
+    operation.outcome, operation.returned = "ok", now_us
+    operation.index, operation.place = result.index, result.place
+    operation.chain, operation.result = result.chain, result.result
 
 
 def write_refused(operation: Operation, why: str, now_us: int) -> None:

@@ -14,8 +14,9 @@ from built_in_messages import MESSAGES
 from fuzzing import VALUES, damage_bytes, damage_value, pieces, seeded
 
 from consensus import wire
+from node import kv
 from node.io.net import frames
-from node.kv import machine as kv
+from node.kv.machine import BAD, FAILED
 from node.machine import QueryError
 from node.ranking import RankingMachine, RankingSettings, commands, queries
 
@@ -107,7 +108,7 @@ RANKING = (
     ],
     (commands.Status.MALFORMED, commands.Status.FAILED),
 )
-KV = (kv.KvMachine, [kv.put(b"k", b"v"), kv.append(b"k", b"w"), kv.cas(b"k", b"v", b"")], [kv.get(b"k")], (kv.BAD, kv.FAILED))
+KV = (kv.KvMachine, [kv.put(b"k", b"v"), kv.append(b"k", b"w"), kv.cas(b"k", b"v", b"")], [kv.get(b"k")], (BAD, FAILED))
 
 
 @pytest.mark.parametrize(("make", "valid_commands", "valid_queries", "statuses"), [RANKING, KV], ids=["ranking", "kv"])

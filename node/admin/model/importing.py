@@ -21,8 +21,8 @@ import trio
 from node.admin.interactions.reader import Interaction
 from node.io.client.client import Client
 from node.io.client.commands import PendingCommand
-from node.io.client.feed import Declined, Feed
-from node.io.client.types import BadCommand, BadQuery, ClientError, QueryFailed, QueryResult
+from node.io.client.feed import Feed
+from node.io.client.types import BadCommand, BadQuery, ClientError, Declined, QueryFailed, QueryResult
 from node.protocol import Consistency
 from node.ranking import commands, queries, switching
 from node.ranking.batches import batches
@@ -306,12 +306,12 @@ class Importer:
             outcome = sent.pending.outcome()
         except BadCommand as error:
             raise ImportStopped(f"a node refused the rows from number {command.first + 1} on: {error}") from None
+        except Declined as error:
+            advice = _TOO_MANY_SOURCES if error.result.result == commands.TOO_MANY_IMPORTS else ""
+            raise ImportStopped(f"the model refused the rows from number {command.first + 1} on: {error}{advice}") from None
         except ClientError as error:
             return str(error)
         result = commands.decode_result(outcome.result)
-        if not result.ok:
-            advice = _TOO_MANY_SOURCES if outcome.result == commands.TOO_MANY_IMPORTS else ""
-            raise ImportStopped(f"the model refused the rows from number {command.first + 1} on: {result.text}{advice}")
         self.index = max(self.index, outcome.index)
         rows_in_state = result.fields[1]
         if rows_in_state < command.stop:

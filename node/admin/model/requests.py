@@ -11,7 +11,7 @@ from node.admin import blocking, connection
 from node.admin.access import Access
 from node.admin.errors import FAILED, ClusterError
 from node.io.client.client import Client
-from node.io.client.types import BadQuery
+from node.io.client.types import BadQuery, Declined
 from node.protocol import Consistency
 from node.ranking import commands, queries
 from node.ranking.batches import observe_batches
@@ -140,11 +140,11 @@ def observe(where: Access, interactions: Sequence[tuple[Id, Id, int]], deadline_
 
     async def submit() -> dict[str, Any]:
         async with connecting as client:
-            results = await client.submit_many(rows, deadline_s=deadline_s)
+            try:
+                results = await client.submit_many(rows, deadline_s=deadline_s)
+            except Declined as error:
+                raise ClusterError(f"the model refused: {error}", FAILED) from None
         done = [commands.decode_result(result.result) for result in results]
-        for result in done:
-            if not result.ok:
-                raise ClusterError(f"the model refused: {result.text}", FAILED)
         return {
             "observed": sum(result.fields[0] for result in done),
             "learned": sum(result.fields[1] for result in done),

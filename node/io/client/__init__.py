@@ -1,8 +1,11 @@
-"""The clients of a cluster, for trio programs and for blocking ones.
+"""The clients of a cluster, for asyncio and trio programs and for blocking ones.
 
 Start with `client.py`. It sends commands through `raft_writes.py` or `bft_writes.py`, and queries through `queries.py`, all over
-the connections of `link.py`. `feed.py` adds a method for each command and query of the ranking model.
-`arguments.py` and `feed_arguments.py` check what a caller passes to them.
+the connections of `link.py`. `feed.py` adds a method for each command and query of the ranking model, and `rankings.py` decides
+how long a ranking waits for the feed's own writes. `arguments.py` and `feed_arguments.py` check what a caller passes.
+
+`sync.py` and `sync_feed.py` have the blocking forms. They repeat each signature and docstring, because editors read the source.
+A test keeps the copies equal.
 """
 
 from typing import TYPE_CHECKING
@@ -12,13 +15,16 @@ from consensus.lazy_exports import export_lazily
 if TYPE_CHECKING:
     from node.io.client.calls import decode_result, encode_call
     from node.io.client.client import Client, open_client
-    from node.io.client.feed import Changed, Declined, Feed, Ranking, SyncFeed, open_feed
+    from node.io.client.feed import Changed, Feed, open_feed
+    from node.io.client.rankings import Ranking
     from node.io.client.sync import SyncClient
+    from node.io.client.sync_feed import SyncFeed
     from node.io.client.types import (
         BadCommand,
         BadQuery,
         ClientError,
         CommandFailed,
+        Declined,
         NoDiskSpace,
         NotDone,
         OutcomeUnknown,

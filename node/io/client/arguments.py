@@ -12,10 +12,8 @@ from collections.abc import Iterable
 from os import PathLike
 from typing import Any, Final
 
-import trio
-
 from node.io.client.query_state import QueryOptions
-from node.io.client.types import BadCommand, BadQuery, ClientError, Settings
+from node.io.client.types import BadCommand, BadQuery, Settings
 from node.plain import plain
 from node.protocol import Consistency
 from node.ranking.commands import CommandError
@@ -27,10 +25,6 @@ _LONGEST_AGE_MS: Final = (1 << 63) // 1000
 class WrongWriteArgument(BadCommand, CommandError, TypeError):
     """An argument of a write has the wrong shape or type. Nothing was sent. The other base classes are what the encoders raise
     for such arguments, and what programs may therefore catch."""
-
-
-class NeedsTrio(ClientError, RuntimeError):
-    """An asynchronous client was opened outside trio, which itself raises RuntimeError then."""
 
 
 class WrongQueryArgument(BadQuery, TypeError):
@@ -52,7 +46,9 @@ def shown(value: object) -> str:
 
 def encoded(value: object, what: str, refusal: Refusal) -> bytes:
     """Return a command or a query as bytes. `what`: `command` or `query`."""
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, bytes):
+        return value  # with its type, which may name its machine (`node.encoded`)
+    if isinstance(value, bytearray | memoryview):
         return bytes(value)
     call = "submit(commands.observe([(user, item)]))" if what == "command" else "query(queries.rank(user))"
     raise refusal(f"a {what} must be bytes, not {shown(value)}; encode it first, as in {call}")
@@ -62,7 +58,7 @@ def command_list(commands: object) -> list[bytes]:
     """Return all commands, so that none is sent if a later one is wrong or a generator fails."""
     if isinstance(commands, str | bytes | bytearray | memoryview) or not isinstance(commands, Iterable):
         raise WrongWriteArgument(f"submit_many takes a list of commands, not {shown(commands)}; for one, call submit(command)")
-    return [one if type(one) is bytes else encoded(one, "command", WrongWriteArgument) for one in commands]
+    return [one if isinstance(one, bytes) else encoded(one, "command", WrongWriteArgument) for one in commands]
 
 
 def duration[Number: float](value: Number, name: str, refusal: Refusal) -> Number:
@@ -92,10 +88,11 @@ def log_index(value: Any) -> int:
     return _whole_number(value, "min_index", "min_index=index, with the index that a write has returned")
 
 
-def check_query(options: QueryOptions) -> None:
+def check_query(options: QueryOptions, prefer: object) -> None:
     """Check the arguments of `Client.query`, and convert them to the types that a message has."""
-    if type(options.query) is not bytes:
-        options.query = encoded(options.query, "query", WrongQueryArgument)
+    if prefer is not None and not isinstance(prefer, str):
+        raise WrongQueryArgument(f'prefer must name one node or domain, as in prefer="n1", not {shown(prefer)}')
+    options.query = encoded(options.query, "query", WrongQueryArgument)
     if type(options.consistency) is not Consistency:
         options.consistency = _consistency(options.consistency, "consistency")
     if options.fallback is not None:
@@ -108,21 +105,10 @@ def check_query(options: QueryOptions) -> None:
     options.min_index = log_index(options.min_index)
 
 
-def require_trio(function: str, blocking: str, call: str) -> None:
-    """Raise NeedsTrio under another event loop. `blocking`: the class to use there. `call`: a method of it, with arguments."""
-    try:
-        trio.lowlevel.current_task()
-    except RuntimeError:
-        raise NeedsTrio(
-            f"{function} works only under trio. Under asyncio, as in a notebook, make a {blocking} with the same arguments, and "
-            f"call it in a thread: await asyncio.to_thread({call})"
-        ) from None
-
-
 def check_connection(members: Iterable[object], tls: object, settings: object) -> None:
     """Check the arguments of `open_client`. Raises TypeError."""
-    if isinstance(members, str | PathLike) or any(isinstance(member, str | tuple | dict) for member in members):
-        raise TypeError(f"members must be a list of Member (node.io.config), not {shown(members)}")
+    if any(isinstance(member, str | tuple | dict) for member in members):
+        raise TypeError(f'pass the folder of a cluster, as in SyncClient("clusters/default"), not {shown(members)}')
     if isinstance(tls, str | PathLike | bool | tuple | dict):
         raise TypeError(f"tls must be TlsFiles(ca, certificate, key) or an SSL context, not {shown(tls)}")
     if settings and not isinstance(settings, Settings):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.encoded import MethodCall
 from node.io.client.arguments import Refusal, WrongWriteArgument, shown
 from node.io.client.types import BadQuery, ClientError, CommandFailed, QueryResult, Result
 from node.methods import calls, values
@@ -18,7 +19,7 @@ def encode_call(name: str, /, *args: Any, **kwargs: Any) -> bytes:
 def encoded(call: calls.Call, refusal: Refusal) -> bytes:
     """Returns a call as bytes, or raises `refusal`."""
     try:
-        return call.encode()
+        return MethodCall(call.encode())
     except TypeError as error:
         raise refusal(str(error)) from None
 

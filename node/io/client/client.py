@@ -1,15 +1,15 @@
 """The client of a cluster. It sends commands to the leader and queries to any node. Each command is applied at most once.
 
-    async with open_client(members, tls, cluster="3f2a9c01") as client:
+    async with open_client("clusters/default") as client:
         result = await client.submit(command)
-        answer = await client.query(query, Consistency.LINEARIZABLE)
+        answer = await client.query(query)
 
-For a BFT cluster, pass `signing=Signing(lie=1)`, where `lie` is the number of Byzantine nodes to tolerate. Requests are then
-signed, and a reply counts only if `lie + 1` nodes send the same one. The methods stay the same. When the committee changes,
-the client follows it (`node.io.client.succession`).
+In a BFT cluster, requests are signed, and a reply counts only if `lie + 1` nodes send the same one, where `lie` is the number of
+Byzantine nodes to tolerate. The methods stay the same. When the committee changes, the client follows it
+(`node.io.client.succession`).
 
-The client's background tasks end with the `async with` block. `node.io.client.sync.SyncClient` has blocking methods, for scripts
-and notebooks.
+The client's background tasks need trio. Under asyncio they run in a thread (`node.io.client.background`), and each method passes
+its work there. `node.io.client.sync.SyncClient` has blocking methods, for scripts and notebooks.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ import math
 import random
 import ssl
 import threading
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
@@ -29,12 +29,15 @@ import trio
 from consensus.bft.epochs.lineage import Lineage
 from consensus.bft.roster import Roster
 from consensus.patience import LONGEST_US
+from node.encoded import KvCommand, RankingQuery
 from node.io import fork
 from node.io.client import arguments, forked_loop
 from node.io.client.arguments import WrongQueryArgument, WrongWriteArgument
+from node.io.client.background import ClientThread, call_soon
 from node.io.client.bft_writes import BftWrites
 from node.io.client.calls import decode_result, encode_call, encoded
 from node.io.client.commands import PendingCommand
+from node.io.client.file import Cluster, where_to
 from node.io.client.link import Channel, Dial, Handlers, Link, Links, Sender, outdated_members
 from node.io.client.queries import Queries
 from node.io.client.query_state import QueryOptions
@@ -112,6 +115,11 @@ __all__ = [
     "open_client",
 ]
 
+PATIENCE_MS: Final = 500
+LINEARIZABLE_PATIENCE_MS: Final = 5000
+"""The default time limits of a query. A linearizable one must outlast an election."""
+HEDGE_MS: Final = 50
+"""By default, a query without an answer is sent to a second node after this time."""
 REPORT_S: Final = 1.0
 """A member that was unreachable in two consecutive checks, this many seconds apart, is reported to the other nodes."""
 _FORKED: Final = (
@@ -133,8 +141,11 @@ class Recorder(Protocol):
 
 
 class Client:
-    """A client of one cluster; created by `open_client`. Call its methods only from the thread that runs trio. In a forked
-    child, they raise ClientError."""
+    """A client of one cluster, for asyncio and trio programs. `open_client` creates it. Many tasks of the event loop that has
+    opened it may use it at the same time. In a forked child, its methods raise ClientError.
+
+    Cancelling a query ends it. Cancelling a write ends only the wait: the client goes on sending the command until its deadline,
+    so it may still be applied, as after OutcomeUnknown."""
 
     def __init__(
         self,
@@ -150,12 +161,16 @@ class Client:
         tls: Credentials | None = None,
     ) -> None:
         self.name = name
+        self.cluster = cluster
+        """The id of the cluster."""
         self.events: EventHook | None = events
         self.recorder: Recorder | None = None
         self._forked = False
         self._scope: trio.CancelScope | None = None
         """Contains the `async with` block and the background tasks; None outside of that block."""
         self._thread = threading.get_ident()
+        self._background: ClientThread[Client] | None = None
+        """Under asyncio: the thread of the client's own loop."""
         self._numbers = itertools.count(1)
         self._statuses: dict[int, tuple[Channel, trio.Event, list[Any]]] = {}
         """Request number -> (connection, event, list with the answer). The event is set when the answer has arrived or the
@@ -183,7 +198,7 @@ class Client:
         self.links = self._links.all
         number = self._numbers.__next__
         shared = settings, rng("writes"), self._sender, self._links, self._wake, self._emit
-        self._signs = signing is not None
+        self.signs = signing is not None
         """Whether requests are signed, as in a BFT cluster."""
         self.writes: RaftWrites | BftWrites
         self.writes = (
@@ -223,50 +238,89 @@ class Client:
         if known is not None and (known.epoch > EPOCH or self._informants.all):
             self._adopt(known)
 
+    def __repr__(self) -> str:
+        return f"<Client {self.describe()}>"
+
+    def describe(self) -> str:
+        """Returns the cluster and the state of the connections, for a `repr`."""
+        if self._scope is None or self._forked:
+            return f"of cluster {self.cluster}, closed"
+        leader = "" if self.signs else f", leader {self.leader or 'unknown'}"
+        return f"of cluster {self.cluster}, connected to {len(self.connected)} of {len(self.links)} nodes{leader}"
+
+    async def run[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
+        """Run `ask(client)` in the client's own trio loop, and return its result or raise its error."""
+        background = self._other_thread()
+        if background is None:
+            return await ask(self)
+        return await background.run_for_asyncio(ask)
+
+    def _other_thread(self) -> ClientThread[Client] | None:
+        """Returns the thread to which the caller must pass its work, or None if the caller is in the client's own loop."""
+        if self._background is None or threading.get_ident() == self._thread:
+            return None
+        self._refuse_in_child()
+        return self._background
+
     # ------------------------------------------------------------------------------------------------ commands
 
     def begin(
         self, command: bytes, *, deadline_s: float = 30.0, callback: Callable[[PendingCommand], None] | None = None
     ) -> PendingCommand:
-        """Start a command and return at once; for load generators.
+        """Like `submit`, but return at once. The client sends the command in the background, and again if necessary. Of the
+        returned object, `done` says whether it has an outcome, and `await wait()` returns or raises what `submit` would have.
 
-        `callback`, if given, is called once, with the returned `PendingCommand`, when the command has an outcome. The client does
-        nothing else while the callback runs, so it must return quickly and must not raise an exception. Commands that are started
-        without an `await` in between are sent together, or in a few parts if there are many. Raises Overloaded if too many
-        commands wait already, BadCommand if the command is too long, and NotDone if the client was closed."""
-        if type(command) is not bytes:
+        `callback`, if given, is called once, with that object, when the command has an outcome. It must return quickly and must
+        not raise an exception. Raises Overloaded if too many commands wait already, BadCommand if the command is too long, and
+        NotDone if the client was closed."""
+        if type(command) is not KvCommand:  # load generators are spared the call
             command = arguments.encoded(command, "command", WrongWriteArgument)
-        if type(deadline_s) is not float or deadline_s != deadline_s:  # load generators are spared the call
+        if type(deadline_s) is not float or deadline_s != deadline_s:
             deadline_s = arguments.duration(deadline_s, "deadline_s", WrongWriteArgument)
         if callback is not None and not callable(callback):
             raise WrongWriteArgument(f"callback must be a function of one argument, not {arguments.shown(callback)}")
+        if self._background is not None and (background := self._other_thread()):
+            from node.io.client import asyncio_writes  # it imports asyncio
+
+            return asyncio_writes.begin(background, command, deadline_s, callback)
         if self.recorder is not None:
             return self.recorder.write(self.writes, command, deadline_s, callback)
         return self.writes.begin(command, deadline_s, callback)
 
     async def submit(self, command: bytes, *, deadline_s: float = 30.0) -> Result:
-        """Submit a command, wait until it is applied, and return its result. Many tasks may call this at the same time.
+        """Submit a command, such as `kv.put("colour", "green")`, wait until it is applied, and return its result.
 
-        The command is applied exactly once if this method returns, and at most once if it raises an error. Raises NotDone if the
-        command was not applied and never will be; BadCommand, NoDiskSpace and Overloaded are special cases. Raises
-        OutcomeUnknown (or its special case SessionLost) if it may have been applied, or may be applied later. Without an outcome,
-        one of these errors is raised after `deadline_s`. Cancelling the call does not cancel the command."""
-        return await self.begin(command, deadline_s=deadline_s).wait()
+        The command is applied exactly once if this method returns, and at most once if it raises an error:
+
+        - Declined: the key-value store or the ranking model has turned it down, for example because it is full.
+        - NotDone: it was not applied and never will be. BadCommand, NoDiskSpace and Overloaded are special cases.
+        - OutcomeUnknown: it may have been applied, or may be applied later. SessionLost is a special case.
+
+        Without a majority of the nodes, one of the last two is raised after `deadline_s` seconds. If the caller stops waiting
+        earlier, the command may still be applied. A compare-and-set that loses is no error: see `Result.succeeded`."""
+        return await self.run(lambda _: self.begin(command, deadline_s=deadline_s).wait())
 
     async def submit_many(self, commands: Sequence[bytes], *, deadline_s: float = 30.0) -> list[Result]:
-        """Submit commands in order, without waiting between them. Waits until all have an outcome, and returns their results. If
-        any command failed, raises the error of the first one that did. Raises Overloaded at once if too many commands wait
-        already, and BadCommand if a command is too long; only the commands before that one are sent. If one is not bytes, none
-        is sent."""
+        """Submit commands in order, without waiting between them. Wait until all have an outcome, and return their results.
+
+        This is no transaction. If any command fails, the error of the first one that did is raised (see `submit`), and the
+        others may have been applied. If one is not bytes, none is sent."""
+        return [pending.outcome() for pending in await self.settle(commands, deadline_s)]
+
+    async def settle(self, commands: Sequence[bytes], deadline_s: float) -> list[PendingCommand]:
+        """Like `submit_many`, but return the commands with their outcomes. Raises only the errors of `begin`."""
         deadline_s = arguments.duration(deadline_s, "deadline_s", WrongWriteArgument)
-        pendings = [self.begin(command, deadline_s=deadline_s) for command in arguments.command_list(commands)]
-        for pending in pendings:
-            if not pending.done:
-                try:
-                    await pending.wait()
-                except ClientError:
-                    continue
-        return [pending.outcome() for pending in pendings]
+        batch = arguments.command_list(commands)
+
+        async def send(_: Client) -> list[PendingCommand]:
+            pendings = [self.begin(command, deadline_s=deadline_s) for command in batch]
+            for pending in pendings:
+                if not pending.done:
+                    with suppress(ClientError):
+                        await pending.wait()
+            return pendings
+
+        return await self.run(send)
 
     async def call(self, name: str, /, *args: Any, deadline_s: float = 30.0, **kwargs: Any) -> Any:
         """Run the command `name` of a `StateMachine` with these arguments, and return what the method returns.
@@ -280,33 +334,39 @@ class Client:
     async def query(
         self,
         query: bytes,
-        consistency: Consistency = Consistency.ANY,
+        consistency: Consistency | None = None,
         *,
         max_age_ms: int = 0,
-        patience_ms: int = 500,
-        hedge_ms: int | None = 50,
+        patience_ms: int | None = None,
+        hedge_ms: int | None = HEDGE_MS,
         prefer: str | None = None,
         fallback: Consistency | None = None,
         fallback_after_ms: int = 200,
         min_index: int = 0,
     ) -> QueryResult:
-        """Ask one node, and others if it refuses, disconnects or does not answer. Returns the first answer. In a BFT cluster,
-        several nodes must give the same answer.
+        """Send a query, such as `kv.get("colour")`, and return the answer. Other nodes are asked if the first one fails.
 
-        `max_age_ms`: the oldest acceptable state, for `Consistency.BOUNDED` only. `hedge_ms` (at least 1): after this time
-        without an answer, also ask another node, if possible one in another power domain. If all nodes are slow, the client waits
-        longer, up to half of `patience_ms`. With None, a Raft client asks no second node for this reason, and a BFT client asks
-        one after 250 ms. `prefer`: name of a node or domain to ask first. `fallback`: a weaker consistency to accept if there is
-        no answer within `fallback_after_ms`; without it, answers are never weaker than requested. `min_index`: the answer must
-        come from a state that contains this log entry; with the `index` of a write's result, you read your own write at any node.
+        By default the answer is linearizable: it includes every write that was acknowledged before the call. That needs a
+        majority of the nodes. `Consistency.ANY` takes whatever state a node has, and is the default for the queries of the
+        ranking model. `Consistency.BOUNDED` takes a state that is at most `max_age_ms` old.
 
-        Raises BadQuery if the query is malformed, and QueryFailed, with a reason for each node, if there is no answer within
-        `patience_ms`."""
-        self._refuse_in_child()
-        if prefer is not None and not isinstance(prefer, str):
-            raise WrongQueryArgument(f'prefer must name one node or domain, as in prefer="n1", not {arguments.shown(prefer)}')
+        `min_index`: the state must contain this log entry, such as the `index` of a write's result. `fallback`: a weaker
+        consistency to accept after `fallback_after_ms`. `prefer`: the node or power domain to ask first. `hedge_ms`: after this
+        time without an answer, a second node is asked, too; with None, a Raft client does not do that.
+
+        Raises BadQuery if the query is malformed. Raises QueryFailed if there is no answer within `patience_ms`, which by default
+        is 5000 for a linearizable query, and 500 for others."""
+        if consistency is None:
+            consistency = Consistency.ANY if type(query) is RankingQuery else Consistency.LINEARIZABLE
+        if patience_ms is None:
+            patience_ms = LINEARIZABLE_PATIENCE_MS if consistency == Consistency.LINEARIZABLE else PATIENCE_MS
         options = QueryOptions(query, consistency, max_age_ms, patience_ms, hedge_ms, fallback, fallback_after_ms, min_index)
-        arguments.check_query(options)
+        arguments.check_query(options, prefer)
+        return await self.run(lambda _: self.run_query(options, prefer))
+
+    async def run_query(self, options: QueryOptions, prefer: str | None) -> QueryResult:
+        """Like `query`, for arguments that are checked, and a caller in the client's own loop."""
+        self._refuse_in_child()
         if self.recorder is not None:
             return await self.recorder.query(self.queries, options, prefer)
         return await self.queries.query(options, prefer)
@@ -318,12 +378,12 @@ class Client:
         *args: Any,
         consistency: Consistency = Consistency.LINEARIZABLE,
         max_age_ms: int = 0,
-        patience_ms: int = 5000,
+        patience_ms: int = LINEARIZABLE_PATIENCE_MS,
         prefer: str | None = None,
         **kwargs: Any,
     ) -> Any:
-        """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. The options are
-        those of `query`, but by default the answer is linearizable, and the client waits long enough for an election.
+        """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. By default the
+        answer includes every write that was acknowledged before the call. The options are those of `query`.
 
         Raises BadQuery if there is no such query, the arguments do not fit, or the method raises an exception. Raises QueryFailed
         if there is no answer in time."""
@@ -331,8 +391,8 @@ class Client:
         return decode_result(await self.query(query, consistency, max_age_ms=max_age_ms, patience_ms=patience_ms, prefer=prefer))
 
     async def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
-        """Returns the status that a node reports about itself. Raises NodeUnavailable if it does not answer, or is not a member
-        (any more). Here and in the other requests to one node, `timeout_s` does not count the round trips of a slow link."""
+        """Return the status that a node, such as "n1", reports about itself. Raises NodeUnavailable if it is not a member, or
+        does not answer within `timeout_s`, not counting the round trips of a slow link."""
         answer: Status = await self._request(node, StatusRequest, timeout_s)
         return cast(StatusFields, answer.status)
 
@@ -366,6 +426,8 @@ class Client:
     async def lineage(self, known: Lineage, *, timeout_s: float = 1.0) -> Lineage:
         """Extend `known` by the committees that have followed it, and return it. Every connected node is asked, and each handover
         is verified. A node that does not answer in time, or sends an invalid handover, is skipped."""
+        if self._other_thread():
+            return await self.run(lambda _: self.lineage(known, timeout_s=timeout_s))
 
         async def ask(node: str) -> None:
             with suppress(NodeUnavailable, ValueError):
@@ -399,6 +461,8 @@ class Client:
     async def _request(self, node: str, message: Callable[[int], Any], timeout_s: float, since: int = 0) -> Any:
         """Send a request to one node and return the answer. `message` makes the request from its number. `since`: the version of
         the wire format that the node needs."""
+        if self._other_thread():
+            return await self.run(lambda _: self._request(node, message, timeout_s, since))
         self._refuse_in_child()
         link = self._links.by_name.get(node)
         if link is None:
@@ -452,10 +516,17 @@ class Client:
             return ()
         return tuple(link.member.id for link in self.links if link.channel is not None)
 
+    @property
+    def round_trip_s(self) -> float:
+        """The round-trip time to the farthest node that answers. With BFT, only as many count as must agree on an answer."""
+        return self._links.round_trip_s(self.queries.need or max(1, len(self.connected)))
+
     async def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
         """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.
 
         Raises NodeUnavailable after `timeout_s`, with the last error of each node that is not connected."""
+        if self._other_thread():
+            return await self.run(lambda _: self.wait_connected(count, leader=leader, timeout_s=timeout_s))
         self._refuse_in_child()
 
         def missing_count() -> int:
@@ -464,7 +535,7 @@ class Client:
         with trio.move_on_after(timeout_s):
             while missing_count() > 0 or (leader and self._links.channel_of(self.leader or "") is None):
                 await self._changed.wait()
-            return
+            return None
         missing = "; ".join(f"{link.member.id}: {link.last_error}" for link in self.links if link.channel is None)
         if missing_count() > 0:
             wanted = len(self.connected) + missing_count()
@@ -517,13 +588,13 @@ class Client:
 
     def _on_other(self, found: Member) -> None:
         # In a BFT cluster, one node at several addresses must not count as several.
-        if not self._signs:
+        if not self.signs:
             self._links.follow(found)
 
     def _on_leader(self, channel: Channel, message: Leader) -> None:
         self.writes.on_leader(channel, message)
         # The members of a BFT cluster change only by a handover, because a Byzantine node might leave out all others.
-        if message.members and not self._signs:
+        if message.members and not self.signs:
             try:
                 self._links.on_leader(channel, message)
             except ValueError as error:
@@ -591,12 +662,11 @@ class Client:
             await run_timer(self.writes.ticks())
 
 
-@asynccontextmanager
-async def open_client(
-    members: Sequence[Member],
+def open_client(
+    members: Cluster | Sequence[Member],
     tls: Credentials | ssl.SSLContext | TlsFiles | None = None,
     *,
-    cluster: str,
+    cluster: str = "",
     name: str = "client",
     settings: Settings | None = None,
     seed: int | None = None,
@@ -604,21 +674,72 @@ async def open_client(
     dial: Dial | None = None,
     signing: Signing | None = None,
     speaks_for: str = "",
+) -> AbstractAsyncContextManager[Client]:
+    """Open a client of any state machine for the duration of an `async with` block, under asyncio or trio:
+
+        async with open_client("clusters/default") as client:
+            await client.submit(kv.put("colour", "green"))
+
+    The first argument is the folder with the cluster's `client.toml`, or that file. The client connects to all nodes in the
+    background, and again after a connection was lost. When the block ends, commands without an outcome fail with NotDone or
+    OutcomeUnknown. A child that is forked inside the block cannot use the client. Raises ConfigError or CertificateError if the
+    files cannot be used.
+
+    Without such a file, pass a list of `Member`s, `tls` (files, credentials or an SSL context), the id of the `cluster`, and
+    with BFT `signing`. `events` is called for each change of the connections. `seed` and `name` determine the random delays.
+    `dial` replaces TCP and TLS, for simulated networks. `speaks_for` is for nodes that forward HTTP requests."""
+    members, tls, cluster, signing = where_to(members, tls, cluster, signing)
+    opening = partial(
+        _open_in_trio,
+        members=members,
+        tls=tls,
+        cluster=cluster,
+        name=name,
+        settings=settings,
+        seed=seed,
+        dial=dial,
+        signing=signing,
+        speaks_for=speaks_for,
+    )
+    return _open_in_any_loop(opening, name, events)
+
+
+@asynccontextmanager
+async def _open_in_any_loop(
+    opening: Callable[..., AbstractAsyncContextManager[Client]], name: str, events: EventHook | None
 ) -> AsyncIterator[Client]:
-    """Open a client for the duration of the `async with` block. It connects to all members in the background, and reconnects
-    after a connection was lost.
+    if trio.lowlevel.in_trio_task():
+        async with opening(events=events) as client:
+            yield client
+        return
 
-    `tls`: files, which are read again when they change; or credentials, whose `watch` method the caller runs; or a fixed SSL
-    context. `signing`: required if the cluster has `protocol = "bft"`. `speaks_for`: the `role/name` on whose behalf requests
-    are sent; used by nodes that forward HTTP requests. `seed` and `name` determine the random delays. `dial` replaces TCP and
-    TLS, for tests and simulated networks.
+    import asyncio  # nodes and blocking programs do not pay for this import
 
-    A child that is forked inside the block cannot use the client: there, the next `await` ends the block with ClientError.
+    in_callers_loop = None if events is None else partial(call_soon, asyncio.get_running_loop(), events)
+    thread = ClientThread(name, opening(events=in_callers_loop))
+    client = thread.client
+    client._background = thread
+    try:
+        yield client
+    finally:
+        if not client._forked:
+            thread.close()
 
-    When the block ends, unsettled commands fail with NotDone or OutcomeUnknown. Raises CertificateError if the files cannot be
-    used, ConfigError if the folder `Signing.committees` cannot, and ValueError if `members` is empty or has duplicate ids, or if
-    neither `tls` nor `dial` is given."""
-    arguments.require_trio("open_client", "SyncClient", "client.submit, command")
+
+@asynccontextmanager
+async def _open_in_trio(
+    *,
+    members: Sequence[Member],
+    tls: Credentials | ssl.SSLContext | TlsFiles | None,
+    cluster: str,
+    name: str,
+    settings: Settings | None,
+    seed: int | None,
+    events: EventHook | None,
+    dial: Dial | None,
+    signing: Signing | None,
+    speaks_for: str,
+) -> AsyncIterator[Client]:
     arguments.check_connection(members, tls, settings)
     names = [member.id for member in members]
     if not names or len({*names}) != len(names):

@@ -14,6 +14,7 @@ import trio
 
 from consensus import wire
 from consensus.patience import LONGEST_US, Patience
+from node.io.client.effects import judge
 from node.io.client.link import Channel, Links, Sender
 from node.io.client.types import (
     BadCommand,
@@ -85,18 +86,28 @@ class PendingCommand:
         """In a BFT cluster: what each node has reported about this command."""
         self._event: trio.Event | None = None
 
+    @property
+    def succeeded(self) -> bool:
+        """Whether the cluster has carried the command out by now."""
+        try:
+            return self.done and self.outcome().succeeded
+        except ClientError:
+            return False
+
     def outcome(self) -> Result:
-        """Returns the result of a command that is `done`. Raises `error` if it failed, and OutcomeUnknown if the state machine
-        has given it no valid result."""
+        """Returns the result of a command that is `done`. Raises `error` if it failed, Declined if the state machine has turned
+        it down, and OutcomeUnknown if the machine has given it no valid result."""
         if self.error is not None:
             raise self.error
         if self.result.startswith(NO_RESULT):
             mistake = self.result[len(NO_RESULT) :].decode(errors="replace")
             raise OutcomeUnknown(f"the command is in log entry {self.index}, but has no result: {mistake}")
-        return Result(self.index, self.place, self.chain, self.result, self.attempts)
+        result = Result(self.index, self.place, self.chain, self.result, self.attempts)
+        judge(self.command, result)
+        return result
 
     async def wait(self) -> Result:
-        """Wait until the command is settled, and return its result. Raises NotDone, OutcomeUnknown or a subclass. Cancelling the
+        """Wait until the command is settled, and return its result. Raises the errors of `Client.submit`. Cancelling the
         wait does not cancel the command."""
         if not self.done:
             if self._event is None:

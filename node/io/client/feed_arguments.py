@@ -52,6 +52,15 @@ def write_ids(given: Any, name: str) -> list[Id]:
     return ids
 
 
+def stored_id(checked: Any) -> Id:
+    """Return an id in the form in which a node stores and returns it."""
+    found = stored(checked)
+    if found is None:
+        found = stored(_plain(checked))
+    assert found is not None
+    return found
+
+
 def check_ids(ids: list[Any], where: str, refusal: Refusal) -> None:
     """Refuse a list with anything but ids. `where` names an element; `{}` in it stands for the position."""
     kinds = set(map(type, ids))
@@ -133,8 +142,8 @@ def observe_command(user: Any, item: Any, value: Any) -> bytes:
     return commands.observe_columns([user], [item], [value])
 
 
-def observe_commands(interactions: Any) -> list[bytes]:
-    """Return the commands for `Feed.observe_many`."""
+def observe_commands(interactions: Any) -> tuple[list[bytes], list[Any]]:
+    """Return the commands for `Feed.observe_many`, and the user of each row."""
     rows = _rows(interactions)
     lengths = _row_lengths(rows)
     try:
@@ -150,7 +159,7 @@ def observe_commands(interactions: Any) -> list[bytes]:
     def encode(start: int, stop: int) -> bytes:
         return commands.observe_columns(users[start:stop], items[start:stop], values and values[start:stop])
 
-    return [command for _, command in batches(len(rows), encode)]
+    return [command for _, command in batches(len(rows), encode)], users
 
 
 def _rows(given: Any) -> list[Any]:

@@ -20,11 +20,14 @@ Relative paths start at the folder of the file. The folder of a local cluster (`
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from os import PathLike
 from pathlib import Path
 from typing import Final
 
 from consensus.hashing import SHA256
+from node.io.client.arguments import shown
 from node.io.client.types import Signing
 from node.io.config import file as config_file
 from node.io.config.committees import FOLDER
@@ -57,6 +60,27 @@ class ClusterAddress:
         """The settings with which a client of a BFT cluster signs its requests. Each access to this property creates a new key.
         None in a Raft cluster."""
         return None if self.lie is None else Signing(self.lie, hash=self.hash, committees=self.committees)
+
+
+type Cluster = str | PathLike[str] | ClusterAddress
+"""What names a cluster to a client: the folder with its `client.toml`, that file, or its contents."""
+
+
+def where_to[Tls](
+    members: Cluster | Iterable[Member], tls: Tls | None, cluster: str, signing: Signing | None
+) -> tuple[Sequence[Member], Tls | TlsFiles | None, str, Signing | None]:
+    """Return these arguments of a client. If the first one names a cluster, its file supplies those that are missing. Raises
+    ConfigError or TypeError."""
+    if isinstance(members, str | PathLike):
+        members = load(Path(members))
+    if isinstance(members, ClusterAddress):
+        return members.members, tls or members.tls, members.cluster, signing or members.signing
+    if not isinstance(members, Iterable) or not cluster:
+        raise TypeError(
+            f'pass the folder of a cluster, such as "clusters/default", not {shown(members)}; a list of members also needs `tls`'
+            " and `cluster`; for a LocalCluster, call its method feed() or client()"
+        )
+    return tuple(members), tls, cluster, signing
 
 
 def load(path: Path) -> ClusterAddress:

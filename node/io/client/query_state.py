@@ -40,9 +40,15 @@ class QueryOptions:
     max_age_ms: int
     timeout_ms: int
     hedge_ms: int | None
-    fallback: Consistency | None
-    fallback_after_ms: int
+    fallback: Consistency | None = None
+    fallback_after_ms: int = 0
     min_index: int = 0
+    began: float | None = None
+    """When `timeout_ms` began to run, if that was before this query."""
+
+    def deadline(self, now: float) -> float:
+        """Returns when a query that is started now must end."""
+        return (now if self.began is None else self.began) + self.timeout_ms / 1000
 
 
 @dataclass(slots=True)
@@ -97,7 +103,7 @@ class QueryState:
         self._events = events
         self._consistency = options.consistency
         """The consistency that the next request asks for. It changes at the fallback."""
-        self._deadline = now + options.timeout_ms / 1000
+        self._deadline = options.deadline(now)
         self._fallback_at = _NEVER if options.fallback is None else now + options.fallback_after_ms / 1000
         self._reasons: dict[str, str] = {}
         self._tried: dict[str, None] = {}

@@ -2,98 +2,24 @@
 
 from __future__ import annotations
 
-import contextlib
 import ssl
-import threading
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
-from os import PathLike
 from types import TracebackType
-from typing import Any, Final, Self
-
-import trio
+from typing import Any, Self
 
 from node.io import fork
-from node.io.client import arguments, green_threads
-from node.io.client.client import Client, open_client
+from node.io.client import arguments
+from node.io.client.background import CLOSED, ClientThread
+from node.io.client.client import HEDGE_MS, LINEARIZABLE_PATIENCE_MS, Client, open_client
 from node.io.client.commands import PendingCommand
+from node.io.client.file import Cluster, where_to
 from node.io.client.types import ClientError, EventHook, QueryResult, Result, Settings, Signing
 from node.io.config.config import Member, TlsFiles
 from node.io.security.keys import SigningKey
 from node.protocol import Consistency
 from node.replica.status import StatusFields
-
-_CLOSED: Final = "this client is closed"
-
-
-class _ForksWhileIdle(trio.abc.Instrument):
-    """Lets other threads fork only while this loop waits. At other times it may hold a lock that the child will need."""
-
-    def before_io_wait(self, timeout: float) -> None:
-        fork.allow()
-
-    def after_io_wait(self, timeout: float) -> None:
-        fork.postpone()
-
-
-class _ClientThread:
-    """A `Client` in a background thread. The constructor returns when the client is running, or raises its error."""
-
-    def __init__(self, name: str, opened: AbstractAsyncContextManager[Client]) -> None:
-        green_threads.refuse()
-        self.client: Client
-        self._stop: trio.Event
-        self._token: trio.lowlevel.TrioToken | None = None
-        self._failure: BaseException | None = None
-        self._closing = False
-        self._ready = threading.Event()
-        self._thread = threading.Thread(target=self._work, args=(opened,), name=f"ridethrough-client-{name}", daemon=True)
-        self._thread.start()
-        self._ready.wait()
-        if self._failure is not None:
-            raise self._failure
-
-    def _work(self, opened: AbstractAsyncContextManager[Client]) -> None:
-        try:
-            with fork.postponed():
-                trio.run(self._main, opened, instruments=[_ForksWhileIdle()])
-        except BaseException as error:
-            self._failure = error
-        finally:
-            self._token = None
-            self._ready.set()
-
-    async def _main(self, opened: AbstractAsyncContextManager[Client]) -> None:
-        async with opened as client:
-            self.client, self._stop = client, trio.Event()
-            self._token = trio.lowlevel.current_trio_token()
-            self._ready.set()
-            await self._stop.wait()
-
-    def run[T](self, ask: Callable[[Client], Awaitable[T]]) -> T:
-        """See `SyncClient.run`."""
-        token = self._token
-        if token is None:
-            raise ClientError(_CLOSED + self._cause()) from self._failure
-        try:
-            return trio.from_thread.run(ask, self.client, trio_token=token)
-        except trio.RunFinishedError, trio.Cancelled:
-            raise ClientError("this client was closed during the call" + self._cause()) from None
-
-    def _cause(self) -> str:
-        """Returns why the thread has ended, if that was not `close` and the reason is known."""
-        return "" if self._closing else green_threads.likely_cause()
-
-    def close(self) -> None:
-        """See `SyncClient.close`."""
-        self._closing = True
-        token = self._token
-        if token is not None:
-            with contextlib.suppress(trio.RunFinishedError):
-                token.run_sync_soon(self._stop.set)
-        self._thread.join()
 
 
 class PendingWrite:
@@ -110,8 +36,8 @@ class PendingWrite:
 
     @property
     def acknowledged(self) -> bool:
-        """Whether the cluster has confirmed it by now."""
-        return self._pending.done and self._pending.error is None
+        """Whether the cluster has carried it out by now."""
+        return self._pending.succeeded
 
     def wait(self) -> Result:
         """Wait for its outcome. Returns and raises what `submit` would have."""
@@ -122,41 +48,56 @@ class PendingWrite:
     def __repr__(self) -> str:
         if not self.done:
             return "<PendingWrite under way>"
-        return f"<PendingWrite {'acknowledged' if self.acknowledged else repr(self._pending.error)}>"
+        try:
+            return f"<PendingWrite {'acknowledged' if self._pending.outcome() else 'without effect'}>"
+        except ClientError as error:
+            return f"<PendingWrite {error!r}>"
 
 
 class SyncClient:
-    """The methods of `node.io.client.client.Client` as blocking calls. Use it in a `with` block, or call `close` at the end.
+    """A client of any state machine, with blocking methods. Use it in a `with` block, or call `close` at the end:
 
-    Several threads may call methods at the same time. Ctrl-C ends a call with KeyboardInterrupt. The client stays usable, and a
-    command that was sent before may still be applied. `events` is called in the background thread.
+        with SyncClient("clusters/default") as client:
+            client.submit(kv.put("colour", "green"))
+            print(kv.text_of(client.query(kv.get("colour"))))
 
-    In a forked child, the first call opens new connections. The child has a session of its own, and with `signing` a new key.
-    Commands that were under way at the fork remain the parent's, and `close` affects only the process that calls it.
+    The first argument is the folder with the cluster's `client.toml`, or that file. `open_client` explains the others, and is
+    the form for asyncio and trio. The client connects in the background, so it opens even if no node is running. Raises
+    ConfigError or CertificateError if the files cannot be used, and ClientError under gevent or eventlet.
 
-    The arguments are those of `open_client`. The constructor returns when the client is running. It raises the same errors as
-    `open_client`, and ClientError if gevent or eventlet has patched the standard library."""
+    Several threads may call methods at the same time. Ctrl-C ends a call, but a command that was sent may still be applied.
+    `events` is called in a background thread.
+
+    In a forked child, the first call opens new connections. Commands that were under way at the fork remain the parent's, and
+    `close` affects only the process that calls it."""
 
     def __init__(
         self,
-        members: Sequence[Member],
-        tls: ssl.SSLContext | TlsFiles,
+        members: Cluster | Sequence[Member],
+        tls: ssl.SSLContext | TlsFiles | None = None,
         *,
-        cluster: str,
+        cluster: str = "",
         name: str = "client",
         settings: Settings | None = None,
         seed: int | None = None,
         events: EventHook | None = None,
         signing: Signing | None = None,
     ) -> None:
-        members = members if isinstance(members, str | PathLike) else tuple(members)  # `open_client` refuses the former
+        members, tls, cluster, signing = where_to(members, tls, cluster, signing)
         self._open = partial(open_client, tls=tls, cluster=cluster, name=name, settings=settings, events=events)
         self._name = name
         self._signing = signing
         self._closed = False
         self._locks = fork.ProcessLocks()
-        self._threads = {fork.this_process(): _ClientThread(name, self._open(members, seed=seed, signing=signing))}
+        self._threads = {fork.this_process(): ClientThread(name, self._open(members, seed=seed, signing=signing))}
         """Process -> its thread. Those of ancestors do not run here, and are never touched."""
+
+    def __repr__(self) -> str:
+        return f"<SyncClient {self.describe()}>"
+
+    def describe(self) -> str:
+        """Return the cluster and the state of the connections, for a `repr`."""
+        return [*self._threads.values()][-1].client.describe()
 
     def __enter__(self) -> Self:
         return self
@@ -173,11 +114,22 @@ class SyncClient:
             thread.close()
 
     def submit(self, command: bytes, *, deadline_s: float = 30.0) -> Result:
-        """See `Client.submit`."""
+        """Submit a command, such as `kv.put("colour", "green")`, wait until it is applied, and return its result.
+
+        The command is applied exactly once if this method returns, and at most once if it raises an error:
+
+        - Declined: the key-value store or the ranking model has turned it down, for example because it is full.
+        - NotDone: it was not applied and never will be. BadCommand, NoDiskSpace and Overloaded are special cases.
+        - OutcomeUnknown: it may have been applied, or may be applied later. SessionLost is a special case.
+
+        Without a majority of the nodes, one of the last two is raised after `deadline_s` seconds. If the caller stops waiting
+        earlier, the command may still be applied. A compare-and-set that loses is no error: see `Result.succeeded`."""
         return self.run(lambda client: client.submit(command, deadline_s=deadline_s))
 
     def begin(self, command: bytes, *, deadline_s: float = 30.0) -> PendingWrite:
-        """Like `submit`, but return at once. The command is sent in the background, and again if necessary."""
+        """Like `submit`, but return at once. The client sends the command in the background, and again if necessary. Of the
+        returned object, `done` says whether it has an outcome, `acknowledged` whether it has succeeded, and `wait()` returns or
+        raises what `submit` would have."""
 
         async def begin(client: Client) -> PendingWrite:
             return PendingWrite(self, client.begin(command, deadline_s=deadline_s))
@@ -185,28 +137,45 @@ class SyncClient:
         return self.run(begin)
 
     def submit_many(self, commands: Sequence[bytes], *, deadline_s: float = 30.0) -> list[Result]:
-        """See `Client.submit_many`."""
+        """Submit commands in order, without waiting between them. Wait until all have an outcome, and return their results.
+
+        This is no transaction. If any command fails, the error of the first one that did is raised (see `submit`), and the
+        others may have been applied. If one is not bytes, none is sent."""
         batch = arguments.command_list(commands)  # a generator runs in the caller's thread
         return self.run(lambda client: client.submit_many(batch, deadline_s=deadline_s))
 
     def call(self, name: str, /, *args: Any, deadline_s: float = 30.0, **kwargs: Any) -> Any:
-        """See `Client.call`."""
+        """Run the command `name` of a `StateMachine` with these arguments, and return what the method returns.
+
+        Raises CommandFailed if the method raises an exception, BadCommand if there is no such command or the arguments do not
+        fit, and the other errors of `submit`."""
         return self.run(lambda client: client.call(name, *args, deadline_s=deadline_s, **kwargs))
 
     def query(
         self,
         query: bytes,
-        consistency: Consistency = Consistency.ANY,
+        consistency: Consistency | None = None,
         *,
         max_age_ms: int = 0,
-        patience_ms: int = 500,
-        hedge_ms: int | None = 50,
+        patience_ms: int | None = None,
+        hedge_ms: int | None = HEDGE_MS,
         prefer: str | None = None,
         fallback: Consistency | None = None,
         fallback_after_ms: int = 200,
         min_index: int = 0,
     ) -> QueryResult:
-        """See `Client.query`."""
+        """Send a query, such as `kv.get("colour")`, and return the answer. Other nodes are asked if the first one fails.
+
+        By default the answer is linearizable: it includes every write that was acknowledged before the call. That needs a
+        majority of the nodes. `Consistency.ANY` takes whatever state a node has, and is the default for the queries of the
+        ranking model. `Consistency.BOUNDED` takes a state that is at most `max_age_ms` old.
+
+        `min_index`: the state must contain this log entry, such as the `index` of a write's result. `fallback`: a weaker
+        consistency to accept after `fallback_after_ms`. `prefer`: the node or power domain to ask first. `hedge_ms`: after this
+        time without an answer, a second node is asked, too; with None, a Raft client does not do that.
+
+        Raises BadQuery if the query is malformed. Raises QueryFailed if there is no answer within `patience_ms`, which by default
+        is 5000 for a linearizable query, and 500 for others."""
         return self.run(
             lambda client: client.query(
                 query, consistency, max_age_ms=max_age_ms, patience_ms=patience_ms, hedge_ms=hedge_ms,
@@ -221,11 +190,15 @@ class SyncClient:
         *args: Any,
         consistency: Consistency = Consistency.LINEARIZABLE,
         max_age_ms: int = 0,
-        patience_ms: int = 5000,
+        patience_ms: int = LINEARIZABLE_PATIENCE_MS,
         prefer: str | None = None,
         **kwargs: Any,
     ) -> Any:
-        """See `Client.ask`."""
+        """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. By default the
+        answer includes every write that was acknowledged before the call. The options are those of `query`.
+
+        Raises BadQuery if there is no such query, the arguments do not fit, or the method raises an exception. Raises QueryFailed
+        if there is no answer in time."""
         return self.run(
             lambda client: client.ask(
                 name, *args, consistency=consistency, max_age_ms=max_age_ms, patience_ms=patience_ms, prefer=prefer, **kwargs
@@ -233,11 +206,14 @@ class SyncClient:
         )
 
     def status(self, node: str, *, timeout_s: float = 1.0) -> StatusFields:
-        """See `Client.status`."""
+        """Return the status that a node, such as "n1", reports about itself. Raises NodeUnavailable if it is not a member, or
+        does not answer within `timeout_s`, not counting the round trips of a slow link."""
         return self.run(lambda client: client.status(node, timeout_s=timeout_s))
 
     def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
-        """See `Client.wait_connected`."""
+        """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.
+
+        Raises NodeUnavailable after `timeout_s`, with the last error of each node that is not connected."""
         self.run(lambda client: client.wait_connected(count, leader=leader, timeout_s=timeout_s))
 
     @property
@@ -247,13 +223,14 @@ class SyncClient:
 
     @property
     def leader(self) -> str | None:
-        """See `Client.leader`."""
+        """The current leader as far as this client knows, or None. In a BFT cluster: the node that this client sends commands
+        to first."""
         thread = self._own_thread()
         return None if thread is None else thread.client.leader
 
     @property
     def connected(self) -> tuple[str, ...]:
-        """See `Client.connected`."""
+        """The nodes that this client is connected to."""
         thread = self._own_thread()
         return () if thread is None else thread.client.connected
 
@@ -262,10 +239,10 @@ class SyncClient:
         is closed."""
         thread = self._own_thread()
         if thread is None:
-            raise ClientError(_CLOSED)
+            raise ClientError(CLOSED)
         return thread.run(ask)
 
-    def _own_thread(self) -> _ClientThread | None:
+    def _own_thread(self) -> ClientThread[Client] | None:
         """Returns the thread of this process, after starting it in a forked child. None if the client was closed before that."""
         process = fork.this_process()
         if process not in self._threads:
@@ -274,7 +251,7 @@ class SyncClient:
                     self._threads[process] = self._start_in_child()
         return self._threads.get(process)
 
-    def _start_in_child(self) -> _ClientThread:
+    def _start_in_child(self) -> ClientThread[Client]:
         signing = self._signing
         if signing is not None:
             # Sessions belong to a key. With the parent's, the two would end each other's sessions, or share one.
@@ -282,4 +259,4 @@ class SyncClient:
         # The members with which the parent began may all have been replaced since.
         members = [link.member for link in [*self._threads.values()][-1].client.links]
         # Without the seed, or all children would retry at the same moments.
-        return _ClientThread(self._name, self._open(members, seed=None, signing=signing))
+        return ClientThread(self._name, self._open(members, seed=None, signing=signing))

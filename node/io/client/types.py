@@ -14,6 +14,7 @@ from node.io.security import keys
 from node.io.security.keys import SigningKey
 from node.plain import make_fields_plain
 from node.protocol import Code, Consistency
+from node.ranking.commands import Status
 
 
 class ClientError(Exception):
@@ -44,6 +45,20 @@ class OutcomeUnknown(ClientError):
 
 class SessionLost(OutcomeUnknown):
     """The command's session has ended, so nobody remembers the outcome of the command any more."""
+
+
+class Declined(ClientError):
+    """The ranking model or the key-value store has turned a command down, and changed nothing. `status` says why, for example
+    FULL, CONFLICT or EXISTS. The log entry `index` holds the command, and `result` is the machine's answer."""
+
+    def __init__(self, status: Status, text: str, result: Result) -> None:
+        super().__init__(status, text, result)
+        self.status = status
+        self.result = result
+        self.index = result.index
+
+    def __str__(self) -> str:
+        return str(self.args[1])
 
 
 class CommandFailed(ClientError):
@@ -86,13 +101,20 @@ class Result:
     """The result of a command that was committed and applied.
 
     `index`: the log entry that contains the command. `place`: its place within that entry. `chain`: a hash of the log up to this
-    entry. `result`: the answer of the state machine. `attempts`: how often the command was sent."""
+    entry. `result`: the answer of the state machine. `attempts`: how often the command was sent.
+
+    `succeeded`: False if the command has changed nothing, because a compare-and-set has found another value, or because a method
+    of a `StateMachine` has raised an exception. The result itself is then false, too."""
 
     index: int
     place: int
     chain: bytes
     result: bytes
     attempts: int
+    succeeded: bool = True
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 @dataclass(slots=True)

@@ -14,7 +14,17 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from node.io.client.types import BadCommand, ClientError, NoDiskSpace, NotDone, OutcomeUnknown, Overloaded, Result, SessionLost
+from node.io.client.types import (
+    BadCommand,
+    ClientError,
+    Declined,
+    NoDiskSpace,
+    NotDone,
+    OutcomeUnknown,
+    Overloaded,
+    Result,
+    SessionLost,
+)
 from node.io.config.abilities import abilities_of
 from node.io.http.limits import Limits
 from node.io.http.parameters import read_json_object
@@ -317,6 +327,8 @@ async def submit(call: Call, command: bytes, deadline_ms: int) -> Result:
         deadline_s = call.time_left(deadline_ms * 1000) / 1e6
         with trio.move_on_after(deadline_s + call.state.limits.answer_s):
             return await call.backend.submit(command, deadline_s, call.caller)
+    except Declined as error:
+        return error.result  # each route has its own statuses for these
     except BadCommand as error:
         raise HttpError(400, str(error), "bad_command") from None
     except Overloaded as error:

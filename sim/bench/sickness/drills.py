@@ -11,12 +11,11 @@ from typing import Final
 
 import trio
 
-from node import ranking
+from node import kv, ranking
 from node.admin.errors import ClusterError
 from node.io.client.types import EventHook
 from node.io.config.config import BFT, RAFT
 from node.io.monitoring.alarms import BY_NAME
-from node.kv import machine as kv
 from sim.bench.sickness.cases import BFT_DOMAIN, DEAD, ETCD, WRITES_PER_S, Case
 from sim.bench.sickness.figures import GRACE_S, Writes
 from sim.check.history import WRITER, iterate_history

@@ -92,6 +92,7 @@ _EXPLAINED: Final = {
     "results_match": "results told to clients equal those of the replayed log",
     "exactly_once": "commands took effect exactly once",
     "refused_stay_out": "writes were refused, and none of them is in the log",
+    "refusals_told": "writes changed nothing, and their callers were told so",
     "answers_match": "answers to queries equal, byte for byte, those of the log replayed to the same index",
     "chain_values_match": "hashes of the log that nodes told their clients match the log on the disks",
     "real_time_order": "operations are in the log in an order that agrees with real time",

@@ -13,7 +13,8 @@ import click
 from node.admin import blocking, progress
 from node.admin.errors import FAILED, ClusterError
 from node.admin.model import requests
-from node.io.client.feed import Changed, Declined, Feed
+from node.io.client.feed import Changed, Feed
+from node.io.client.types import Declined
 from node.io.terminal import echo
 from node.ranking.ids import Id
 from node.ranking.settings import FORGETTING_KEY

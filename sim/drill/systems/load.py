@@ -17,7 +17,8 @@ from typing import Final
 import msgpack
 import trio
 
-from node.kv import machine as kv
+from node import kv
+from node.kv.machine import OK
 from sim.check.history import OVERWRITER, READER, SYSTEM, WRITER, Operation
 from sim.check.records import LoadRecord
 from sim.drill.load import OperationRecorder
@@ -186,7 +187,7 @@ class SystemLoad:
         operation = Operation("write", client, self._world.now(), None, "ok", command=command, source=SYSTEM, node=node.name)
         try:
             if await call:
-                operation.result = msgpack.packb([kv.OK])
+                operation.result = msgpack.packb([OK])
             else:
                 operation.outcome, operation.error = "refused", "the key had another value"
         except CallFailed as error:

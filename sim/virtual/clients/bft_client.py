@@ -171,7 +171,7 @@ class BftClient(Client):
         return self._ask(int(consistency), 0, timeout_us)
 
     def _ask(self, consistency: int, age: int, timeout: int) -> Operation:
-        query = self.workload.query()
+        query = self._next_query()
         operation = self._record_query(consistency, age, query, None)
         message = Query(self.request, consistency, age, timeout, query)
         self._send_query(self.request, QueryAttempt(operation, message, TargetEntry(self.enough, self._leads[consistency])))
@@ -210,7 +210,7 @@ class BftClient(Client):
         sessions that are never used."""
         connection = self._connection(rng.choice(self.members))
         session, public, sign = self.session or 7, self.signer.public, self.signer.sign
-        good = self.workload.command(0, 0)
+        good = self._next_command(0, 0)
         low = self.low
         self._ignored_request += 1
         forged = rng.randbytes(64)
@@ -263,7 +263,7 @@ class BftClient(Client):
         """Send one node `count` requests with invalid signatures."""
         connection = self._connection(pick(rng, self.members))
         session, low, public = self.session or 7, self.low, self.signer.public
-        command = self.workload.command(0, 0)
+        command = self._next_command(0, 0)
         for number in range(count):
             connection.to_node(SignedSubmit(session, low, [low + 300 + number], [command], public, rng.randbytes(64)))
 

@@ -98,6 +98,14 @@ class Client:
 
     # ------------------------------------------------------------------------------------------ sending requests
 
+    # These messages are never encoded, so their bytes must be as plain as those that a real node reads (`node.encoded`).
+
+    def _next_command(self, session: int, seq: int) -> bytes:
+        return bytes(self.workload.command(session, seq))
+
+    def _next_query(self) -> bytes:
+        return bytes(self.workload.query())
+
     def act(self, turn: int = 0) -> None:
         """Send some requests if the client is active, and schedule the next call. Does nothing if `turn` is outdated."""
         if turn != self._turn:
@@ -139,7 +147,7 @@ class Client:
     def ask(self, name: str, consistency: Consistency = Consistency.ANY, timeout_us: int = 0) -> Operation:
         """Send a query to node `name`, which must answer or refuse it within `timeout_us` microseconds. Returns the operation.
         Its outcome becomes `ok` when the answer arrives."""
-        return self._ask_node(name, int(consistency), None, timeout_us, self.workload.query())
+        return self._ask_node(name, int(consistency), None, timeout_us, self._next_query())
 
     def _query(self) -> None:
         rng, world = self.rng, self.world
@@ -147,7 +155,7 @@ class Client:
             return
         consistency = below(rng, 3)
         age = pick(rng, (10_000, 100_000, 400_000))
-        query = self.workload.query()
+        query = self._next_query()
         name = pick(rng, world.names)
         timeout = pick(rng, (50_000, 500_000))
         least = self.written if (self.request + 1) % 4 == 0 else 0  # the answer must include this client's last write
@@ -248,7 +256,7 @@ class Client:
         session = self.session or 0
         for _ in range(count):
             self.seq += 1
-            command = self.workload.command(session, self.seq)
+            command = self._next_command(session, self.seq)
             self.open[self.seq] = self._record("write", session=session, seq=self.seq, command=command)
             seqs.append(self.seq)
         self._submit((session, seqs, between(self.rng, self.load.patience)))
@@ -283,7 +291,7 @@ class Client:
         """Send an invalid request of a random kind. Nodes must refuse it without changing any state."""
         connection = self._connection(pick(rng, self.world.names))
         session = self.session or 7
-        good = self.workload.command(0, 0)
+        good = self._next_command(0, 0)
         self._ignored_request += 1
         message: Any = pick(
             rng,
@@ -304,7 +312,7 @@ class Client:
         """Send `count` queries to one node at once."""
         name = pick(rng, self.world.names)
         for _ in range(count):
-            self._ask_node(name, below(rng, 3), pick(rng, (1_000, 30_000)), 200_000, self.workload.query())
+            self._ask_node(name, below(rng, 3), pick(rng, (1_000, 30_000)), 200_000, self._next_query())
 
     # -------------------------------------------------------------------------------------- attacks of hostile clients
 
@@ -312,7 +320,7 @@ class Client:
         """Send `count` linearizable queries with the longest allowed deadline to node `name`, and ignore the answers."""
         connection = self._connection(name)
         for _ in range(count):
-            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, MAX_TIMEOUT_US, self.workload.query()))
+            connection.to_node(Query(UNANSWERED_REQUEST, 2, 0, MAX_TIMEOUT_US, self._next_query()))
 
     def flood(self, rng: Random, count: int) -> None:
         """Send `count` invalid requests."""
@@ -334,7 +342,7 @@ class Client:
         if session is None:
             return False
         seqs = list(range(seq + 1, seq + 1 + STOLEN_SEQS))
-        commands = [self.workload.command(session, number) for number in seqs]
+        commands = [self._next_command(session, number) for number in seqs]
         self._write_in(session, seq + below(rng, STOLEN_SEQS), seqs, commands)
         return True
 
@@ -345,7 +353,7 @@ class Client:
         for index in range(reached + 1, reached + 1 + 4 * STOLEN_SEQS):
             session = index * PLACES
             # One of these ids may become this client's own session, so its next sequence numbers must stay unused.
-            command = self.workload.command(session, UNUSED_SEQ)
+            command = self._next_command(session, UNUSED_SEQ)
             guess = Operation("write", self.name, now, None, "unknown", session=session, seq=UNUSED_SEQ, command=command)
             self.world.guesses.append(guess)
             self._write_in(session, 0, [UNUSED_SEQ], [command])

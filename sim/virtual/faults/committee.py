@@ -264,7 +264,7 @@ class _Changes:
         """Ask the old members for linearizable reads while the new committee acknowledges writes. The oracle `TrueAges` judges
         their answers."""
         world = self._world
-        query = world.machine.workload("operator", self._rng).query()
+        query = bytes(world.machine.workload("operator", self._rng).query())
         for _ in range(0, CUT_OFF_US, ASK_AGAIN_US):
             yield from self._wait(ASK_AGAIN_US)
             for name in members:

@@ -8,8 +8,8 @@ import pytest
 import trio
 from virtual_drills import KV, explained, made, run
 
+from node import kv
 from node.admin.errors import ClusterError
-from node.kv import machine as kv
 from node.protocol import Ping
 from sim.faults.catalogue import IN_SCENARIOS
 from sim.faults.entry import Drawn

@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
+from node import kv
 from node.admin.errors import ClusterError
-from node.kv import machine as kv
 from sim.check.reasons import because, in_words
 from sim.dashboard.board import describe
 from sim.drill.run import DrillOptions, for_own_nodes

@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgpack
 import pytest
 
-from node.kv import machine as kv
+from node import kv
+from node.kv.machine import OK
 from sim.check.history import Operation
 from sim.report.data import load_run
 from sim.report.html import page
@@ -21,7 +22,7 @@ def history(begin_us: int) -> list[Operation]:
         at = begin_us + 1000 * number
         operation = Operation(kind, f"<b>{number % 2}", at, at + 500, "ok", node=f"n{number % 2 + 1}", source="model")
         if kind == "write":
-            operation.command, operation.result = kv.put(b"<i>", value), msgpack.packb([kv.OK])
+            operation.command, operation.result = kv.put(b"<i>", value), msgpack.packb([OK])
         else:
             operation.query, operation.result, operation.consistency = kv.get(b"<i>"), msgpack.packb([value]), "linearizable"
         operations.append(operation)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.kv import machine as kv
+from node import kv
 from ridethrough import Consistency, VirtualCluster
 
 SICKNESSES = {

@@ -10,6 +10,7 @@ import msgpack
 from node.io.http.calls import Call, Route, ask, is_visible, submit
 from node.io.http.parameters import MAX_INDEX, MAX_TIMEOUT_MS, check_integer, read_consistency
 from node.io.http.wire import HttpError, Response, bad_request, json_response
+from node.kv import get, put
 from node.kv import machine as kv
 from node.protocol import Answer, Consistency
 
@@ -50,7 +51,7 @@ async def _get(call: Call) -> Response:
 
     Raises HttpError 404 if the key does not exist, 400 if a parameter is invalid, and 503 if this node cannot answer in time with
     the requested consistency."""
-    answer = await _read(call, kv.get(call.path["key"].encode()))
+    answer = await _read(call, get(call.path["key"].encode()))
     (value,) = msgpack.unpackb(answer.result)
     headers = _answer_headers(answer)
     if value is None:
@@ -66,7 +67,7 @@ async def _put(call: Call) -> Response:
     space, or the replicated state has reached its size limit), 500 if the state machine refused it, and 504 if the outcome is
     unknown."""
     deadline_ms = _number(call, "deadline_ms", 2000, MAX_TIMEOUT_MS)
-    result = await submit(call, kv.put(call.path["key"].encode(), call.body), deadline_ms)
+    result = await submit(call, put(call.path["key"].encode(), call.body), deadline_ms)
     status, *details = msgpack.unpackb(result.result)
     if status != kv.OK:
         raise HttpError(507 if status == kv.FULL else 500, str(details[0]), "not_stored")
@@ -76,7 +77,7 @@ async def _put(call: Call) -> Response:
             "place": result.place,
             "chain": result.chain.hex(),
             "attempts": result.attempts,
-            "visible": await is_visible(call, result.index, kv.get(b"")),
+            "visible": await is_visible(call, result.index, get(b"")),
         }
     )
 

@@ -23,7 +23,9 @@ import trio
 from node.admin.interactions.earlier_imports import earlier_rows
 from node.admin.interactions.reader import CHUNK, Interaction, ReadOptions, Rows
 from node.admin.model import importing
-from node.io.client.feed import Declined, Feed, SyncFeed, open_feed
+from node.io.client.feed import Feed, open_feed
+from node.io.client.sync_feed import SyncFeed
+from node.io.client.types import Declined
 from node.ranking import RankingMachine, commands
 from node.ranking.commands import Kind, Status
 from node.ranking.ids import stored

@@ -11,7 +11,8 @@ import msgpack
 import pytest
 from drilled_systems import Memory
 
-from node.kv import machine as kv
+from node import kv
+from node.kv.machine import OK
 from sim.check.history import SYSTEM, Operation
 from sim.check.reasons import in_words
 from sim.check.run.decision import decide
@@ -32,7 +33,7 @@ N1_CUT_OFF = {"kind": "partition", "label": "fault 1", "at_us": 100, "until_us":
 
 
 def write(node: str, at_us: int, value: str, outcome: str = "ok", client: str = "c", key: str = "r") -> Operation:
-    command, result = kv.put(key.encode(), value.encode()), msgpack.packb([kv.OK])
+    command, result = kv.put(key.encode(), value.encode()), msgpack.packb([OK])
     return Operation("write", client + node, at_us, at_us + 1, outcome, command=command, result=result, node=node)
 
 
