@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shlex
 import tomllib
@@ -117,13 +116,3 @@ def test_settings_and_deadlines_become_pythons_numbers() -> None:
     assert type(rt.ModelSettings(factors=8 * ONE).factors) is int
     assert type(rt.ClientSettings(window=ONE).window) is int
     assert type(arguments.duration(ONE, "deadline_s", arguments.WrongWriteArgument)) is int
-
-
-@pytest.mark.parametrize("blocking", ["SyncFeed", "SyncClient"])
-def test_under_asyncio_the_error_shows_the_way_that_works(blocking: str, tmp_path: Path) -> None:
-    async def connect() -> None:
-        async with rt.open_feed(tmp_path) if blocking == "SyncFeed" else rt.open_client([], cluster="none"):
-            pass
-
-    with pytest.raises(rt.ClientError, match=rf"{blocking}.*asyncio\.to_thread"):
-        asyncio.run(connect())

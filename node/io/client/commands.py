@@ -229,7 +229,7 @@ class Commands:
         if len(fresh) >= self._max_unsent:
             raise Overloaded(f"{len(fresh)} commands wait to be sent already; wait for some of them, or raise Settings.queue")
         if len(command) > LONGEST_COMMAND:
-            raise BadCommand(f"the command has {len(command)} bytes; no node accepts more than {LONGEST_COMMAND}")
+            raise BadCommand(f"the command has {len(command)} bytes; limits.max_command_bytes is {LONGEST_COMMAND} at most")
         self._last_begun = self._sender.now()
         deadline = self._last_begun + deadline_s
         pending = PendingCommand(command, deadline, callback)

@@ -123,10 +123,10 @@ def test_it_says_what_the_script_has_not_tried(cluster):
     assert {"writes_in_log", "answers_match"} <= set(cluster.verify().not_checked)
 
     client.submit(PUT)
-    client.query(kv.get(b"key"))
+    client.query(kv.get(b"key"), Consistency.ANY)
     assert list(cluster.verify().not_checked) == ["linearizable_reads"]
 
-    client.query(kv.get(b"key"), Consistency.LINEARIZABLE)
+    client.query(kv.get(b"key"))
     assert cluster.verify().not_checked == {}
 
 

@@ -15,8 +15,8 @@ from client_peer import PeerWorld, client_of
 from trio.testing import MockClock
 
 from node.io.client import BadCommand, BadQuery, Feed, SyncFeed
-from node.io.client.types import QueryResult, Result
-from node.protocol import Consistency
+from node.io.client.commands import PendingCommand
+from node.io.client.types import QueryResult
 from node.ranking import RankingMachine, commands, queries
 
 NAN = float("nan")
@@ -36,14 +36,21 @@ class Recorder:
         self._machine = RankingMachine()
         self._machine.apply([commands.configure()])
 
-    async def submit_many(self, batch: Sequence[bytes]) -> list[Result]:
-        self.sent += batch
-        return [Result(1, 0, b"", result, 1) for result in self._machine.apply(list(batch))]
+    async def run(self, ask: Any) -> Any:
+        return await ask(self)
 
-    async def query(self, query: bytes, consistency: Consistency, **options: Any) -> QueryResult:
-        self.sent.append(query)
+    async def settle(self, batch: Sequence[bytes], deadline_s: float) -> list[PendingCommand]:
+        self.sent += batch
+        settled = [PendingCommand(command, deadline_s, None) for command in batch]
+        for pending, result in zip(settled, self._machine.apply(list(batch)), strict=True):
+            pending.index, pending.place, pending.chain, pending.result = 1, 0, b"", result
+            pending.settle()
+        return settled
+
+    async def run_query(self, options: Any, prefer: str | None) -> QueryResult:
+        self.sent.append(options.query)
         answer = queries.encode_ranking(queries.Ranking("model", "live", [], []))
-        return QueryResult(1, b"", 0, "fresh", answer, "n1", False, consistency)
+        return QueryResult(1, b"", 0, "fresh", answer, "n1", False, options.consistency)
 
 
 @pytest.fixture
@@ -141,7 +148,7 @@ async def test_a_feed_says_that_an_older_node_cannot_reserve_places(feed: Any) -
     async def refuse(*_: Any, **__: Any) -> None:
         raise BadQuery("a ranking query is [1, user, k, candidates, exclude seen, version, strict], [2], ...", {})
 
-    feed.client.query = refuse
+    feed.client.run_query = refuse
 
     with pytest.raises(BadQuery, match="older release"):
         await feed.rank("Anna", new_items=1)
@@ -177,7 +184,7 @@ async def test_a_client_refuses_what_it_cannot_send(autojump_clock: MockClock, w
         (lambda client: client.query("text"), "must be bytes"),
         (lambda client: client.query(b"x", "linearizable"), "Consistency.LINEARIZABLE"),
         (lambda client: client.query(b"x", min_index=1.5), "min_index"),
-        (lambda client: client.query(b"x", patience_ms=None), "patience_ms"),
+        (lambda client: client.query(b"x", patience_ms="1 s"), "patience_ms"),
         (lambda client: client.query(b"x", prefer=["n1"]), "prefer"),
         (lambda client: client.change_members("n1", "n2"), "lists"),
     ]
@@ -202,5 +209,5 @@ def test_the_encoders_take_no_letters_for_ids_and_drop_no_fields() -> None:
 
 def test_a_feed_says_what_names_a_cluster() -> None:
     nodes: Any = ["n1", "n2"]
-    with pytest.raises(TypeError, match="must be a folder"):
+    with pytest.raises(TypeError, match="folder of a cluster"):
         SyncFeed(nodes)

@@ -215,11 +215,11 @@ async def test_a_node_that_answered_no_queries_is_asked_again_after_some_time(
     mute.scripts[Query] = lambda peer, message: []
     async with client_of(signed_world) as client:
         for _ in range(20):
-            await client.query(b"q", hedge_ms=20)
+            await client.query(b"q", Consistency.ANY, hedge_ms=20)
         del mute.scripts[Query]
         await trio.sleep(1.5)
         before = len(mute.heard)
-        nodes = {(await client.query(b"q", hedge_ms=20)).node for _ in range(20)}
+        nodes = {(await client.query(b"q", Consistency.ANY, hedge_ms=20)).node for _ in range(20)}
         assert len(mute.heard) > before
         assert len(nodes) > 1
 

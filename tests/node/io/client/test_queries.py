@@ -71,7 +71,7 @@ async def test_the_result_contains_the_node_that_answered_and_the_age_of_its_sta
     async with client_of(world) as client:
         answer = await client.query(b"q", prefer="n3")
     assert (answer.node, answer.index, answer.chain, answer.age_us, answer.tier) == ("n3", 7, CHAIN, 1000, "fresh")
-    assert (answer.result, answer.hedged, answer.consistency) == (b"n3", False, Consistency.ANY)
+    assert (answer.result, answer.hedged, answer.consistency) == (b"n3", False, Consistency.LINEARIZABLE)
 
 
 async def test_the_preferred_node_or_domain_is_asked_first(autojump_clock: MockClock, world: PeerWorld) -> None:
