@@ -246,7 +246,7 @@ class WriteBatcher:
         bad: dict[int, str] = {}
         for place, command in enumerate(commands):
             if len(command) > limit:
-                bad[place] = f"the command has {len(command)} bytes; the limit is {limit}"
+                bad[place] = f"the command has {len(command)} bytes; the limit is {limit} (the setting limits.max_command_bytes)"
             else:
                 problem = check_command(check, command)
                 if problem is not None:

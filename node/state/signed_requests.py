@@ -241,5 +241,6 @@ class RequestCheck:
             return None
         for position, command in enumerate(commands):
             if len(command) > limit:
-                return f"command {seqs[position]} has {len(command)} bytes; the limit is {limit}"
+                setting = "the setting limits.max_command_bytes"
+                return f"command {seqs[position]} has {len(command)} bytes; the limit is {limit} ({setting})"
         return None
