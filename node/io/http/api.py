@@ -17,6 +17,7 @@ from node.io.config import plugins
 from node.io.config.abilities import abilities_of
 from node.io.config.config import Address, TlsFiles
 from node.io.http.calls import Backend, Call, Handler, Request, Route, ServerState, mark_unverified
+from node.io.http.conditions import refuse_conditions
 from node.io.http.connection import Disconnected
 from node.io.http.direct import DirectRanking
 from node.io.http.ignored import report_unused
@@ -104,10 +105,16 @@ class _BoundRoute:
     """The segments of `template`."""
     handler: Handler
     slots: RequestSlots
+    writes: bool
     url_parameters: tuple[str, ...]
+    conditions: tuple[str, ...]
+    takes_rest: bool
 
     def match(self, parts: list[str]) -> dict[str, str] | None:
         """Returns the values of the parameters in `template`, or None if the path does not match it."""
+        if self.takes_rest and len(parts) > len(self.parts):
+            last = len(self.parts) - 1
+            parts = [*parts[:last], "/".join(parts[last:])]
         if len(parts) != len(self.parts):
             return None
         found = {}
@@ -133,8 +140,18 @@ class App:
         slots = {"reads": state.reads, "waits": state.waits, "checks": state.checks}
         routes = [*_routes_of(backend), Route("GET", "/openapi.json", self._describe, "checks")]
         self._routes = [
-            _BoundRoute(method, template, tuple(template[1:].split("/")), handler, slots[limit], url_parameters)
-            for method, template, handler, limit, url_parameters in routes
+            _BoundRoute(
+                method=route.method,
+                template=route.template,
+                parts=tuple(route.template[1:].split("/")),
+                handler=route.handler,
+                slots=slots[route.slots],
+                writes=route.slots == "waits",
+                url_parameters=route.url_parameters,
+                conditions=route.conditions,
+                takes_rest=route.takes_rest,
+            )
+            for route in routes
         ]
         self._cache: dict[tuple[str, str], tuple[_BoundRoute, dict[str, str]]] = {}  # method and path -> route, path parameters
 
@@ -186,6 +203,8 @@ class App:
         the connection."""
         if request.has_disconnected():
             raise Disconnected
+        if route.writes:
+            refuse_conditions(request.head.headers, route.conditions)
         call = Call(self.state, request, path, route.slots)  # now, because its time limit includes the wait for a slot
         try:
             await route.slots.enter(request.caller, request.has_disconnected)

@@ -169,6 +169,8 @@ class ServerState:
     """Slots for requests that need only this node (`Limits.reads`)."""
     waits: RequestSlots = field(init=False)
     """Slots for requests that may wait for other nodes (`Limits.waits`)."""
+    waiting_queries: RequestSlots = field(init=False)
+    """Slots for queries of other machines than the ranking model that may wait for other nodes (`Limits.waiting_queries`)."""
     checks: RequestSlots = field(init=False)
     """Slots for requests for health, status and metrics (`Limits.checks`)."""
     is_distrusted: bool = field(init=False)
@@ -199,6 +201,9 @@ class ServerState:
         self.reads = RequestSlots(limits.reads, "requests", queue=limits.queue, queue_s=limits.queue_s)
         half = max(1, limits.waits // 2)
         self.waits = RequestSlots(limits.waits, "requests that wait for other nodes", per_caller=half)
+        # Each waiting query holds a connection, and health checks must still find one while there is no quorum.
+        queries = max(1, min(limits.waiting_queries, limits.connections // 4))
+        self.waiting_queries = RequestSlots(queries, "reads that wait for other nodes", per_caller=max(1, queries // 2))
         self.checks = RequestSlots(limits.checks, "requests for health, status or metrics")
 
 
@@ -235,7 +240,10 @@ class Call:
     def use_waiting_slot(self) -> None:
         """Exchange the request's slot for one of `ServerState.waits`. A handler calls this before it waits for other nodes.
         Raises HttpError 503 if the request gets no such slot."""
-        waits = self.state.waits
+        self.use_slot_of(self.state.waits)
+
+    def use_slot_of(self, waits: RequestSlots) -> None:
+        """Exchange the request's slot for one of `waits`. Raises HttpError 503 if the request gets none."""
         if self._slots is not waits:
             try:
                 waits.take(self.caller)
@@ -273,9 +281,13 @@ class Route(NamedTuple):
     """The path, with parameters in braces: `/v1/kv/{key}`."""
     handler: Handler
     slots: Literal["reads", "waits", "checks"]
-    """The limit that its requests count towards (`Limits`)."""
+    """The limit that its requests count towards (`Limits`). The routes that write are those with `waits`."""
     url_parameters: tuple[str, ...] = ()
     """The parameters that the handler reads from the URL. Others are reported as ignored."""
+    conditions: tuple[str, ...] = ()
+    """The conditional headers that the handler honours. A write with any other is refused (`node.io.http.conditions`)."""
+    takes_rest: bool = False
+    """Whether the last parameter of `template` is all the rest of the path, and so may contain slashes."""
 
 
 # ---------------------------------------------------------------------------------------- requests to the replica

@@ -21,9 +21,13 @@ class Limits:
     queue_s: float = 0.1
     """Longest wait in that queue. After a longer wait the client has usually given up, so the answer would be wasted work."""
     waits: int = 64
-    """How many requests that may wait for other nodes are handled at once: writes, and reads that are `bounded`, `linearizable`
-    or have a `min_index`. Their limit is separate, so that they cannot block all other requests when the cluster has no
-    quorum."""
+    """How many requests that may wait for other nodes are handled at once: writes, and rankings that are `bounded`,
+    `linearizable` or have a `min_index`. Their limit is separate, so that they cannot block all other requests when the cluster
+    has no quorum."""
+    waiting_queries: int = 256
+    """The same for reads of the key-value store and queries of a plugin's machine. They wait by default, so they would take all
+    of `waits` from the writes. Many may wait at once, because they share one round trip to a quorum. The number is half of the
+    replica's queue (`queries_in_queue`), and is lowered to a quarter of `connections` if that is less."""
     checks: int = 32
     """How many requests for health, status and metrics are handled at once. They never queue behind other requests."""
     connections: int = 1024

@@ -13,12 +13,13 @@ from typing import Any, Final
 
 from node.io.config.abilities import abilities_of
 from node.io.http.calls import UNMEASURED
+from node.io.http.conditions import TAG_LIST
 from node.io.http.ignored import IGNORED_HEADER, MAX_NAMES
 from node.io.http.parameters import CONSISTENCY, MAX_INDEX, MAX_TIMEOUT_MS, SCHEMAS, integer_schema
-from node.io.http.routes import manage, ranking, test_model
+from node.io.http.routes import manage, ranking, raw, test_model
 from node.io.http.routes.models import MODELS
 from node.io.http.tensors import FLOATS, HEADER_LENGTH, INTEGERS, MAX_DIMENSIONS
-from node.io.http.wire import BINARY, JSON, OPENAPI
+from node.io.http.wire import BINARY, JSON, NOT_MODIFIED, OPENAPI
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.ranking.batches import LARGEST_FACTOR
 from node.ranking.commands import LIVE, MAX_BIAS, MAX_ROWS, MAX_TITLE_BYTES, MAX_VALUE, SERVING, TABLE_NAMES
@@ -327,12 +328,13 @@ STATUS: Final = table({"node": TEXT, "cluster": TEXT, "domain": TEXT, "machine":
 
 
 ERRORS: Final[dict[int, tuple[str, tuple[str, ...]]]] = {
-    400: ("the request is invalid", ("bad_request", "bad_query", "bad_command", "malformed")),
+    400: ("the request is invalid", ("bad_request", "bad_query", "bad_command", "malformed", "unsupported_condition")),
     403: ("the client may not send this request", ("cross_site", "wrong_certificate")),
     404: ("there is no such page, model, version, key or proof", ("not_found", "unknown", "no_proof")),
     405: ("the page does not exist for this method", ("method_not_allowed",)),
     408: ("the body did not arrive in time", ("too_slow",)),
     409: ("another version serves, the version exists, or the model or a member does not allow this", ("conflict", "exists")),
+    412: ("the condition in If-Match or If-None-Match is false, and nothing was written", ("condition_failed",)),
     413: ("the body is too long", ("too_large",)),
     415: ("the body is compressed in an unknown way", ("unknown_coding",)),
     421: ("the node does not answer to this name", ("wrong_host",)),
@@ -384,6 +386,8 @@ class _Operation:
     headers: dict[str, Schema] = field(default_factory=dict)
     """Headers of the response."""
     body_type: str = JSON
+    is_conditional: bool = False
+    """Whether it honours `If-Match` and `If-None-Match`."""
 
 
 def _write(summary: str, body: Schema, response: Schema, *errors: int, required: tuple[str, ...] = ("body",)) -> _Operation:
@@ -411,13 +415,23 @@ _MODEL_CONFIG: Final = _Operation("A model's inputs and outputs, in Triton's for
 _LIVE: Final = _Operation("Whether the process answers", ALIVE)
 _READY: Final = _Operation("Whether the node answers rank requests", READY)
 _KV_STATE: Final = {"x-applied-index": TEXT, "x-chain": CHAIN, "x-tier": TEXT, "x-age-ms": TEXT}
+_ETAG: Final = {"etag": TEXT | {"description": "the strong entity tag of the value"}}
+_CONDITIONS: Final = {
+    "If-Match": "`*` or entity tags: the key must exist, and its value must have one of these tags",
+    "If-None-Match": "`*`: the key must not exist; or entity tags, of which its value must have none",
+}
 _IGNORED: Final = {
     IGNORED_HEADER: TEXT | {"description": f"up to {MAX_NAMES} parameters of the URL that have no effect, percent-encoded"}
 }
 
 _READ: Final = {
-    "consistency": CONSISTENCY,
-    "patience_ms": SCHEMAS["patience_ms"],
+    "consistency": CONSISTENCY | {"default": raw.DEFAULT_CONSISTENCY},
+    "patience_ms": integer_schema(
+        1,
+        MAX_TIMEOUT_MS,
+        description=f"how long the request may wait before the node refuses it; by default {raw.LINEARIZABLE_PATIENCE_MS} if it"
+        f" is linearizable, and otherwise {raw.PATIENCE_MS}",
+    ),
     "min_index": integer_schema(1, MAX_INDEX, description="the state must contain this log entry, such as your write"),
 }
 
@@ -452,12 +466,20 @@ _OPERATIONS: Final = {
     "GET /v2/models/stats": _Operation("Statistics of all models", STATISTICS),
     "POST /v2/repository/index": _Operation("All models and versions", INDEX),
     "GET /v1/kv/{key}": _Operation(
-        "Read the value of a key", {}, errors=(404,), query=_READ, response_types=(BINARY,), headers=_KV_STATE
+        "Read the value of a key",
+        {},
+        errors=(404, 412),
+        query=_READ,
+        response_types=(BINARY,),
+        headers=_KV_STATE | _ETAG,
+        is_conditional=True,
     ),
     "PUT /v1/kv/{key}": _Operation(
         "Set the value of a key",
         table(POSITION),
-        errors=_WRITE,
+        errors=(412, *_WRITE),
+        headers=_ETAG,
+        is_conditional=True,
         body={},
         query={"deadline_ms": DEADLINE},
         required=(),
@@ -521,7 +543,8 @@ def render(routes: Iterable[tuple[str, str]], protocol: str) -> bytes:
                 "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
                 "description": "Rank items, train the model, and check the health of a node. HEAD works where GET does. Inference"
                 " requests may have binary tensors, as in the Open Inference Protocol's extension. A parameter in the URL that an"
-                f" operation does not list has no effect, and the response names it in the header {IGNORED_HEADER}.",
+                f" operation does not list has no effect, and the response names it in the header {IGNORED_HEADER}."
+                " A write with a conditional header that its operation does not list is refused.",
             },
             "paths": paths,
             "components": {"responses": {str(status): _error(status) for status in ERRORS}},
@@ -548,6 +571,11 @@ def _describe(method: str, template: str, operation: _Operation, unverified: boo
         "parameters": _parameters(template, operation),
         "responses": {"200": succeeded, **{str(status): {"$ref": f"#/components/responses/{status}"} for status in statuses}},
     }
+    if operation.is_conditional and method == "GET":
+        described["responses"][str(NOT_MODIFIED)] = {
+            "description": "the value matches If-None-Match",
+            "headers": succeeded["headers"],
+        }
     if operation.body is not None:
         content = {operation.body_type: {"schema": operation.body}}
         described["requestBody"] = {"required": "body" in operation.required, "content": content}
@@ -555,16 +583,19 @@ def _describe(method: str, template: str, operation: _Operation, unverified: boo
 
 
 def _parameters(template: str, operation: _Operation) -> list[dict[str, Any]]:
-    """Returns the parameters in the path and in the query string."""
+    """Returns the parameters in the path, in the query string and in headers."""
     in_path = {
         "name": MODEL_NAME if operation.body is None and operation.response is not SETTINGS else {"const": ranking.NAME},
         "version": TEXT | {"minLength": 1, "examples": ["live"]},
-        "key": TEXT | {"minLength": 1},
+        "key": TEXT | {"minLength": 1, "description": "a slash in it may be sent as it is, or as %2F"},
     }
     names = re.findall(r"{(\w+)}", template)
     found = [{"name": name, "in": "path", "required": True, "schema": in_path[name]} for name in names]
     for name, schema in operation.query.items():
         found.append({"name": name, "in": "query", "required": name in operation.required, "schema": schema})
+    if operation.is_conditional:
+        for name, meaning in _CONDITIONS.items():
+            found.append({"name": name, "in": "header", "description": meaning, "schema": TEXT | {"pattern": TAG_LIST}})
     return found
 
 

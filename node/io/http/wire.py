@@ -37,6 +37,7 @@ BINARY: Final = "application/octet-stream"
 OPENAPI: Final = "application/vnd.oai.openapi+json;version=3.1"
 """Media type of the document that describes the whole API (`node.io.http.openapi`)."""
 RETRY_AFTER: Final = {"retry-after": "1"}
+NOT_MODIFIED: Final = 304
 
 MIN_COMPRESSED_BYTES: Final = 1024
 """Shorter responses are not compressed, because that would take more time than it saves."""
@@ -141,10 +142,9 @@ class Response:
     def render(self, *, keep_alive: bool, with_body: bool = True) -> bytes:
         """Returns the response as bytes. `keep_alive`: whether the connection stays open. `with_body`: False for a HEAD
         request."""
-        lines = [
-            f"HTTP/1.1 {self.status} {_REASONS.get(self.status, '')}\r\n"
-            f"content-type: {self.media_type}\r\ncontent-length: {len(self.body)}\r\n"
-        ]
+        lines = [f"HTTP/1.1 {self.status} {_REASONS.get(self.status, '')}\r\n"]
+        if self.status != NOT_MODIFIED:  # a cache would take these headers for those of the value that it has stored
+            lines.append(f"content-type: {self.media_type}\r\ncontent-length: {len(self.body)}\r\n")
         lines += [f"{name}: {value}\r\n" for name, value in self.headers.items()]
         lines.append("\r\n" if keep_alive else "connection: close\r\n\r\n")
         head = "".join(lines).encode("latin-1")
