@@ -16,8 +16,13 @@ from node.io.http.tensors import INTEGERS
 @schemathesis.hook
 def before_call(context: HookContext, case: Case, kwargs: dict[str, Any]) -> None:
     """Let each tensor have rows of equal length and the shape of its data. Limit the number of items for all users together,
-    and that of reserved places."""
-    if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE or type(case.body) is not dict:
+    and that of reserved places. Let conditions follow their pattern."""
+    if case.meta is None or case.meta.generation.mode != GenerationMode.POSITIVE:
+        return
+    for name in ("If-Match", "If-None-Match"):
+        if case.headers.get(name) == "0":  # schemathesis' coverage phase sends this as valid, although the pattern excludes it
+            case.headers[name] = "*"
+    if type(case.body) is not dict:
         return
     if case.path.endswith("/configure"):  # settings depend on each other, and low limits would refuse the other requests
         case.body["settings"] = {"model": 3}
