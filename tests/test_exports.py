@@ -22,7 +22,7 @@ PUBLIC = {
         "Overloaded QueryFailed Ranking SessionLost Settings Signing SyncClient SyncFeed decode_result encode_call open_client "
         "open_feed"
     ),
-    "node.kv": "KvMachine append cas get put value_of",
+    "node.kv": "KvMachine append cas get put text_of value_of",
     "node.ranking": "ModelSettings RankingMachine RankingSettings commands queries warm",
     "sim.check": "Operation audit_folders check_history load_history read_history",
     "sim.crash": "CrashResult CrashTestError run_crash_test",

@@ -15,6 +15,7 @@ import trio
 from consensus import wire
 from node.io.client.client import Client, open_client
 from node.io.client.types import ClientError
+from node.io.http.limits import Limits
 from node.kv import get, put
 from node.protocol import Query
 from sim.local.folder.ports import HOST
@@ -115,10 +116,11 @@ async def storm_of_newcomers(target: Target) -> str:
 async def requests_without_a_quorum(target: Target) -> str:
     """Requests that wait for a quorum do not block requests that one node can answer alone."""
     await target.supervisor.kill("n2")
-    waiting = [await _ask(target, "GET", "/v1/kv/key?consistency=linearizable&patience_ms=10000") for _ in range(80)]
+    reads = Limits().waiting_queries + 16  # more than may wait
+    waiting = [await _ask(target, "GET", "/v1/kv/key?patience_ms=10000") for _ in range(reads)]
     refused = ""
     for _ in range(3):
-        for what, path in (("a health check", "/livez"), ("a local read", "/v1/kv/key")):
+        for what, path in (("a health check", "/livez"), ("a local read", "/v1/kv/key?consistency=any")):
             status, _ = await target.request("GET", path)
             if status == 503:
                 refused = f"{what} is refused while {len(waiting)} reads wait for a quorum"

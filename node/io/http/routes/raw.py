@@ -7,6 +7,7 @@ from typing import Final
 
 import msgpack
 
+from node import kv
 from node.io.client.types import Result
 from node.io.http.calls import Call, Route, ask, is_visible, submit
 from node.io.http.conditions import (
@@ -20,7 +21,7 @@ from node.io.http.conditions import (
 )
 from node.io.http.parameters import MAX_INDEX, MAX_TIMEOUT_MS, check_integer, read_consistency
 from node.io.http.wire import NOT_MODIFIED, HttpError, Response, bad_request, json_response, unavailable
-from node.kv import machine as kv
+from node.kv.machine import FULL, LONG_MISMATCH, MISMATCH, OK
 from node.protocol import Answer, Consistency
 
 DEFAULT_CONSISTENCY: Final = "linearizable"
@@ -102,9 +103,9 @@ async def _put(call: Call) -> Response:
 
     # The text of a result is part of the replicated state and must stay as it is, so the setting's name is added here.
     status, *details = msgpack.unpackb(result.result)
-    if status == kv.FULL:
+    if status == FULL:
         raise HttpError(507, f"not stored: {details[0]} (the setting limits.max_state_bytes)", "not_stored")
-    if status != kv.OK:
+    if status != OK:
         raise HttpError(500, str(details[0]), "not_stored")
 
     position = {"index": result.index, "place": result.place, "chain": result.chain.hex(), "attempts": result.attempts}
@@ -158,7 +159,7 @@ async def _compare_and_set(call: Call, key: bytes, expected: bytes | None, deadl
         )
         raise HttpError(400, text, "bad_command") from None
     status, *_ = msgpack.unpackb(result.result)
-    return None if status in (kv.MISMATCH, kv.LONG_MISMATCH) else result
+    return None if status in (MISMATCH, LONG_MISMATCH) else result
 
 
 async def _command(call: Call) -> Response:

@@ -121,7 +121,7 @@ async def test_a_missing_leader_is_named_even_if_a_node_is_not_connected(autojum
 
 async def test_a_command_that_no_node_would_accept_is_refused_at_once(autojump_clock: MockClock, world: PeerWorld) -> None:
     async with client_of(world) as client:
-        with pytest.raises(BadCommand, match="no node accepts more than"):
+        with pytest.raises(BadCommand, match="max_command_bytes"):
             await client.submit(bytes(LONGEST_COMMAND + 1))
 
 

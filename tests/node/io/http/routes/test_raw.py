@@ -12,13 +12,14 @@ import trio
 import trio.testing
 from http_world import FakeNode, Reply, ask_for, request
 
+from node import kv
 from node.io.client.types import BadCommand, Result
 from node.io.http.api import App, Limits
-from node.kv import machine as kv
+from node.kv.machine import MAX_RETURNED_BYTES
 from node.protocol import Answer, Code, Consistency, QueryRefused
 
 KEY = "/v1/kv/k"
-LONG = bytes(kv.MAX_RETURNED_BYTES + 1)
+LONG = bytes(MAX_RETURNED_BYTES + 1)
 """A failed compare-and-set has another result if the key has such a value."""
 
 
