@@ -62,7 +62,11 @@ NOT_ALL_UPGRADED: Final = "every member must run a release that knows this comma
 
 
 class Consistency(IntEnum):
-    """How up to date the answer to a query must be."""
+    """How up to date the answer to a query must be.
+
+    `LINEARIZABLE`: it includes every write that was acknowledged before the call, which needs a majority of the nodes.
+    `BOUNDED`: it includes every write that was acknowledged more than `max_age_ms` ago.
+    `ANY`: it comes from whatever state a node has, also without a majority."""
 
     ANY = 0
     """From any state. The answer does not wait for a read barrier."""

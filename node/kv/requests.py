@@ -42,16 +42,15 @@ def cas(key: Data, expected: Data | None, value: Data) -> bytes:
 
         if client.submit(kv.cas("lock", None, "Anna")):
             ...  # Anna has the lock
-    """
+
+    The store cannot delete a key. So for a lock that is released again, let a value such as "" mean that it is free."""
     old = None if expected is None else _as_bytes(expected, "expected value")
     return KvCommand(_pack([CAS, _as_bytes(key, "key"), old, _as_bytes(value, "value")]))
 
 
 def get(key: Data) -> bytes:
-    """Return a query for the value of a key, for `client.query`. Read the answer with `text_of` or `value_of`:
-
-    colour = kv.text_of(client.query(kv.get("colour")))
-    """
+    """Return a query for the value of a key, for `client.query`. The answer is not the value, and is true even if the key does
+    not exist. Read it with `text_of` or `value_of`, as in `kv.text_of(client.query(kv.get("colour")))`."""
     query: bytes = _pack([GET, _as_bytes(key, "key")])
     return query
 
@@ -77,4 +76,5 @@ def _as_bytes(data: object, name: str) -> bytes | bytearray | memoryview:
         return data
     if isinstance(data, str):
         return data.encode()
-    raise TypeError(f"the {name} must be a text or bytes, not {reprlib.repr(data)}; convert it, for example with str()")
+    advice = 'the store cannot delete a key, but it can hold ""' if data is None else "convert it, for example with str()"
+    raise TypeError(f"the {name} must be a text or bytes, not {reprlib.repr(data)}; {advice}")

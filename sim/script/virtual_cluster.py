@@ -78,7 +78,7 @@ class VirtualCluster(ScriptedCluster):
 
         with VirtualCluster(nodes=3, machine="kv", seed=7) as cluster, cluster.client() as client:
             cluster.partition(cluster.leader())
-            client.submit(kv.put(b"colour", b"green"))
+            client.submit(kv.put("colour", "green"))
             assert cluster.verify()
 
     The replicas and the clients are the real ones. Disks, links, power and time are simulated. Time passes only inside calls that
@@ -349,13 +349,21 @@ class VirtualCluster(ScriptedCluster):
         """Cut the power of a domain, or of `all` at once. Data that was not synced may be lost or torn, as the cluster's seed
         decides; `seed` has no effect. `trap`: wait up to two seconds for a node to be between a write and its fsync. The call
         always returns at the moment of the cut, also without `at_once`."""
-        states = self._domains_or_all(domain)
-        for name, state in states.items():
-            if state.power == "dark":
-                raise ClusterError(f"domain {name} already has no power; `restore {name}` first")
+        named = self._domains_or_all(domain)
+        states = {name: state for name, state in named.items() if state.power != "dark"}
+        if not states:
+            raise ClusterError(f"domain {next(iter(named))} already has no power; `restore {domain}` first")
         nodes = [node for state in states.values() for node in state.nodes]
         pids = self._world.pids(nodes)
-        cut_at = self._act(lambda world: world.cut(domain, trap, self.seed)).at_us
+        first, *others = [domain] if states == named else states
+
+        async def cut_together(world: VirtualScriptWorld) -> int:
+            effects = await world.cut(first, trap, self.seed)
+            for name in others:
+                await world.cut(name, False, self.seed)
+            return effects.at_us
+
+        cut_at = self._act(cut_together)
         losses = {node: self._world.losses[node] for node in nodes}
         return results.PowerCut(
             domain=domain,
@@ -689,9 +697,11 @@ class VirtualCluster(ScriptedCluster):
         _refuse("addresses that other clients could use")
 
     def open_feed(self, *, read_own_writes: bool | None = None) -> NoReturn:
+        """Raises ClusterError, because your event loop runs on real time. Use a `LocalCluster`, or the blocking clients."""
         _refuse("clients for your own event loop, which runs on real time", _WITH_TRIO)
 
     def open_client(self, *, name: str = "client", settings: Settings | None = None) -> NoReturn:
+        """Raises ClusterError, because your event loop runs on real time. Use a `LocalCluster`, or the blocking clients."""
         _refuse("clients for your own event loop, which runs on real time", _WITH_TRIO)
 
     def init(self) -> NoReturn:

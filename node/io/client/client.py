@@ -325,8 +325,8 @@ class Client:
     async def call(self, name: str, /, *args: Any, deadline_s: float = 30.0, **kwargs: Any) -> Any:
         """Run the command `name` of a `StateMachine` with these arguments, and return what the method returns.
 
-        Raises CommandFailed if the method raises an exception, BadCommand if there is no such command or the arguments do not
-        fit, and the other errors of `submit`."""
+        Raises CommandFailed if the method raises an exception, and the errors of `submit`. The error is BadCommand if there is
+        no such command, or if the number or the names of the arguments do not fit. Their types are not checked."""
         return decode_result(await self.submit(encode_call(name, *args, **kwargs), deadline_s=deadline_s))
 
     # ------------------------------------------------------------------------------------------------- queries
@@ -385,8 +385,8 @@ class Client:
         """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. By default the
         answer includes every write that was acknowledged before the call. The options are those of `query`.
 
-        Raises BadQuery if there is no such query, the arguments do not fit, or the method raises an exception. Raises QueryFailed
-        if there is no answer in time."""
+        Raises BadQuery if there is no such query, the number or the names of the arguments do not fit, or the method raises an
+        exception. Raises QueryFailed if there is no answer in time."""
         query = encoded(Call(name, args, kwargs), WrongQueryArgument)
         return decode_result(await self.query(query, consistency, max_age_ms=max_age_ms, patience_ms=patience_ms, prefer=prefer))
 

@@ -147,8 +147,8 @@ class SyncClient:
     def call(self, name: str, /, *args: Any, deadline_s: float = 30.0, **kwargs: Any) -> Any:
         """Run the command `name` of a `StateMachine` with these arguments, and return what the method returns.
 
-        Raises CommandFailed if the method raises an exception, BadCommand if there is no such command or the arguments do not
-        fit, and the other errors of `submit`."""
+        Raises CommandFailed if the method raises an exception, and the errors of `submit`. The error is BadCommand if there is
+        no such command, or if the number or the names of the arguments do not fit. Their types are not checked."""
         return self.run(lambda client: client.call(name, *args, deadline_s=deadline_s, **kwargs))
 
     def query(
@@ -197,8 +197,8 @@ class SyncClient:
         """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. By default the
         answer includes every write that was acknowledged before the call. The options are those of `query`.
 
-        Raises BadQuery if there is no such query, the arguments do not fit, or the method raises an exception. Raises QueryFailed
-        if there is no answer in time."""
+        Raises BadQuery if there is no such query, the number or the names of the arguments do not fit, or the method raises an
+        exception. Raises QueryFailed if there is no answer in time."""
         return self.run(
             lambda client: client.ask(
                 name, *args, consistency=consistency, max_age_ms=max_age_ms, patience_ms=patience_ms, prefer=prefer, **kwargs

@@ -354,11 +354,11 @@ class Supervisor:
         Returns the losses and other counts."""
         async with self._locked(domain):
             self._refuse_if_stopping()
-            domains = self.cluster.domains if domain == ALL else (domain,)
+            named = self.cluster.domains if domain == ALL else (domain,)
+            domains = [name for name in named if name not in self._dark]
+            if not domains:
+                raise ClusterError(f"domain {named[0]} already has no power; `restore {domain}` first")
             nodes = [node for name in domains for node in self._nodes_of(name)]
-            for name in domains:
-                if name in self._dark:
-                    raise ClusterError(f"domain {name} already has no power; `restore {name}` first")
             seed = secrets.randbits(32) if seed is None else seed
             running = [node for node in nodes if node.process is not None]
             if trap:

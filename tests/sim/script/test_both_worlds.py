@@ -113,7 +113,8 @@ def test_a_write_that_a_blackout_hits_takes_effect_once(cluster, client):
     cluster.sleep(0.1)
     assert not write.done
 
-    cluster.cut("all")
+    cluster.cut("A")
+    assert len(cluster.cut("all").losses) == len(cluster.nodes) - len(cluster.domains["A"])
     cluster.restore("all")
     write.wait()
 
