@@ -518,8 +518,8 @@ class Client:
 
     @property
     def round_trip_s(self) -> float:
-        """The round-trip time to the farthest node that answers. With BFT, only as many count as must agree on an answer."""
-        return self._links.round_trip_s(self.queries.need or max(1, len(self.connected)))
+        """The round-trip time to the nearest node, or with BFT to as many as must agree on an answer."""
+        return self._links.round_trip_s(self.queries.need or 1)
 
     async def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
         """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.

@@ -203,7 +203,7 @@ class Feed:
         are the most popular ones. Items that the user has taken already are ranked, too, unless you pass `exclude_seen=True`.
 
         The ranking includes the earlier writes of this feed, if a node that has them answers soon. It waits 0.4 s for those that
-        concern this user, and 0.06 s for those of other users, or a little longer with distant nodes and with BFT. Otherwise it
+        concern this user, and 0.06 s for those of other users, or longer if writes are slow, and with BFT. Otherwise it
         comes without them, and has `lacks_own_writes`. Even then, it shows no item that this feed has hidden or deleted, and
         takes a user whom this feed has forgotten for unknown. Raises QueryFailed if no node answers within `patience_ms`.
 
@@ -322,8 +322,10 @@ class Feed:
         self, client: Client, batch: Sequence[bytes], deadline_s: float, note: Callable[[int], None]
     ) -> list[Result]:
         """`note` gets the last entry with one of the commands that were carried out, even if others have failed."""
+        began = trio.current_time()
         settled = await client.settle(batch, deadline_s)
         if indexes := [pending.index for pending in settled if pending.succeeded]:
+            self._own.timed(trio.current_time() - began)
             note(max(indexes))
         try:
             return [pending.outcome() for pending in settled]

@@ -9,7 +9,7 @@ This module does no I/O and reads no clock. Times are in seconds.
 
 from __future__ import annotations
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -20,6 +20,12 @@ OTHERS_WAIT_S: Final = 0.06
 """A ranking waits this long for writes that concern only other users. A healthy node has them within milliseconds."""
 OWN_WAIT_S: Final = 0.4
 """It waits this long for its own user's writes, and for those that concern all. That is enough for an election."""
+OTHERS_WAIT_WRITES: Final = 2
+OWN_WAIT_WRITES: Final = 4
+"""Each wait is longer by the time of so many writes, which shows how slow links and disks are. An election has three rounds like
+that of a write, and the query is a fourth."""
+TIMED_WRITES: Final = 3
+"""The quickest of so many recent writes counts. The others may have waited for the end of an outage."""
 REST_S: Final = 1.0
 """After a wait in vain, rankings do not wait for other users' writes for this long. Each would ask an overloaded node twice."""
 MAX_USERS: Final = 10_000
@@ -85,12 +91,17 @@ class OwnWrites:
         self._hidden = _Latest(MAX_REMOVED)
         self._deleted = _Latest(MAX_REMOVED)
         self._forgotten = _Latest(MAX_REMOVED)
+        self._write_times_s: deque[float] = deque(maxlen=TIMED_WRITES)
         self._others_given_up = 0
         self._own_given_up = 0
         """Up to these entries, each kind of wait has been in vain."""
         self._given_up_at: float | None = None
 
     # Writes
+
+    def timed(self, seconds: float) -> None:
+        """Note how long a write took."""
+        self._write_times_s.append(seconds)
 
     def changed_model(self, index: int) -> None:
         """Note a write that concerns all users."""
@@ -129,17 +140,28 @@ class OwnWrites:
         own = max(self._for_all, self._observed.index_of(user), self._forgotten.index_of(user))
         waits = []
         if self.latest > max(own, self._others_given_up) and not self._rests(now):
-            waits.append(Wait(self.latest, OTHERS_WAIT_S, is_for_others=True))
+            waits.append(Wait(self.latest, OTHERS_WAIT_S + OTHERS_WAIT_WRITES * self._write_s(), is_for_others=True))
         if own > self._own_given_up:
-            waits.append(Wait(own, OWN_WAIT_S, is_for_others=False))
+            waits.append(self._long_wait(own))
         return waits
 
     def waits_for_all(self) -> list[Wait]:
         """Like `waits`, for a ranking that may depend on any write."""
-        return [Wait(self.latest, OWN_WAIT_S, is_for_others=False)] if self.latest > self._own_given_up else []
+        return [self._long_wait(self.latest)] if self.latest > self._own_given_up else []
+
+    def _long_wait(self, index: int) -> Wait:
+        return Wait(index, OWN_WAIT_S + OWN_WAIT_WRITES * self._write_s(), is_for_others=False)
+
+    def _write_s(self) -> float:
+        return min(self._write_times_s, default=0.0)
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether a long wait was in vain, and no node has shown since that it has those writes."""
+        return self._own_given_up > 0
 
     def give_up(self, wait: Wait, latest: int, now: float) -> None:
-        """Note that a wait was in vain, although a node answers. `latest`: the latest write when the ranking began."""
+        """Note that a wait was in vain. `latest`: the latest write when the ranking began."""
         self._given_up_at = now
         self._others_given_up = max(self._others_given_up, latest)
         if not wait.is_for_others:

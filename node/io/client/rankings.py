@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from node.io.client.client import Client
+from node.io.client.client import HEDGE_MS, Client
 from node.io.client.own_writes import OwnWrites, Wait
 from node.io.client.query_state import QueryOptions
 from node.io.client.types import BadQuery, QueryFailed, QueryResult
@@ -20,12 +20,13 @@ from node.ranking.ids import Id
 from node.requests.pinned_queries import HOLD_US
 from node.requests.queries import MAX_QUERY_BYTES
 
-_ROUND_TRIPS: Final = 3
-"""A wait is longer by so many round trips: one to the node, and two in which it learns from the leader what is committed."""
+_RESERVED_SHARE: Final = 0.25
+_RESERVED_ROUND_TRIPS: Final = 1.5
+"""This share of the caller's patience is left for an answer without the writes, but at least so many round trips."""
 _AGREEMENT_S: Final = 2 * HOLD_US / 1e6
 """The members of a BFT cluster may need this much longer to answer from one and the same state."""
-_SHORT_HEDGE_MS: Final = 20
-"""So that even the short wait reaches three nodes."""
+_NODES_A_WAIT: Final = 3
+"""Even a short wait asks so many nodes, one after the other."""
 _BYTES_AN_ID: Final = 9
 """An id in a query takes at most this many bytes more than its text."""
 
@@ -92,40 +93,45 @@ class RunningRanking:
             return self._ranking_of(await self._ask(options.query, self._latest))
 
         try:
-            ranking = await self._after(self._own.waits(request.user, self._began)) or await self._from_any_state()
-        except BadQuery:
-            # The query may name an item or a version that only this node does not have yet.
-            retried = await self._after(self._own.waits_for_all())
-            if retried is None:
-                self._give_up()
-                raise
-            ranking = retried
-        self._give_up()
+            ranking = await self._best_available()
+        finally:
+            # A client without connections has learned nothing about its writes.
+            if self._in_vain is not None and self._client.connected:
+                self._own.give_up(self._in_vain, self._latest, trio.current_time())
         self._own.answered(ranking.index, trio.current_time())
         return ranking
 
-    def _give_up(self) -> None:
-        """Spare later rankings a wait that was in vain. Not called if no node has answered, which says nothing about writes."""
-        if self._in_vain is not None:
-            self._own.give_up(self._in_vain, self._latest, trio.current_time())
+    async def _best_available(self) -> Ranking:
+        try:
+            return await self._after(self._own.waits(self._request.user, self._began)) or await self._from_any_state()
+        except BadQuery:
+            # The query may name an item or a version that only this node does not have yet.
+            ranking = await self._after(self._own.waits_for_all())
+            if ranking is None:
+                raise
+            return ranking
 
     async def _after(self, waits: list[Wait]) -> Ranking | None:
         """Return the answer of the first wait that succeeds, or None."""
         if self._request.read_own_writes is False:
             return None
-        options = self._request.options
-        slack_s = _ROUND_TRIPS * self._client.round_trip_s + (_AGREEMENT_S if self._client.signs else 0.0)
         for wait in waits:
-            # Half of the caller's patience is left for an answer without the writes.
-            until_ms = min(1000 * (wait.seconds + slack_s), options.timeout_ms / 2)
-            hedge_ms = _SHORT_HEDGE_MS if wait.is_for_others else None
+            wait_s = wait.seconds + (_AGREEMENT_S if self._client.signs else 0.0)
+            until_ms = int(min(1000 * wait_s, self._longest_wait_ms()))
             try:
-                return self._ranking_of(await self._ask(options.query, wait.index, until_ms, hedge_ms))
+                return self._ranking_of(await self._ask(self._request.options.query, wait.index, until_ms))
             except BadQuery:
                 raise
             except QueryFailed:
                 self._in_vain = wait
         return None
+
+    def _longest_wait_ms(self) -> float:
+        patience_ms = self._request.options.timeout_ms
+        answer_ms = _RESERVED_ROUND_TRIPS * 1000 * self._client.round_trip_s
+        if patience_ms < 2 * answer_ms:
+            return patience_ms  # there is time for only one query, and the writes are nearly always there
+        return patience_ms - max(_RESERVED_SHARE * patience_ms, answer_ms)
 
     async def _from_any_state(self) -> Ranking:
         """Ask whoever answers, but show nothing that the feed has removed."""
@@ -165,19 +171,21 @@ class RunningRanking:
             exclude.append(item)
         return request.encode(None if self._own.is_forgotten_after(request.user, index) else request.user, exclude)
 
-    async def _ask(self, query: bytes, min_index: int, until_ms: float | None = None, hedge_ms: int | None = None) -> QueryResult:
-        """Send one query. `until_ms` counts from the beginning of the ranking. It and `hedge_ms` replace the caller's."""
+    async def _ask(self, query: bytes, min_index: int, until_ms: int | None = None) -> QueryResult:
+        """Send one query. `until_ms`: the end of a wait, counted from the beginning of the ranking."""
         given = self._request.options
         options = QueryOptions(
             query=query,
             consistency=given.consistency,
             max_age_ms=given.max_age_ms,
-            timeout_ms=given.timeout_ms if until_ms is None else int(until_ms),
-            hedge_ms=hedge_ms or given.hedge_ms,
+            timeout_ms=given.timeout_ms if until_ms is None else until_ms,
+            hedge_ms=HEDGE_MS if until_ms is None else min(HEDGE_MS, until_ms // _NODES_A_WAIT),
             min_index=max(min_index, given.min_index),
             began=self._began,
         )
-        return await self._client.run_query(options, self._request.prefer)
+        # The preferred node may lack the writes for good. Only the others can show that they are back.
+        prefer = None if self._own.has_given_up else self._request.prefer
+        return await self._client.run_query(options, prefer)
 
     def _ranking_of(self, answer: QueryResult) -> Ranking:
         found = queries.decode_ranking(answer.result)

@@ -16,7 +16,8 @@ from node.io.http.wire import HttpError, bad_request
 IF_MATCH: Final = "if-match"
 IF_NONE_MATCH: Final = "if-none-match"
 TAG_CONDITIONS: Final = (IF_MATCH, IF_NONE_MATCH)
-OTHER_CONDITIONS: Final = ("if-unmodified-since", "if-modified-since", "if-range")
+_CONDITIONS_OF_WRITES: Final = (*TAG_CONDITIONS, "if-unmodified-since")
+"""The RFC defines the other two, `If-Modified-Since` and `If-Range`, only for reads."""
 
 _ANY: Final = "*"
 """Matches every value, but not a key that does not exist."""
@@ -75,7 +76,7 @@ def _read_tags(headers: Mapping[str, str], name: str) -> tuple[str, ...]:
 
 def refuse_conditions(headers: Mapping[str, str], honoured: Collection[str]) -> None:
     """Raises HttpError 400 if a write has a conditional header other than those that its route honours."""
-    for name in (*TAG_CONDITIONS, *OTHER_CONDITIONS):
+    for name in _CONDITIONS_OF_WRITES:
         if name in headers and name not in honoured:
             text = (
                 f"nothing was written, because this request cannot honour the header {name}; the only conditions on writes are"

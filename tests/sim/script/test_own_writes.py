@@ -11,6 +11,8 @@ from ridethrough import BadQuery, Consistency, NotDone, OutcomeUnknown, QueryFai
 
 FILMS = [f"film {number}" for number in range(30)]
 AT_ONCE_S = 0.01
+WRITES_S = 0.05
+"""More than four writes take."""
 
 
 @pytest.fixture
@@ -73,7 +75,7 @@ def test_without_a_majority_one_ranking_waits_for_the_stated_time_and_later_ones
     assert first.lacks_own_writes
     assert later.lacks_own_writes
     assert len(later.items) == 10
-    assert wait_s - 0.001 <= first_s < wait_s + AT_ONCE_S
+    assert wait_s - 0.001 <= first_s < wait_s + WRITES_S
     assert later_s < AT_ONCE_S
     assert cluster.verify()
 
@@ -89,6 +91,40 @@ def test_after_the_outage_rankings_wait_for_writes_again(cluster):
     for number in range(20):
         feed.observe(number, "new")
         assert not feed.rank(number).lacks_own_writes
+
+
+def test_the_wait_outlasts_an_election_with_slow_disks(cluster):
+    cluster.slow_disk("all", delay_ms=100)
+    feed = cluster.feed()
+    leading = cluster.domain_of(cluster.leader())
+    feed.observe("carla", "film 1")
+    cluster.cut(leading)
+
+    ranking, took_s = timed(cluster, lambda: feed.rank("carla"))
+
+    assert took_s > own_writes.OWN_WAIT_S
+    assert not ranking.lacks_own_writes
+
+
+def test_a_preferred_node_that_stays_behind_does_not_keep_the_feed_from_its_writes(cluster):
+    feed = cluster.feed()
+    strand(cluster, lambda: feed.observe("anna", "new"))
+    behind = feed.rank("anna").node
+    cluster.restore("all")
+    cluster.sleep(3)
+
+    rankings = [feed.rank("anna", prefer=behind) for _ in range(5)]
+
+    assert not any(ranking.lacks_own_writes for ranking in rankings)
+
+
+def test_an_impatient_caller_gets_the_write_from_another_node_than_the_preferred_one(cluster):
+    feed = cluster.feed()
+    behind = next(node for node in cluster.nodes if node != cluster.leader())
+    cluster.partition(behind)
+    feed.observe("anna", "new")
+
+    assert not feed.rank("anna", prefer=behind, patience_ms=60).lacks_own_writes
 
 
 @pytest.mark.parametrize("method", ["hide", "delete_items"])

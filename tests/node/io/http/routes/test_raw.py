@@ -195,8 +195,8 @@ CONDITIONS = [
     (b"old", {"if-none-match": ""}, 400, 400),
     (b"old", {"if-none-match": f"*, {OTHER}"}, 400, 400),
     (b"old", {"if-unmodified-since": "Sat, 29 Oct 1994 19:43:31 GMT"}, 200, 400),
-    (b"old", {"if-modified-since": "Sat, 29 Oct 1994 19:43:31 GMT"}, 200, 400),
-    (b"old", {"if-range": OLD}, 200, 400),
+    (b"old", {"if-modified-since": "Sat, 29 Oct 1994 19:43:31 GMT"}, 200, 200),
+    (b"old", {"if-range": OLD}, 200, 200),
 ]
 
 
@@ -274,7 +274,7 @@ async def test_a_conditional_put_writes_nothing_if_the_key_cannot_be_read() -> N
 
 
 @pytest.mark.parametrize("machine", ["ranking", "sim.examples.bank:Bank"])
-@pytest.mark.parametrize("header", ["if-match", "if-none-match", "if-unmodified-since", "if-modified-since", "if-range"])
+@pytest.mark.parametrize("header", ["if-match", "if-none-match", "if-unmodified-since"])
 async def test_all_other_writes_refuse_conditions(machine: str, header: str) -> None:
     node = FakeNode()
     node.machine = machine
