@@ -3,6 +3,9 @@
 The ranking model gets an open loop of updates and one of rank requests. An open loop sends each request at its planned time,
 whether or not earlier ones have been answered. A closed loop waits for an answer before it sends the next request. It would send
 nothing during an outage, and so hardly measure it. Other state machines get several clients, each with one operation at a time.
+
+The updates and the rank requests of consistency `any` go through one feed without options, as in a web service. So these rankings
+follow the feed's own recent writes. `uses_feed` says which scenarios are exceptions.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import random
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -30,6 +34,7 @@ from sim.virtual import subjects
 from sim.workload import client_operations
 from sim.workload.client_operations import ranking_answered, write_settled
 from sim.workload.kv import Ask, KvMix, draw_consistency
+from sim.workload.recorded_feed import RecordedFeed
 from sim.workload.retries import RETRY_RATIO, UNLIMITED, Budget
 from sim.workload.stream import Pair, Stream
 
@@ -88,6 +93,14 @@ class Load(Protocol):
 # The ranking model
 
 
+def uses_feed(scenario: Scenario) -> bool:
+    """Return whether the load goes through a shared feed. It does not if the scenario chooses how requests are sent, or limits
+    the capacity of the nodes, because it then measures the effect of these choices."""
+    rank, usual = scenario.rank, Ranking()
+    has_options = any(getattr(rank, name) != getattr(usual, name) for name in ("patience_ms", "popular", "retries", "hedge_ms"))
+    return not has_options and not scenario.cluster.rank_per_s
+
+
 class Writer:
     """Sends the training data at a constant rate. Each OBSERVE command contains a batch of interactions, from which the model
     learns."""
@@ -126,15 +139,30 @@ class Writer:
                 await self.settle(30)
         await self.settle(30)
 
-    async def run(self, batches: Sequence[list[Pair]], enough: Callable[[float], bool]) -> None:
-        """Send batch n after n / per_s seconds, until there are none left or `enough(seconds so far)` returns true."""
+    async def run(
+        self, batches: Sequence[list[Pair]], enough: Callable[[float], bool], feed: RecordedFeed | None, nursery: trio.Nursery
+    ) -> None:
+        """Send batch n after n / per_s seconds, until there are none left or `enough(seconds so far)` returns true. With a
+        `feed`, each batch is a call of it, in its own task of `nursery`."""
         began = trio.current_time()
         for number, batch in enumerate(batches):
             due = number / self._plan.per_s
             if enough(due):
                 break
             await trio.sleep_until(began + due)
-            self._begin(commands.observe(batch), [user for user, _ in batch])
+            self._send(batch, feed, nursery)
+
+    def _send(self, batch: list[Pair], feed: RecordedFeed | None, nursery: trio.Nursery) -> None:
+        users = [user for user, _ in batch]
+        if feed is None:
+            self._begin(commands.observe(batch), users)
+            return
+        self.begun += 1
+        self.interactions += len(users)
+        deadline_s = self._plan.deadline_s
+        nursery.start_soon(
+            feed.write, lambda shared: shared.observe_many(batch, deadline_s=deadline_s), partial(self._count, users=users)
+        )
 
     def _begin(self, command: bytes, users: Sequence[int]) -> None:
         recorder = self._recorder
@@ -154,6 +182,9 @@ class Writer:
 
     def _settle(self, operation: Operation, users: Sequence[int]) -> None:
         self._recorder.answered(operation)
+        self._count(operation, users)
+
+    def _count(self, operation: Operation, users: Sequence[int]) -> None:
         if operation.outcome == "ok":
             self.acked += 1
             for user in users:
@@ -180,6 +211,9 @@ class HarmlessWriter(Writer):
         """`users`: those for whom rankings will be requested."""
         super().__init__(client, recorder, plan)
         self.known_users += users
+
+    def _send(self, batch: list[Pair], feed: RecordedFeed | None, nursery: trio.Nursery) -> None:
+        super()._send(batch, None, nursery)  # a feed has no write that changes nothing
 
     def _begin(self, command: bytes, users: Sequence[int]) -> None:
         super()._begin(commands.no_change(), ())
@@ -211,6 +245,8 @@ class Ranker:
     """Returns the users for whom rankings may be requested now."""
     _budget: Budget
     """Limits the retries."""
+    _feed: RecordedFeed | None
+    """If there is one, it takes the requests of consistency `any`."""
     asked: int = 0
     answered: int = 0
     failed: int = 0
@@ -240,10 +276,23 @@ class Ranker:
         return attempts <= self._plan.retries and self._budget.take()
 
     async def _ask(self, user: Id, consistency: Consistency) -> None:
-        plan = self._plan
         self.asked += 1
+        if self._feed is not None and consistency == Consistency.ANY:
+            operation, _ = await self._feed.rank(user, self._plan.k)
+        else:
+            operation = await self._query(user, consistency)
+
+        if operation.outcome == "ok":
+            tier = operation.tier or ""
+            self.by_tier[tier] = self.by_tier.get(tier, 0) + 1
+            self.answered += 1
+        else:
+            self.failed += 1
+
+    async def _query(self, user: Id, consistency: Consistency) -> Operation:
+        plan = self._plan
         self._budget.earn()
-        operation = await client_operations.query(
+        return await client_operations.query(
             self._client,
             self._recorder,
             queries.rank(user, plan.k, fallback=plan.popular),
@@ -256,12 +305,6 @@ class Ranker:
             fallback=None if consistency == Consistency.ANY else Consistency.ANY,
             fallback_after_ms=plan.fallback_after_ms,
         )
-        if operation.outcome == "ok":
-            tier = operation.tier or ""
-            self.by_tier[tier] = self.by_tier.get(tier, 0) + 1
-            self.answered += 1
-        else:
-            self.failed += 1
 
 
 class _EarlyUsers:
@@ -303,8 +346,15 @@ class RankingLoad:
         self.writer = writer
         rng = random.Random(f"{seed}/rank")
         budget = Budget(RETRY_RATIO if scenario.protections.retry_budget else UNLIMITED)
+        self._feed = RecordedFeed(client, recorder) if uses_feed(scenario) else None
         self.ranker = Ranker(
-            _client=client, _recorder=recorder, _plan=scenario.rank, _rng=rng, _users=_EarlyUsers(self.writer).get, _budget=budget
+            _client=client,
+            _recorder=recorder,
+            _plan=scenario.rank,
+            _rng=rng,
+            _users=_EarlyUsers(self.writer).get,
+            _budget=budget,
+            _feed=self._feed,
         )
         self._asking: trio.Nursery | None = None
 
@@ -325,7 +375,7 @@ class RankingLoad:
         assert self._asking is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.ranker.run, self._asking)
-            await self.writer.run(self._batches, enough)
+            await self.writer.run(self._batches, enough, self._feed, self._asking)
             nursery.cancel_scope.cancel()
 
     async def settle(self) -> None:
