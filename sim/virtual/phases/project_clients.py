@@ -2,6 +2,7 @@
 
 They find bugs in the project's client: in its sessions, retries and hedged requests (repeated at another node if the first one is
 slow). They take several times as long as other runs, and contain no invalid requests, so campaigns give them few seeds.
+With the ranking machine, the first client also carries the load of a shared feed (`sim.virtual.phases.shared_feed`).
 
 This module is always interpreted. It must not inherit from the simulator's classes, because those may be compiled.
 """
@@ -27,10 +28,12 @@ from sim.virtual.determinism.trio_clock import TimelineClock
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.phases.failover_rounds import STEADY_PAUSES_US, FailoverRounds
 from sim.virtual.phases.healing import Healing, Stuck
+from sim.virtual.phases.shared_feed import SharedFeed
 from sim.virtual.plan import UNSUITED
 from sim.virtual.records.result import RunResult
-from sim.virtual.subjects import KEYS, Workload
+from sim.virtual.subjects import KEYS, STOCK, Workload
 from sim.workload import client_operations
+from sim.workload.recorded_feed import RecordedFeed
 
 DEADLINE_S: Final = 4.0
 QUERY_TIMEOUT_MS: Final = 300
@@ -73,12 +76,19 @@ def play(world: BaseWorld, result: RunResult) -> bool:
     return healing.check_full_recovery()
 
 
+def _has_feed(world: BaseWorld) -> bool:
+    """Whether a run has the shared feed. A user's own machine or protocol need not keep the feed's promises."""
+    plan = world.plan
+    return plan.machine in STOCK and plan.machine.startswith("ranking") and plan.protocol in ("raft", "bft")
+
+
 class _Clients:
     """The clients of one run. Implements `sim.workload.client_operations.Book` for them."""
 
     def __init__(self, world: BaseWorld) -> None:
         self._world = world
         self._is_hurried = False
+        self._feed: SharedFeed | None = None
 
     def now(self) -> int:
         return self._world.timeline.now
@@ -113,6 +123,9 @@ class _Clients:
             if not self._world.has_lost_too_many():
                 await self._check_progress(clock, diallers, result)
                 await self._check_failovers(clock, result)
+                # After a change of the members, it is not known which nodes have the model.
+                if self._feed is not None and not self._world.members_change():
+                    await self._feed.check_outage()
             for dialler in diallers:
                 dialler.active = False
 
@@ -153,23 +166,31 @@ class _Clients:
         result.failovers_us = rounds.outages_us
 
     async def _run_client(self, dialler: Dialler, number: int) -> None:
-        """Run one client: send a few commands together, often with a query, await the outcomes, pause, repeat."""
+        """Run one client, and on the first one the shared feed."""
+        world = self._world
+        async with dialler.open_client(dialler.name, world.plan.seed) as client, trio.open_nursery() as nursery:
+            dialler.client = client
+            if number == 1 and _has_feed(world):
+                self._feed = SharedFeed(world, RecordedFeed(client, self, self._fill))
+                nursery.start_soon(self._feed.run, lambda: dialler.active)
+            await self._send_load(dialler, client, number)
+
+    async def _send_load(self, dialler: Dialler, client: Client, number: int) -> None:
+        """Send a few commands together, often with a query, await the outcomes, pause, repeat."""
         load = self._world.plan.load
         rng = self._world.streams.of(f"client/{dialler.name}")
         workload: Workload = self._world.machine.workload(dialler.name, rng)
         seq = 0
-        async with dialler.open_client(dialler.name, self._world.plan.seed) as client:
-            dialler.client = client
-            while dialler.active:
-                async with trio.open_nursery() as nursery:
-                    for _ in range(rng.randint(1, load.batch)):
-                        seq += 1
-                        nursery.start_soon(self._write, dialler, client, workload.command(number, seq))
-                    if rng.random() < load.queries:
-                        consistency = rng.choice(tuple(Consistency))
-                        nursery.start_soon(self._query, client, workload.query(), consistency)
-                pauses_us = STEADY_PAUSES_US if self._is_hurried and number == 1 else load.pause
-                await trio.sleep(between(rng, pauses_us) / 1e6)
+        while dialler.active:
+            async with trio.open_nursery() as nursery:
+                for _ in range(rng.randint(1, load.batch)):
+                    seq += 1
+                    nursery.start_soon(self._write, dialler, client, workload.command(number, seq))
+                if rng.random() < load.queries:
+                    consistency = rng.choice(tuple(Consistency))
+                    nursery.start_soon(self._query, client, workload.query(), consistency)
+            pauses_us = STEADY_PAUSES_US if self._is_hurried and number == 1 else load.pause
+            await trio.sleep(between(rng, pauses_us) / 1e6)
 
     async def _run_steady_client(self, dialler: Dialler, number: int) -> None:
         """Run one client whose load does not depend on the answers (`Load.steady_bytes`). It gives no write up during the run."""
