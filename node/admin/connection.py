@@ -74,7 +74,7 @@ async def connected_to(where: ClusterAddress, *, follow: bool = True, roster: Ro
     if signing is not None and not follow:
         signing = replace(signing, committees=None, verify=None, roster=roster)
     try:
-        async with open_client(where.members, where.tls, cluster=where.cluster, name=DEFAULT_CLIENT, signing=signing) as client:
+        async with open_client(where, name=DEFAULT_CLIENT, signing=signing) as client:
             yield client
     except (BadCommand, BadQuery) as error:
         raise ClusterError(switching.explained(str(error)), FAILED if switching.is_for_upgraded(str(error)) else USAGE) from None

@@ -24,6 +24,7 @@ from sim.bench.systems.cluster import drive
 from sim.bench.systems.system import START_S, BenchError, data_folder, key, keys_for
 from sim.exception_groups import first
 from sim.local.folder import layout
+from sim.local.operate import address_of
 from sim.local.supervisor import control
 from sim.local.supervisor.control import Control
 from sim.local.supervisor.supervisor import Supervisor
@@ -146,9 +147,7 @@ async def _soak(
     commands = [put(key(number), value) for number in range(keys_for(VALUE_BYTES))]
     soak = Soak(seconds=seconds)
     async with (
-        open_client(
-            made.members(), made.client_tls(), cluster=made.cluster, name="soak", settings=Settings(window=8192)
-        ) as client,
+        open_client(address_of(made), name="soak", settings=Settings(window=8192)) as client,
         trio.open_nursery() as nursery,
     ):
         await client.wait_connected(leader=True, timeout_s=START_S)

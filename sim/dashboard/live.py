@@ -24,7 +24,6 @@ from node.admin.errors import FAILED, NOT_RUNNING, ClusterError
 from node.io.client.client import Client
 from node.io.client.types import ClientError, NodeUnavailable
 from node.io.config.config import Member
-from node.protocol import Consistency
 from node.ranking import commands, queries
 from sim.dashboard.board import KINDS, STEP_US, Board
 from sim.dashboard.feed import Feed
@@ -289,7 +288,7 @@ async def send_load(client: Client, board: Board) -> None:
     async def rank() -> None:
         began = trio.current_time()
         try:
-            await client.query(queries.rank(rng.randrange(LOAD_USERS)), Consistency.ANY)
+            await client.query(queries.rank(rng.randrange(LOAD_USERS)))
         except ClientError:
             return
         board.add_latency("reads", 1, round(1e6 * (trio.current_time() - began)))

@@ -29,6 +29,7 @@ from sim.local.folder import layout
 from sim.local.folder.layout import LocalClusterFolder, marked, running_drill
 from sim.local.network import namespaces
 from sim.local.network.links import OUTSIDE, Pair
+from sim.local.operate import address_of
 from sim.local.process import gone, now_us
 from sim.local.supervisor import control, earlier_requests
 from sim.local.supervisor.control import Control
@@ -88,11 +89,7 @@ class LocalDrillWorld:
 
     def open_client(self, name: str, seed: int, events: EventHook) -> AbstractAsyncContextManager[Client]:
         """Open a client that is connected to all nodes."""
-        cluster = self._cluster
-        return open_client(
-            cluster.members(), cluster.client_tls(), cluster=cluster.cluster, name=name, seed=seed, events=events,
-            signing=cluster.signing,
-        )  # fmt: skip
+        return open_client(address_of(self._cluster), name=name, seed=seed, events=events)
 
     def watching(self) -> AbstractAsyncContextManager[AsyncIterable[dict[str, Any]]]:
         """Provide a channel of the events of nodes and links from now on."""

@@ -26,7 +26,6 @@ from node.io.client.types import Declined, NotDone
 from node.io.config.config import Storage
 from node.io.disk.file_disk import FileDisk
 from node.io.security import certificates
-from node.protocol import Consistency
 from node.storage.journal import Journal
 from node.storage.segment import Identity
 from node.version import VERSION
@@ -45,9 +44,8 @@ class SharedClient(SyncClient):
     to every node for each of them, a small machine would do nothing but handshakes."""
 
     def __init__(self, node: Node) -> None:
-        address = client_file.load(node.config)
         self.place, self.node, self.users = node, node.name, 0
-        super().__init__(address.members, address.tls, cluster=address.cluster)
+        super().__init__(node.config)
 
 
 _shared: Final[dict[Node, SharedClient]] = {}
@@ -149,7 +147,7 @@ def _configure(node: Node, cluster: Sequence[Node]) -> None:
 async def _query(client: Client, node: str, key: str) -> tuple[str, str | None]:
     """Return the node that has answered, and the value."""
     query, timeout_ms = kv.get(key), round(TIMEOUT_S * 1000)
-    answer = await client.query(query, Consistency.LINEARIZABLE, patience_ms=timeout_ms, hedge_ms=None, prefer=node)
+    answer = await client.query(query, patience_ms=timeout_ms, hedge_ms=None, prefer=node)
     value = kv.value_of(answer)
     return answer.node, None if value is None else value.decode(errors="replace")
 

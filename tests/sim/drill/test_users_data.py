@@ -24,7 +24,7 @@ class ClientOfOneMachine:
         self.machine.apply([command])
         self.writes += 1
 
-    async def query(self, query, consistency):
+    async def query(self, query):
         self.machine.query(query)
 
 
