@@ -89,6 +89,8 @@ class ClientThread[Client]:
             with contextlib.suppress(trio.RunFinishedError):
                 token.run_sync_soon(scope.cancel)
             raise
+        finally:
+            del future  # or it would form a cycle with its error's traceback, and keep the caller's frames in memory
 
     def _start[T](self, ask: Callable[[Client], Awaitable[T]], scope: trio.CancelScope, future: asyncio.Future[T]) -> None:
         try:
@@ -105,6 +107,8 @@ class ClientThread[Client]:
             raise
         except Exception as error:
             _settle_soon(future, future.set_exception, error)
+        finally:
+            del future  # as in `run_for_asyncio`
 
     def _running_token(self) -> trio.lowlevel.TrioToken:
         token = self._token

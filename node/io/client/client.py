@@ -517,9 +517,9 @@ class Client:
         return tuple(link.member.id for link in self.links if link.channel is not None)
 
     @property
-    def round_trip_s(self) -> float:
-        """The round-trip time to the nearest node, or with BFT to as many as must agree on an answer."""
-        return self._links.round_trip_s(self.queries.need or 1)
+    def round_trips_s(self) -> list[float]:
+        """The round-trip times to the connected nodes."""
+        return [link.round_trip for link in self.links if link.channel is not None]
 
     async def wait_connected(self, count: int | None = None, *, leader: bool = False, timeout_s: float = 10.0) -> None:
         """Wait until this client is connected to `count` nodes (default: all), and with `leader` also to the leader.

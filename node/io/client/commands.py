@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
+from copy import copy
 from typing import Any, Final
 
 import trio
@@ -98,7 +99,9 @@ class PendingCommand:
         """Returns the result of a command that is `done`. Raises `error` if it failed, Declined if the state machine has turned
         it down, and OutcomeUnknown if the machine has given it no valid result."""
         if self.error is not None:
-            raise self.error
+            # The error itself would get a traceback that leads back here. Only a full garbage collection frees such a cycle, with
+            # all of the caller's frames, and during an outage a service has one for each request.
+            raise copy(self.error)
         if self.result.startswith(NO_RESULT):
             mistake = self.result[len(NO_RESULT) :].decode(errors="replace")
             raise OutcomeUnknown(f"the command is in log entry {self.index}, but has no result: {mistake}")

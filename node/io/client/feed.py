@@ -202,8 +202,8 @@ class Feed:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones. Items that the user has taken already are ranked, too, unless you pass `exclude_seen=True`.
 
-        The ranking includes the earlier writes of this feed, if a node that has them answers soon. It waits 0.4 s for those that
-        concern this user, and 0.06 s for those of other users, or longer if writes are slow, and with BFT. Otherwise it
+        The ranking includes the earlier writes of this feed, if a node that has them answers soon. It waits 0.3 s for those that
+        concern this user, and 0.06 s for those of other users, or longer if links or disks are slow. Otherwise it
         comes without them, and has `lacks_own_writes`. Even then, it shows no item that this feed has hidden or deleted, and
         takes a user whom this feed has forgotten for unknown. Raises QueryFailed if no node answers within `patience_ms`.
 

@@ -17,12 +17,13 @@ from typing import Final
 from node.ranking.ids import Id
 
 OTHERS_WAIT_S: Final = 0.06
-"""A ranking waits this long for writes that concern only other users. A healthy node has them within milliseconds."""
-OWN_WAIT_S: Final = 0.4
-"""It waits this long for its own user's writes, and for those that concern all. That is enough for an election."""
-OTHERS_WAIT_WRITES: Final = 2
+"""A ranking waits this long for writes that concern only other users, plus the time to ask a distant node. A healthy node has
+them within milliseconds."""
+OWN_WAIT_S: Final = 0.3
+"""It waits this long for its own user's writes, and for those that concern all. That is enough for an election, and leaves time
+for an answer within the half second that drills demand."""
 OWN_WAIT_WRITES: Final = 4
-"""Each wait is longer by the time of so many writes, which shows how slow links and disks are. An election has three rounds like
+"""That wait is longer by the time of so many writes, which shows how slow links and disks are. An election has three rounds like
 that of a write, and the query is a fourth."""
 TIMED_WRITES: Final = 3
 """The quickest of so many recent writes counts. The others may have waited for the end of an outage."""
@@ -135,12 +136,13 @@ class OwnWrites:
 
     # Waiting for them
 
-    def waits(self, user: Id | None, now: float) -> list[Wait]:
-        """Return what a ranking for this user should wait for. It needs a later wait only if the earlier one was in vain."""
+    def waits(self, user: Id | None, now: float, asking_s: float) -> list[Wait]:
+        """Return what a ranking for this user should wait for. It needs a later wait only if the earlier one was in vain.
+        `asking_s`: how long a query may take because of distance."""
         own = max(self._for_all, self._observed.index_of(user), self._forgotten.index_of(user))
         waits = []
         if self.latest > max(own, self._others_given_up) and not self._rests(now):
-            waits.append(Wait(self.latest, OTHERS_WAIT_S + OTHERS_WAIT_WRITES * self._write_s(), is_for_others=True))
+            waits.append(Wait(self.latest, OTHERS_WAIT_S + asking_s, is_for_others=True))
         if own > self._own_given_up:
             waits.append(self._long_wait(own))
         return waits

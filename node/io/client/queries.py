@@ -96,7 +96,7 @@ class Queries:
         self._next_request = next_request
         self._links = links
         self._events = events
-        self.need = need
+        self._need = need
         self._running: dict[RunningQuery, None] = {}
         """All queries in progress. (A dict used as an ordered set.)"""
         self._by_request: dict[int, RunningQuery] = {}
@@ -141,7 +141,7 @@ class Queries:
 
     def change_committee(self, need: int) -> None:
         """The links now lead to another BFT committee, of which `need` members must agree."""
-        self.need = need
+        self._need = need
         for query in self._running:
             if isinstance(query.state, BftQuery):
                 query.replies[:] = [(request, "the committee has changed") for request, _ in query.replies]
@@ -191,10 +191,10 @@ class Queries:
         state: QueryState
         now = trio.current_time()
         usual_s = self._usual_s(options.consistency, now)
-        if self.need is None:
+        if self._need is None:
             state = RaftQuery(options, now, self.budget, self._rng, self._events, usual_s)
         else:
-            state = BftQuery(self.need, options, now, self.budget, self._rng, self._events, self._leads, usual_s)
+            state = BftQuery(self._need, options, now, self.budget, self._rng, self._events, self._leads, usual_s)
         query = RunningQuery(state, prefer, asked)
         self._running[query] = None
         try:
@@ -231,7 +231,7 @@ class Queries:
                 took_s, at = latest.get(link.member.id, (0.0, now))
                 is_recent = now - at < MEMORY_US / 1e6
                 times.append(max(took_s if is_recent else 0.0, link.round_trip))
-        return time_for(times, self.need or 1)
+        return time_for(times, self._need or 1)
 
     def _report(self, query: RunningQuery, request: int, message: Any, now: float) -> QueryResult | None:
         """Pass a reply or a lost connection to the query's state machine. Returns the result of the query once there is one, else
@@ -313,7 +313,7 @@ class Queries:
         """Returns the nodes that may give a fresh answer. Returns none if they are too few, or the caller prefers others."""
         answering = [link for link in self._links if not self._silent(link, now)]
         keeping_up = [link for link in answering if not self._laggards.lags(link.member.id, consistency, now)]
-        if len(keeping_up) < (self.need or 1):
+        if len(keeping_up) < (self._need or 1):
             return []
         preferred = [link for link in answering if prefer in (link.member.id, link.member.domain)]
         return [link for link in preferred or answering if link in keeping_up]

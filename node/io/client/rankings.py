@@ -102,8 +102,10 @@ class RunningRanking:
         return ranking
 
     async def _best_available(self) -> Ranking:
+        # One round trip leads to the node, and in another it learns from the leader what is committed.
+        asking_s = 2 * max(self._client.round_trips_s, default=0.0) + (_AGREEMENT_S if self._client.signs else 0.0)
         try:
-            return await self._after(self._own.waits(self._request.user, self._began)) or await self._from_any_state()
+            return await self._after(self._own.waits(self._request.user, self._began, asking_s)) or await self._from_any_state()
         except BadQuery:
             # The query may name an item or a version that only this node does not have yet.
             ranking = await self._after(self._own.waits_for_all())
@@ -116,8 +118,7 @@ class RunningRanking:
         if self._request.read_own_writes is False:
             return None
         for wait in waits:
-            wait_s = wait.seconds + (_AGREEMENT_S if self._client.signs else 0.0)
-            until_ms = int(min(1000 * wait_s, self._longest_wait_ms()))
+            until_ms = int(min(1000 * wait.seconds, self._longest_wait_ms()))
             try:
                 return self._ranking_of(await self._ask(self._request.options.query, wait.index, until_ms))
             except BadQuery:
@@ -128,7 +129,7 @@ class RunningRanking:
 
     def _longest_wait_ms(self) -> float:
         patience_ms = self._request.options.timeout_ms
-        answer_ms = _RESERVED_ROUND_TRIPS * 1000 * self._client.round_trip_s
+        answer_ms = _RESERVED_ROUND_TRIPS * 1000 * min(self._client.round_trips_s, default=0.0)
         if patience_ms < 2 * answer_ms:
             return patience_ms  # there is time for only one query, and the writes are nearly always there
         return patience_ms - max(_RESERVED_SHARE * patience_ms, answer_ms)

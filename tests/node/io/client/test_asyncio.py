@@ -1,9 +1,12 @@
 """The clients under asyncio, with real nodes."""
 
 import asyncio
+import gc
 import os
 import re
 import threading
+import weakref
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -88,6 +91,32 @@ def test_writes_that_wait_for_a_majority_hold_no_thread_and_delay_no_ranking(clu
             assert "Cancelled" in (await feed.rank("ben", k=100)).items
 
     asyncio.run(main())
+
+
+def test_a_failed_write_frees_its_callers_memory_without_the_garbage_collector(cluster):
+    class Request:
+        pass
+
+    async def handle(feed, request):
+        with suppress(NotDone, OutcomeUnknown):
+            await feed.observe("anna", "Alien", deadline_s=0.05)
+
+    async def main():
+        async with open_feed(cluster.folder) as feed:
+            request = Request()
+            still_there = weakref.ref(request)
+            await asyncio.create_task(handle(feed, request))
+            del request
+            await feed.rank("anna")  # the client's thread has then let go of the error, too
+            return still_there()
+
+    with ExitStack() as afterwards:
+        afterwards.callback(cluster.heal)
+        cluster.partition("n1")
+        afterwards.callback(gc.enable)
+        gc.disable()
+
+        assert asyncio.run(main()) is None
 
 
 def test_closing_ends_the_calls_that_still_wait(cluster):
