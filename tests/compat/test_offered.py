@@ -25,6 +25,8 @@ from sim.virtual.hosts.disk.memory_disk import MemoryDisk
 ROOT = Path(__file__).parents[2]
 NEVER_OFFERED = {("consensus.raft.electing.Electing", "members"), ("consensus.core.CoreView", "vouched_snapshot")}
 """Arguments of documented classes that no page and no example of a release has."""
+GONE = {"node.io.feed.SyncFeed"}
+"""Names that the manual of the last release no longer shows, and that have gone since."""
 EXAMPLES = ("bank", "bank_properties", "bank_total", "brown_out", "fixed_leader")
 
 
@@ -62,6 +64,8 @@ def test_every_command_has_its_flags_and_choices(release, commands):
 def test_every_documented_name_exists_and_has_its_arguments(release):
     broken = {}
     for name, before in recorded(release)["names"].items():
+        if name in GONE:
+            continue
         now = release_surface.arguments(name)
         is_enum = before[:2] == ["value", "names"]  # its arguments are Python's own, and differ between versions of Python
         wanted = [one for one in before if not is_enum and (name, one) not in NEVER_OFFERED]

@@ -44,7 +44,7 @@ class Signer:
 
     def submit(self, session: int, low: int, seqs: Sequence[int], commands: Sequence[bytes]) -> SignedSubmit:
         statement = submit_statement(self.cluster, session, low, seqs, commands)
-        return SignedSubmit(session, low, list(seqs), list(commands), self.key, self.sign(statement))
+        return SignedSubmit(session, low, list(seqs), [bytes(command) for command in commands], self.key, self.sign(statement))
 
     def open_group(self, nonce: int) -> Group:
         message = self.open(nonce)
@@ -52,4 +52,4 @@ class Signer:
 
     def group(self, session: int, low: int, seqs: Sequence[int], commands: Sequence[bytes]) -> Group:
         message = self.submit(session, low, seqs, commands)
-        return signed_commands_group(session, low, seqs, commands, self.key, message.signature)
+        return signed_commands_group(session, low, seqs, message.commands, self.key, message.signature)

@@ -21,7 +21,7 @@ COMMAND = put(b"key", b"value")
 
 def bundle(signer: Signer, hashed_with: str, claimed: str) -> Group:
     signature = signer.sign(submit_statement("bench", PLACES, 0, [1], [COMMAND], hashed_with)) + SUFFIXES[claimed]
-    return signed_commands_group(PLACES, 0, [1], [COMMAND], signer.key, signature)
+    return signed_commands_group(PLACES, 0, [1], [bytes(COMMAND)], signer.key, signature)
 
 
 def test_each_entry_is_applied_and_extends_the_chain_with_the_function_of_its_kind() -> None:
