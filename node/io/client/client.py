@@ -383,7 +383,8 @@ class Client:
         **kwargs: Any,
     ) -> Any:
         """Run the query `name` of a `StateMachine` with these arguments, and return what the method returns. By default the
-        answer includes every write that was acknowledged before the call. The options are those of `query`.
+        answer includes every write that was acknowledged before the call. `query` explains the four options. For its other
+        ones, write `decode_result(client.query(encode_call(name, ...), ...))`.
 
         Raises BadQuery if there is no such query, the number or the names of the arguments do not fit, or the method raises an
         exception. Raises QueryFailed if there is no answer in time."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -101,7 +101,10 @@ class Feed:
 
     async def publish(self, version: str, *, expected: str | None = None, deadline_s: float = 30.0) -> int:
         """Copy the learning model to a new version that never changes, and let it serve. Raises Declined if the name exists, or
-        if `expected` is given and another version serves now."""
+        if `expected` is given and another version serves now.
+
+        Only what was learned is frozen. Users' histories go on, so later users get personal rankings, and later items come
+        last."""
         return await self._write([commands.publish(version, expected)], deadline_s)
 
     async def rollback(self, version: str, *, expected: str | None = None, reset: bool = False, deadline_s: float = 30.0) -> int:
@@ -201,6 +204,7 @@ class Feed:
     ) -> Ranking:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones. Items that the user has taken already are ranked, too, unless you pass `exclude_seen=True`.
+        There may be up to 10,000 `candidates`. Those that the model does not know come last.
 
         The ranking includes the earlier writes of this feed, if a node that has them answers soon. It waits 0.3 s for those that
         concern this user, and 0.06 s for those of other users, or longer if links or disks are slow. Otherwise it
@@ -274,6 +278,11 @@ class Feed:
         """`encode(user, version=version, **lists)` returns the query, which `options` does not have yet."""
         if not isinstance(version, str):
             raise WrongQueryArgument(f'version must be a name, as in version="live", not {arguments.shown(version)}')
+        if lists.get("candidates") == []:
+            # A node refuses an empty list, but the caller's filter may have left nothing. The answer still describes a state.
+            others = {name: ids for name, ids in lists.items() if name != "candidates"}
+            return replace(await self._ranking(encode, user, version, others, options, prefer), items=[], scores=[], new=[])
+
         try:
             options.query = encode(user, version=version, **lists)
         except TypeError, UnicodeEncodeError:

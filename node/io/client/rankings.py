@@ -36,13 +36,14 @@ _BYTES_AN_ID: Final = 9
 class Ranking:
     """Items for a user, the best first, and how good this answer is.
 
-    `items`: their ids. An id that looks like an integer, such as "42", comes back as one.
+    `items`: their ids. A text such as "42" is the same id as that integer, and comes back as one; "007" stays a text.
     `scores`: one for each item. They are comparable only within one ranking.
     `source`: `model` for a personal ranking. `popularity` for the most popular items, which an unknown user gets, and everybody
     from an overloaded node. `static` if nothing was observed yet.
     `version`: that of the model, such as `live`.
-    `age_ms`: how long ago a majority last confirmed that the answering node is up to date. None if none has since it started.
-    `tier`: `fresh` up to an age of one second, then `stale`.
+    `age_ms`: how long ago a majority last confirmed that the answering node is up to date. A node asks for that four times a
+    second. None if it has had no confirmation yet, as in the first moments after its start.
+    `tier`: `fresh` up to an age of one second. `stale` beyond that, or without an age.
     `index`: the ranking includes all writes up to this log entry.
     `node`: the node that answered.
     `new`: the items that hold the places reserved with `new_items`. They are the last ones of `items`.

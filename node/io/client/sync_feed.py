@@ -106,7 +106,10 @@ class SyncFeed:
 
     def publish(self, version: str, *, expected: str | None = None, deadline_s: float = 30.0) -> int:
         """Copy the learning model to a new version that never changes, and let it serve. Raises Declined if the name exists, or
-        if `expected` is given and another version serves now."""
+        if `expected` is given and another version serves now.
+
+        Only what was learned is frozen. Users' histories go on, so later users get personal rankings, and later items come
+        last."""
         return _finish(self._feed.publish(version, expected=expected, deadline_s=deadline_s))
 
     def rollback(self, version: str, *, expected: str | None = None, reset: bool = False, deadline_s: float = 30.0) -> int:
@@ -179,6 +182,7 @@ class SyncFeed:
     ) -> Ranking:
         """Return the `k` items that fit a user best, out of `candidates` or of all items. If the user is None or unknown, these
         are the most popular ones. Items that the user has taken already are ranked, too, unless you pass `exclude_seen=True`.
+        There may be up to 10,000 `candidates`. Those that the model does not know come last.
 
         The ranking includes the earlier writes of this feed, if a node that has them answers soon. It waits 0.3 s for those that
         concern this user, and 0.06 s for those of other users, or longer if links or disks are slow. Otherwise it

@@ -186,6 +186,10 @@ def test_a_caller_who_demands_the_write_gets_an_error(cluster, demand):
         feed.rank("ben", **options)
 
 
+def test_no_candidates_give_no_items(cluster):
+    assert cluster.feed().rank("anna", candidates=[]).items == []
+
+
 def test_a_bad_query_stays_one_during_an_outage(cluster):
     feed = cluster.feed()
     strand(cluster, lambda: feed.observe("anna", "new"))
