@@ -32,7 +32,7 @@ from node.state.state import ReplicatedState, SignedOutcome
 
 RING = Ring()
 ANN, BOB = RING.signer("ann"), RING.signer("bob")
-COMMAND = append(b"k", b"v")
+COMMAND = bytes(append(b"k", b"v"))
 LATER = 1000 * PLACES
 """A session that this node's log does not contain yet."""
 

@@ -36,7 +36,7 @@ from node.state.signed_requests import SIGNATURE_BYTES, RequestCheck, open_state
 SESSION = 3 * PLACES
 RING = Ring()
 ANN = RING.signer("ann")
-COMMAND = append(b"k", b"v")
+COMMAND = bytes(append(b"k", b"v"))
 
 
 def new_check(ring: Ring, cluster: str = "bench") -> RequestCheck:

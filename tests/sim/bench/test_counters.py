@@ -28,7 +28,7 @@ from node.state.signed_requests import open_statement, submit_statement
 from sim.bench.loads import Load
 from sim.bench.systems import cluster
 
-UPDATE = put(b"key-0000000001", bytes(256))
+UPDATE = bytes(put(b"key-0000000001", bytes(256)))
 
 
 class Counted:

@@ -34,13 +34,13 @@ def test_no_answer_is_stale_beside_fresh_nodes_and_a_node_that_has_recovered_is_
         cluster.partition(alone)
         cluster.sleep(2)
 
-        assert {client.query(KEY).tier for _ in range(12)} == {"fresh"}
+        assert {client.query(KEY, Consistency.ANY).tier for _ in range(12)} == {"fresh"}
         assert client.status(alone)["queries_answered"] == 1
 
         cluster.heal()
         cluster.sleep(2)
         for _ in range(12):
-            client.query(KEY)
+            client.query(KEY, Consistency.ANY)
 
         assert client.status(alone)["queries_answered"] > 3
 
@@ -50,7 +50,7 @@ def test_if_all_nodes_are_stale_only_the_first_query_asks_them_all(cluster):
     cluster.partition("n1", "n2", "n3")
     cluster.sleep(2)
 
-    assert {client.query(KEY).tier for _ in range(20)} == {"stale"}
+    assert {client.query(KEY, Consistency.ANY).tier for _ in range(20)} == {"stale"}
     assert answered(cluster) == 3 + 19
 
 
@@ -62,7 +62,7 @@ def test_a_stale_answer_is_returned_in_time_if_the_other_nodes_have_just_stopped
 
     for _ in range(3):  # nodes take turns, so one of these queries begins with the stale node
         began = cluster.now()
-        assert client.query(KEY, patience_ms=40, hedge_ms=5).node == alone
+        assert client.query(KEY, Consistency.ANY, patience_ms=40, hedge_ms=5).node == alone
         assert cluster.now() - began < 0.04
 
 
@@ -71,7 +71,7 @@ def test_a_preferred_node_answers_although_it_is_stale(cluster):
     cluster.partition(alone)
     cluster.sleep(2)
 
-    assert {client.query(KEY, prefer=alone).node for _ in range(3)} == {alone}
+    assert {client.query(KEY, Consistency.ANY, prefer=alone).node for _ in range(3)} == {alone}
 
 
 def test_only_one_linearizable_query_waits_for_a_node_that_is_slow_to_reach_a_quorum(cluster):

@@ -12,12 +12,11 @@ from typing import Any
 import numpy as np
 import pytest
 from client_peer import PeerWorld, client_of
+from machine_client import MachineClient
 from trio.testing import MockClock
 
 from node.io.client import BadCommand, BadQuery, Feed, SyncFeed
-from node.io.client.commands import PendingCommand
-from node.io.client.types import QueryResult
-from node.ranking import RankingMachine, commands, queries
+from node.ranking import commands, queries
 
 NAN = float("nan")
 GOOD = [(user, user % 7) for user in range(600)]
@@ -28,34 +27,9 @@ class Colour(enum.StrEnum):
     RED = "red"
 
 
-class Recorder:
-    """Stands in for a client. It applies commands to a machine, and answers every query with an empty ranking."""
-
-    def __init__(self) -> None:
-        self.sent: list[bytes] = []
-        self._machine = RankingMachine()
-        self._machine.apply([commands.configure()])
-
-    async def run(self, ask: Any) -> Any:
-        return await ask(self)
-
-    async def settle(self, batch: Sequence[bytes], deadline_s: float) -> list[PendingCommand]:
-        self.sent += batch
-        settled = [PendingCommand(command, deadline_s, None) for command in batch]
-        for pending, result in zip(settled, self._machine.apply(list(batch)), strict=True):
-            pending.index, pending.place, pending.chain, pending.result = 1, 0, b"", result
-            pending.settle()
-        return settled
-
-    async def run_query(self, options: Any, prefer: str | None) -> QueryResult:
-        self.sent.append(options.query)
-        answer = queries.encode_ranking(queries.Ranking("model", "live", [], []))
-        return QueryResult(1, b"", 0, "fresh", answer, "n1", False, options.consistency)
-
-
 @pytest.fixture
 def feed() -> Any:
-    client: Any = Recorder()
+    client: Any = MachineClient()
     return Feed(client)
 
 

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import warnings
-from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 import pytest
+from machine_client import MachineClient
 
 from node.io.client import BadCommand, Feed
-from node.io.client.types import QueryResult, Result
-from node.protocol import Consistency
-from node.ranking import RankingMachine, commands, queries
 from node.ranking.batches import factor_batches
 
 pandas = pytest.importorskip("pandas")
@@ -24,26 +21,9 @@ IDS = ["cup", "pot", "pan"]
 GENRES = ["action", "comedy"]
 
 
-class Model:
-    """Stands in for a client, with a machine of its own."""
-
-    def __init__(self) -> None:
-        self.sent: list[bytes] = []
-        self._machine = RankingMachine()
-        self._machine.apply([commands.configure()])
-
-    async def submit_many(self, batch: Sequence[bytes]) -> list[Result]:
-        self.sent += batch
-        return [Result(1, 0, b"", result, 1) for result in self._machine.apply(list(batch))]
-
-    async def query(self, query: bytes, consistency: Consistency, **options: Any) -> QueryResult:
-        assert query == queries.stats()
-        return QueryResult(1, b"", 0, "fresh", self._machine.query(query), "n1", False, consistency)
-
-
 @pytest.fixture
 def feed() -> Any:
-    client: Any = Model()
+    client: Any = MachineClient()
     return Feed(client)
 
 

@@ -1,6 +1,6 @@
 """The default campaign catches each mutant of the ranking machine, with the check that is meant for it.
 
-The campaigns of `.ci/run` show that the unchanged source passes the same seeds."""
+The campaigns of `.ci/run --long seeds` show that the unchanged source passes the same seeds."""
 
 from __future__ import annotations
 
