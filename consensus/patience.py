@@ -1,8 +1,9 @@
 """A time-out that follows the world. Raft, the BFT log and the clients all use it.
 
 A fixed time-out fails in a cluster that has become slow as a whole. Every attempt is given up just before it would have
-succeeded, and repeating it adds to the load. So whoever waits for something reports how long such waits take at present, and the
-time-out rises to that. It falls again within seconds, because the next failure must be noticed as soon as ever.
+succeeded, and repeating it adds to the load. So whoever waits for something reports how long such waits take, and the time-out
+rises to that. It must fall again soon, because the next failure must be noticed as quickly as ever. If a measurement shows that
+the trouble is over, it falls at once (`measured`). Otherwise it fades within seconds (`needed`, `relax`).
 
 Only what has happened counts, never what has failed to happen. Silence therefore stretches nothing, and after a power cut or a
 partition the time-outs are as short as before it.
@@ -30,23 +31,32 @@ class Patience:
     def __init__(self, configured: int, longest: int) -> None:
         self.configured = configured
         self.timeout = configured
-        """The time-out, as of the last call of `needed` or `relax`."""
+        """The time-out, as of the last call of a method."""
         self._longest = longest
         self._peak = 0  # the need from which the time-out is falling
         self._peak_at = 0
 
     def needed(self, duration: int, now: int) -> None:
-        """Note that a time-out of this length was needed. One call at most doubles the time-out, so that a single long pause of
-        a machine does not delay the next failover by as much."""
-        duration = min(duration, 2 * self.timeout, self._longest)
-        faded = self._faded_peak(max(now - self._peak_at, 0))
-        if duration >= faded:
-            self._peak, self._peak_at = duration, now
-        self.timeout = max(self.configured, duration, faded)
+        """Note that one wait has needed a time-out of this length. One call at most doubles the time-out, so that a single long
+        pause of a machine does not delay the next failover by as much."""
+        self._follow(min(duration, 2 * self.timeout), self._longest, now)
+
+    def measured(self, duration: int, now: int) -> None:
+        """Note that probes show a time-out of this length to be needed at present. The next probe soon corrects a wrong value,
+        so the time-out follows at once, and what it remembers can at most double it."""
+        self._follow(duration, 2 * max(duration, self.configured), now)
 
     def relax(self, now: int) -> None:
         """Let the time-out shrink if it has not been needed lately."""
         self.needed(0, now)
+
+    def _follow(self, duration: int, longest_remembered: int, now: int) -> None:
+        duration = min(duration, self._longest)
+        faded = self._faded_peak(max(now - self._peak_at, 0))
+        remembered = min(faded, longest_remembered)
+        if duration >= remembered:
+            self._peak, self._peak_at = duration, now
+        self.timeout = max(self.configured, duration, remembered)
 
     def _faded_peak(self, age: int) -> int:
         if age >= MEMORY_US:

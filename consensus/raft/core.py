@@ -29,6 +29,7 @@ from consensus.raft.extensions.leadership_transfer import LeadershipTransfer, Ti
 from consensus.raft.extensions.log_conflicts import LogConflicts
 from consensus.raft.extensions.log_lending import LentEntries, LogLending
 from consensus.raft.extensions.probes import Echo, Pulse
+from consensus.raft.extensions.resumption import Resumption
 from consensus.raft.extensions.signs_of_life import Alive, SignsOfLife
 from consensus.raft.extensions.slow_leader.bandwidth_probe import MESSAGE_BYTES
 from consensus.raft.extensions.slow_leader.detector import SlownessDetector
@@ -101,6 +102,7 @@ class RaftCore:
         self.domains = CommitDomains(state, timeouts, domains or {})
         self.eligibility = Eligibility(state, timeouts, self.space, self.disk_speed)
         self.step_down = StepDown(state, timeouts, self.space, self.disk_speed, self.domains)
+        self.resumption = Resumption(state, self.eligibility)
         self.slowness = SlownessDetector(state, election, self.eligibility, self.disk_speed, self.domains, rng)
         self.survey = Survey(state, election, self.eligibility, self.space, self.disk_speed, self.domains)
         self.transfer = LeadershipTransfer(state, election, self.eligibility, self.slowness, self.survey)
@@ -356,8 +358,6 @@ class RaftCore:
 
         if granted:
             self.adaptive_timeouts.on_pre_vote_granted(sender, message, now, out)
-        else:
-            self.adaptive_timeouts.on_pre_vote_refused(now)
         if not self.lending.ask_for_entries(sender, message, now, out):
             self.announcements.answer(sender, message, now, out)
 
@@ -372,8 +372,7 @@ class RaftCore:
     # -------------------------------------------------------------------------------------------------- leaders
 
     def _become_leader(self, now: int, out: Out) -> None:
-        self.election.become_leader(out)
-        self.leading = leader = LeaderState(
+        leader = LeaderState(
             self.state,
             self.timeouts,
             now,
@@ -381,14 +380,26 @@ class RaftCore:
             commit_limit=self.domains.commit_limit if self.domains.is_on else None,
             awaits_successor=self.transfer.awaits_successor,
         )
-
         self.lending.bound_term = self.state.term
+        self.readmissions.begin_term()
+        self._lead(leader, now, out)
+        leader.begin(now, out)
+
+    def _resume_if_heard(self, now: int, out: Out) -> None:
+        """Lead again if this server has stepped down only because its followers were late."""
+        leader = self.resumption.take_if_heard(now)
+        if leader is not None:
+            self._lead(leader, now, out)
+            self._tick_as_leader(leader, now, out)
+
+    def _lead(self, leader: LeaderState, now: int, out: Out) -> None:
+        self.election.become_leader(out)
+        self.leading = leader
+
         self.transfer.begin_term(leader.progress)
         self.step_down.begin_term(now)
         self.announcements.begin_term(now)
-        self.readmissions.begin_term()
         self.peer_stamps.end_election()
-        leader.begin(now, out)
 
     def _tick_as_leader(self, leader: LeaderState, now: int, out: Out) -> None:
         """Once in each heartbeat interval: step down if there is a reason, and otherwise send heartbeats."""
@@ -398,6 +409,8 @@ class RaftCore:
         if reason is Reason.REMOVED:
             leader.send_last_heartbeats(now, out)
             self.transfer.hand_over_at_once(now, out)
+        if reason is Reason.NO_QUORUM:
+            self.resumption.suspend(leader)
         if reason is not None:
             self._become_follower(self.state.term, None, now, out)
             return
@@ -431,6 +444,10 @@ class RaftCore:
         return refusal
 
     def _on_append_entries_reply(self, sender: NodeId, message: AppendEntriesReply, now: int, out: Out) -> None:
+        if self.leading is None:
+            self.resumption.on_reply(sender, message, now)
+            self._resume_if_heard(now, out)
+
         leader = self.leading
         if leader is None or message.term != self.state.term:
             sometimes("a reply is ignored: this server no longer leads the term of the reply")
@@ -614,7 +631,7 @@ class RaftCore:
         self._set_deadline(now)
 
     def _send_probes(self, now: int, out: Out) -> None:
-        self.adaptive_timeouts.update(self.slowness.fresh_links(), self.slowness.sync_time(now), now)
+        self._adapt_timeouts(now, out)
         if not self.state.unfinished_writes:
             self.state.record_deferred(now, out)
         must_take_over = self.slowness.tick(now, out)
@@ -622,10 +639,16 @@ class RaftCore:
             sometimes("a follower takes over from a slow leader without being asked")
             self._take_over(now, out)
 
+    def _adapt_timeouts(self, now: int, out: Out) -> None:
+        self.adaptive_timeouts.update(self.slowness.links(), self.slowness.sync_time(now), now)
+        self._resume_if_heard(now, out)
+
     def _on_probe(self, sender: NodeId, message: Pulse, now: int, out: Out) -> None:
         self._judge_stamps(message.stamps, now, out)
         self.slowness.on_probe(sender, message, self.rollback.history.stamp(out), now, out)
         self.transfer.on_probe(sender, message, now, out)
+        if self.slowness.lateness(sender) > self.timeouts.election // 2:
+            self._adapt_timeouts(now, out)  # a timer may expire before the next round of probes
 
     def _on_echo(self, sender: NodeId, message: Echo, now: int, out: Out) -> None:
         self.slowness.on_echo(sender, message, now, out)

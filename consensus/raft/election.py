@@ -320,5 +320,5 @@ class Election:
 
         # One heartbeat interval less than the shortest election time-out. Otherwise the first server to time out could be
         # refused by a peer that received the last heartbeat a moment later.
-        timeout_us = self.timeouts.silence - self._timing.heartbeat
+        timeout_us = self.timeouts.election - self._timing.heartbeat
         return self.leader is not None and now - self.heard_leader_at < timeout_us

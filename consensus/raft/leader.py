@@ -1,8 +1,8 @@
 """What a Raft leader does and stores. It replicates and commits entries (paper 5.3 and 5.4.2), gives out read indexes (thesis
 6.4), and carries out changes of the members (section 6).
 
-A `LeaderState` object is created when a server wins an election and dropped when it steps down. So no state is carried over
-from one term as leader to the next.
+A `LeaderState` object is created when a server wins an election and serves only that term. So no state is carried over from
+one term as leader to the next.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ class Timeouts:
     """The time-outs that one server uses at present, in microseconds. They have the values of `Timing`, unless an extension has
     stretched them."""
 
-    __slots__ = ("election", "round_trip", "silence", "stall", "timing", "vote")
+    __slots__ = ("election", "round_trip", "stall", "timing", "vote")
 
     def __init__(self, timing: Timing) -> None:
         self.timing = timing
@@ -75,8 +75,5 @@ class Timeouts:
         """For what also needs a write at the peer, such as a vote or an acknowledgement."""
         self.stall = timing.stall
         """For a write to this server's disk."""
-        self.silence = timing.election
-        """After this long without a message from its leader, a server helps to elect another one. This is the only time-out by
-        which a server can make others wait, so it must not be stretched by a trouble that is over."""
         self.round_trip = 0
         """The round trip to a quorum, or 0 if it is not known."""

@@ -28,6 +28,26 @@ def test_one_long_pause_only_doubles_the_time_out():
     assert patience.timeout == 200 * MS
 
 
+def test_a_measurement_is_followed_at_once_up_to_the_limit():
+    patience = Patience(100 * MS, 20 * SECOND)
+
+    patience.measured(10 * SECOND, 0)
+    assert patience.timeout == 10 * SECOND
+
+    patience.measured(60 * SECOND, 0)
+    assert patience.timeout == 20 * SECOND
+
+
+def test_what_a_time_out_remembers_at_most_doubles_what_is_measured():
+    patience = grown_to(8 * SECOND)
+
+    patience.measured(SECOND, 0)
+    assert patience.timeout == 2 * SECOND
+
+    patience.measured(MS, 0)
+    assert patience.timeout == 200 * MS
+
+
 def test_the_time_out_stops_at_its_limit():
     assert grown_to(60 * SECOND, longest=3 * SECOND).timeout == 3 * SECOND
 

@@ -12,6 +12,7 @@ Who leads
     leadership_transfer   a leader asks a better server to take over (thesis 3.10), after a `survey` of who could
     slow_leader           a leader that works, but slowly, is replaced
     step_down             a leader that cannot commit steps down
+    resumption            a leader whose followers were only late takes up its term again
     log_lending           a server that alone reaches a majority gets the entries that it needs to be elected
 Slow clusters
     probes                the servers measure their links

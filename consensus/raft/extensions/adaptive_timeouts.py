@@ -1,6 +1,6 @@
 """Stretches the time-outs while the whole cluster is slow. With fixed ones, it would hold elections without end.
 
-Each time-out has its configured value, unless what it waits for takes longer (`consensus.patience`). A server's probes
+Each time-out has its configured value, unless what it waits for takes longer at present (`consensus.patience`). A server's probes
 (`consensus.raft.extensions.probes`) give the two measurements:
 
 round trip  to the quickest quorum, or to the leader if that is longer. It includes queues on the links, and waits for a CPU.
@@ -10,8 +10,7 @@ A quorum decides, because one slow or dead node must be replaced and not be wait
 time-out, because signs of life do not wait for them. So a dead leader is noticed as soon with slow disks as with quick ones.
 
 In a slow cluster an election lasts far longer than the time after which the others would begin their own. So whoever takes part
-in one waits for it (`Timeouts.vote`), and of two servers that ask for pre-votes at the same time, one yields. A server that only
-remembers a slow link holds up nobody: towards others, it goes by its present measurements (`Timeouts.silence`).
+in one waits for it (`Timeouts.vote`), and of two servers that ask for pre-votes at the same time, one yields.
 """
 
 from __future__ import annotations
@@ -53,28 +52,39 @@ class AdaptiveTimeouts:
         """The sync time of a quorum, or 0 if no quorum is heard."""
 
     def update(self, links: Mapping[NodeId, Link], own_sync_time: int, now: int) -> None:
-        """Called with each round of probes. `links`: those whose echoes are fresh."""
+        """Called with each round of probes, and whenever a peer's probe arrives very late."""
         timeouts, node, members = self._timeouts, self._state.node, self._state.log.membership
         election_before, vote_before = timeouts.election, timeouts.vote
 
-        round_trips = {name: link.shortest() for name, link in links.items()} | {node: 0}
-        waits = {name: link.longest_expected() for name, link in links.items()} | {node: 0}
-        syncs = {name: link.peer_sync_time for name, link in links.items()} | {node: own_sync_time}
+        fresh = {name: link for name, link in links.items() if link.is_fresh}
+        round_trips = {name: link.shortest() for name, link in fresh.items()} | {node: 0}
+        syncs = {name: link.peer_sync_time for name, link in fresh.items()} | {node: own_sync_time}
         timeouts.round_trip = _of_quickest_quorum(members, round_trips)
         self.sync_time = _of_quickest_quorum(members, syncs)
-        # Only a leader's links carry entries, so a follower's other links say little about when a heartbeat comes.
-        links_need = max(_of_quickest_quorum(members, waits), waits.get(self._election.leader or node, 0))
 
-        self._for_election.needed(links_need, now)
-        self._for_vote.needed(links_need + VOTE_SYNCS * self.sync_time, now)
-        self._for_stall.needed(STALL_SYNCS * self.sync_time, now)
+        links_need = self._links_need(links)
+        if links_need == NEVER:
+            # Silence does not show that the cluster is quick again. The echoes may be waiting behind a backlog.
+            for patience in (self._for_election, self._for_vote, self._for_stall):
+                patience.relax(now)
+        else:
+            self._for_election.measured(links_need, now)
+            self._for_vote.measured(links_need + VOTE_SYNCS * self.sync_time, now)
+            self._for_stall.measured(STALL_SYNCS * self.sync_time, now)
         timeouts.election = self._for_election.timeout
         timeouts.vote = self._for_vote.timeout
         timeouts.stall = self._for_stall.timeout
-        timeouts.silence = max(timeouts.timing.election, min(links_need, timeouts.election))
 
         if not self._state.conflict_index:
             self._rescale_timer(election_before, vote_before, now)
+
+    def _links_need(self, links: Mapping[NodeId, Link]) -> int:
+        """Return how long the next round trip to a quorum and to the leader may take, or NEVER if no quorum is heard."""
+        waits = {name: link.longest_expected() for name, link in links.items() if link.is_heard} | {self._state.node: 0}
+        to_quorum = quorum.time_of_quickest(self._state.log.membership.quorums, waits)
+        # Only a leader's links carry entries, so a follower's other links say little about when a heartbeat comes.
+        to_leader = waits.get(self._election.leader or "", 0)
+        return max(to_quorum, to_leader)
 
     def _rescale_timer(self, election_before: int, vote_before: int, now: int) -> None:
         """Adapt the running election timer to the new time-outs. It must shrink, so that it does not outlast a trouble. And it
@@ -107,15 +117,6 @@ class AdaptiveTimeouts:
         sometimes("a server leaves a slow election to a rival")
         self._yielded_term = message.term
         election.reset_for_election(now)
-
-    def on_pre_vote_refused(self, now: int) -> None:
-        """This server may be the only one that can win. So if it waits for its silent leader only because it remembers an
-        earlier trouble, let its timer expire now."""
-        election = self._election
-        remembers = self._timeouts.election > self._timeouts.silence
-        if remembers and election.leader is not None and not election.hears_leader(now):
-            sometimes("a server that only remembers a slow link campaigns at once")
-            election.deadline = now
 
 
 def _of_quickest_quorum(members: Membership, times: Mapping[NodeId, int]) -> int:

@@ -4,6 +4,9 @@ Every server sends each voter a *probe* several times a second, and gets an echo
 through the same main loop. So a round trip grows with whatever would delay a write: a late, narrow or lossy link, or a process
 that waits for its CPU. `slow_leader` sends the probes, and both it and `adaptive_timeouts` use the measurements.
 
+When links suddenly become slow, the first echo takes a whole round trip. The peers' own probes show it in half the time, because
+they arrive further apart than they were sent. The difference is the link's *lateness*. It needs no common clock.
+
 The *distance* of a link is the shortest round trip that it has had. It belongs to the link and not to a quorum, so it outlasts a
 change of the members. Both ends remember it, so it also outlasts a restart of one of them.
 """
@@ -76,13 +79,30 @@ class Echo:
 class Link:
     """The round trips to one peer. Times are in microseconds."""
 
-    __slots__ = ("_distance_at", "_echoed", "_longest", "_round_trips", "_unanswered", "distance", "peer_sync_time")
+    __slots__ = (
+        "_distance_at",
+        "_echoed",
+        "_longest",
+        "_probe_arrived_at",
+        "_probe_sent_at",
+        "_round_trips",
+        "_sent_since_probe",
+        "_unanswered",
+        "distance",
+        "lateness",
+        "peer_sync_time",
+    )
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=WINDOW)
         self._unanswered = 0
         self._echoed = -NEVER  # when the newest probe was sent that the peer has answered
         self._longest = 0  # of the latest round trips that ended between the same two probes
+        self._probe_sent_at = NEVER  # of the peer's latest probe, by the peer's clock
+        self._probe_arrived_at = 0
+        self._sent_since_probe = 0
+        self.lateness = 0
+        """By how much the way from the peer has become longer."""
         self.peer_sync_time = 0
         self.distance = NEVER
         self._distance_at = 0
@@ -96,10 +116,27 @@ class Link:
     def is_fresh(self) -> bool:
         return self.answers and self._unanswered < FRESH_PROBES
 
+    @property
+    def is_heard(self) -> bool:
+        """Whether echoes arrive, or late probes show why they are overdue."""
+        return self.is_fresh or self.lateness > 0
+
     def sent(self) -> None:
         self._unanswered += 1
         if self._unanswered >= SILENT_PROBES:
             self._round_trips.clear()
+
+        self._sent_since_probe += 1
+        if self._sent_since_probe >= FRESH_PROBES:
+            self.lateness = 0
+
+    def probed(self, sent_at: int, now: int) -> None:
+        """Note that a probe of the peer has arrived, which it has sent at `sent_at` by its own clock."""
+        # Otherwise it is the first probe, a late copy, or from a peer that has started again with another clock.
+        if sent_at > self._probe_sent_at:
+            growth = (now - self._probe_arrived_at) - (sent_at - self._probe_sent_at)
+            self.lateness = max(self.lateness + growth, 0)
+        self._probe_sent_at, self._probe_arrived_at, self._sent_since_probe = sent_at, now, 0
 
     def echoed(self, echo: Echo, now: int) -> None:
         if echo.sent_at <= self._echoed:
@@ -110,6 +147,7 @@ class Link:
         self._longest = round_trip if self._unanswered else max(self._longest, round_trip)
         self._echoed, self._unanswered, self.peer_sync_time = echo.sent_at, 0, echo.sync
         self._round_trips.append(round_trip)
+        self.lateness = min(self.lateness, round_trip // 2)  # or the drift between the two clocks would add up
 
         self.distance = round_trip if now - self._distance_at > DISTANCE_US else min(self.distance, round_trip)
         if 2 * round_trip <= 3 * self.distance:  # the record itself is seldom reached again
@@ -134,5 +172,8 @@ class Link:
     def longest_expected(self) -> int:
         """Return how long the next round trip may take. As in TCP (RFC 6298), a steady delay needs only a small margin, and a
         sudden one a large margin."""
-        surprise = max(self._longest - self.shortest(), 0)
-        return self._longest + self._longest // 5 + SURPRISE_FACTOR * surprise
+        round_trip, surprise = 2 * self.lateness, 0
+        if self.is_fresh:
+            round_trip = max(round_trip, self._longest)
+            surprise = max(self._longest - self.shortest(), 0)
+        return round_trip + round_trip // 5 + SURPRISE_FACTOR * surprise

@@ -7,7 +7,7 @@ These are all the ways in which a leadership ends. The methods are those of `con
 
 1. It learns of a later term (Figure 2): `_on_later_term`, and `snapshot_installed` for the term of a snapshot. A leader ignores
    the term of a request for votes (thesis 4.2.3), unless the candidate takes over because the leader has asked it or is slow.
-2. It finds one of the five reasons below: `_tick_as_leader`.
+2. It finds one of the five reasons below: `_tick_as_leader`. After NO_QUORUM, it may still take up its term again (`resumption`).
 3. It cannot commit, because it hears too few groups of servers (`commit_domains`). Another server could, but the leader has no
    link to that one, and so cannot ask it to take over: `_tick_as_leader`.
 4. It is shut down, or its state is in quarantine: `resign`.

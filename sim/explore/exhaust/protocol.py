@@ -212,6 +212,7 @@ def _reset(core: RaftCore, ticket: int) -> None:
         core.transfer.search._asked_at = core.transfer.search._surveyed_at = 0
 
     # What is left over from an earlier term makes no difference.
+    core.resumption.forget_if_over()
     if core.leading is None:
         core.step_down.begin_term(NOW)
         core.announcements.begin_term(NOW)

@@ -2,7 +2,7 @@
 (`Plan.failovers`). A round gives the cluster some troubles, heals them, waits a few seconds, and cuts the power of a domain.
 
 Writes must go on if the harness knows that the other nodes are a quorum. They must also go on if the status has just said so. To
-test that, a follower is given a lasting fault before some of the cuts.
+test that, a follower is given a lasting fault before some of the cuts. And links that are all late must not cost Raft an election.
 
 The limit follows from the plan's time-outs and from the delays that the round has caused. No node is asked for its time-outs.
 """
@@ -28,6 +28,8 @@ NAME: Final = "failover"
 SKIPPED: Final = "failovers skipped"
 BY_STATUS: Final = "failovers that only the status has promised"
 """Counters in `RunResult.notes`. A cut is skipped if neither the harness nor the status says that the cluster can spare it."""
+LATE_LINKS: Final = "spells of late links that a leader must outlast"
+"""A counter, too."""
 STEADY_PAUSES_US: Final = (40_000, 80_000)
 """Around the cut, one client makes no longer pauses than these."""
 
@@ -142,15 +144,39 @@ class FailoverRounds:
         else:
             sickness.infect(kind, nodes)
         self._story.append(f"{', '.join(nodes)}: {kind} for {lasts_us / 1e6:.1f} s")
-        yield lasts_us
+        if kind == LATE and nodes == world.names:
+            yield from self._keep_leader(leader, delay_us, lasts_us)
+        else:
+            yield lasts_us
         sickness.cure()
         if kind == LATE:
             yield delay_us  # the messages that are under way, and the answers to them, are still late
+            if world.plan.protocol == "raft":
+                return 0  # its time-outs follow the links at once
 
         has_led = not world.protocol.byzantine and (leader in nodes or world.leader() != leader)
         if self._can_spare(nodes) and not has_led:
             return 0
         return delay_us if kind == LATE else lasts_us
+
+    def _keep_leader(self, leader: str | None, delay_us: int, lasts_us: int) -> Iterator[int]:
+        """Wait while all links are late. If nothing else is wrong, no other Raft node could do better than the leader."""
+        world = self._world
+        is_only_trouble = len(self._story) == 1 and not world.plan.weather.loss and not world.plan.priorities
+        if leader is None or world.plan.protocol != "raft" or not is_only_trouble:
+            yield lasts_us
+            return
+
+        term = self._highest_term()
+        yield lasts_us
+        world.count(LATE_LINKS)
+        if self._highest_term() > term:
+            text = f"{leader} loses term {term}, although all round trips have only become {delay_us / 1e6:.1f} s longer"
+            raise Violation("leader stability", text, [leader])
+
+    def _highest_term(self) -> int:
+        cores = [self._world.core(name) for name in self._world.members]
+        return max([core.observe().term for core in cores if core is not None])
 
     def _cut(self, handicapped: Sequence[str], limit_us: int, when: str) -> Iterator[int]:
         world = self._world

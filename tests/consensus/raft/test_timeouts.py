@@ -5,7 +5,7 @@ from raft_solo import FIVE, THREE, Solo
 
 from consensus.core import Role
 from consensus.raft import Timing
-from consensus.raft.extensions.probes import Echo, Link
+from consensus.raft.extensions.probes import FRESH_PROBES, Echo, Link
 from consensus.raft.messages import PreVote, PreVoteReply, ReadRequest, RequestVote, RequestVoteReply
 
 MS, SECOND = 1000, 1_000_000
@@ -118,33 +118,79 @@ def test_the_time_outs_shrink_again_within_ten_seconds():
     assert values(timeouts) == CONFIGURED
 
 
+def test_the_first_quick_echoes_bring_the_time_outs_down_to_twice_their_configured_values():
+    core = Solo().core
+    measure(core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, syncs=dict.fromkeys(THREE, SECOND))
+    link, now = Link(), 3 * SECOND
+
+    link.echoed(Echo(now - MS, MS), now)
+    core.adaptive_timeouts.update({"n2": link}, MS, now)
+
+    assert values(core.timeouts) == tuple(2 * value for value in CONFIGURED)
+
+
+def test_silence_lets_them_fade_slowly_because_the_echoes_may_wait_behind_a_backlog():
+    core = Solo().core
+    measure(core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND})
+
+    core.adaptive_timeouts.update({}, MS, 3 * SECOND)
+
+    assert core.timeouts.election > 4 * SECOND
+
+
+def probed(*times_ms):
+    """Returns a link over which probes have arrived, each given as (when it was sent, when it arrived)."""
+    link = Link()
+    for sent_ms, arrived_ms in times_ms:
+        link.probed(sent_ms * MS, arrived_ms * MS)
+    return link
+
+
+@pytest.mark.parametrize(
+    ("times_ms", "lateness_ms"),
+    [
+        pytest.param([(0, 9000), (150, 9150)], 0, id="the clocks differ"),
+        pytest.param([(0, 0), (150, 950), (300, 1100)], 800, id="the link has become slow"),
+        pytest.param([(0, 0), (150, 450), (300, 450), (450, 450)], 0, id="it has stood still, and has caught up"),
+        pytest.param([(0, 0), (5000, 5000)], 0, id="the peer was paused or cut off"),
+        pytest.param([(9000, 0), (20, 5000)], 0, id="it has started again with another clock"),
+    ],
+)
+def test_probes_that_arrive_further_apart_than_they_were_sent_show_a_late_link(times_ms, lateness_ms):
+    assert probed(*times_ms).lateness == lateness_ms * MS
+
+
+def test_a_late_link_stretches_the_election_time_out_before_any_echo_has_come():
+    core = Solo().core
+
+    core.adaptive_timeouts.update({"n2": probed((0, 0), (150, 950))}, MS, 950 * MS)
+
+    assert core.timeouts.election > 2 * 800 * MS
+
+
+def test_a_quick_echo_ends_the_lateness_so_that_the_drift_of_the_clocks_does_not_add_up():
+    link = probed((0, 0), (150, 950))
+
+    link.echoed(Echo(948 * MS, MS), 950 * MS)
+
+    assert link.lateness == MS
+
+
+def test_a_peer_whose_late_probes_have_stopped_counts_as_silent():
+    link = probed((0, 0), (150, 950))
+
+    for _ in range(FRESH_PROBES):
+        link.sent()
+
+    assert not link.is_heard
+
+
 def recovered_follower():
     """Returns a follower of n2 whose links were late until just before its last probe. It has just heard its leader."""
     solo = Solo()
     measure(solo.core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, leader="n2", since=solo.clock - 13 * SECOND)
-    solo.core.adaptive_timeouts.update({}, MS, solo.clock - 10 * SECOND)
-    assert solo.core.timeouts.election > 4 * SECOND
     solo.follow(1)
     return solo
-
-
-def test_a_follower_that_only_remembers_late_links_grants_a_pre_vote_as_soon_as_any_other():
-    solo = recovered_follower()
-
-    solo.later(DEFAULT.election)
-    solo.give("n3", PreVote(2, 0, 0))
-
-    assert solo.said(PreVoteReply) == [("n3", PreVoteReply(2, True))]
-
-
-def test_it_also_campaigns_at_once_if_the_peer_that_has_lost_the_leader_cannot_be_elected():
-    solo = recovered_follower()
-
-    solo.later(DEFAULT.election)
-    solo.give("n3", PreVote(0, 0, 0))  # as a witness sends it
-    solo.later(1)
-
-    assert solo.core.role == Role.PRECANDIDATE
 
 
 def test_a_follower_whose_links_are_late_at_present_keeps_its_leader():

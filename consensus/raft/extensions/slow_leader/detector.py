@@ -125,6 +125,7 @@ class SlownessDetector:
         if peer is not None:
             peer.probe, peer.silent_for = probe, 0
             peer.probes += 1
+            peer.link.probed(probe.sent_at, now)
             if probe.replaces in self._domains.of:
                 self._replacements.offered(probe.term, self._domains.of[probe.replaces])
 
@@ -151,8 +152,13 @@ class SlownessDetector:
             return False
         return node in self.slow or self._replacements.is_banned(self._domains.of.get(node, node))
 
-    def fresh_links(self) -> dict[NodeId, Link]:
-        return {name: peer.link for name, peer in self._peers.items() if peer.link.is_fresh}
+    def links(self) -> dict[NodeId, Link]:
+        return {name: peer.link for name, peer in self._peers.items()}
+
+    def lateness(self, node: NodeId) -> int:
+        """Return `Link.lateness`, or 0 if the node is no voter."""
+        peer = self._peers.get(node)
+        return 0 if peer is None else peer.link.lateness
 
     def round_trips(self) -> dict[NodeId, int]:
         """Return peer -> the shortest of the latest round trips to it."""
@@ -288,7 +294,8 @@ class SlownessDetector:
 
     def _hears_quorum(self) -> bool:
         """Return whether a quorum still answers. The probes behind a verdict may be older than a partition."""
-        return quorum.is_quorum(self._state.log.membership.quorums, [self._state.node, *self.fresh_links()])
+        answering = [name for name, peer in self._peers.items() if peer.link.is_fresh]
+        return quorum.is_quorum(self._state.log.membership.quorums, [self._state.node, *answering])
 
     def _offer(self, own: Pulse, now: int) -> None:
         """Offer in this probe to take over, if the leader is slow and this server may."""
