@@ -41,10 +41,12 @@ class Patience:
         pause of a machine does not delay the next failover by as much."""
         self._follow(min(duration, 2 * self.timeout), self._longest, now)
 
-    def measured(self, duration: int, now: int) -> None:
+    def measured(self, duration: int, now: int, *, is_exact: bool = True) -> None:
         """Note that probes show a time-out of this length to be needed at present. The next probe soon corrects a wrong value,
-        so the time-out follows at once, and what it remembers can at most double it."""
-        self._follow(duration, 2 * max(duration, self.configured), now)
+        so the time-out follows at once, and what it remembers can at most double it. Without `is_exact`, the need may be
+        greater, so the time-out only fades."""
+        longest_remembered = 2 * max(duration, self.configured) if is_exact else self._longest
+        self._follow(duration, longest_remembered, now)
 
     def relax(self, now: int) -> None:
         """Let the time-out shrink if it has not been needed lately."""

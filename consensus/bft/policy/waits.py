@@ -20,7 +20,7 @@ members need.
 
 If a dark domain leaves only a bare quorum, each of its members sets the time-outs, which is right if it is honest and slow. A
 liar among them is one fault too many, and could as well stop the cluster by silence. It can stretch the time-outs up to
-`Timing.longest`, without harm to safety. They are back within seconds after the domain has returned.
+`Timing.longest`, without harm to safety. They are back as soon as the domain has returned.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Waits:
             self._quorum_heard_at = now
         elif now - self._quorum_heard_at < self.timing.longest:
             return  # the replies may be waiting behind a backlog, and without a quorum no shorter time-out could end a round
-        self._patience.needed(RESPONSES_A_ROUND * response_time, now)
+        self._patience.measured(RESPONSES_A_ROUND * response_time, now)
         self.round = self._patience.timeout
         self.resend = self.stretched(self.timing.resend)
         self.stall = self.stretched(self.timing.stall)

@@ -62,15 +62,16 @@ class AdaptiveTimeouts:
         timeouts.round_trip = _of_quickest_quorum(members, round_trips)
         self.sync_time = _of_quickest_quorum(members, syncs)
 
-        links_need = self._links_need(links)
-        if links_need == NEVER:
-            # Silence does not show that the cluster is quick again. The echoes may be waiting behind a backlog.
-            for patience in (self._for_election, self._for_vote, self._for_stall):
-                patience.relax(now)
-        else:
-            self._for_election.measured(links_need, now)
-            self._for_vote.measured(links_need + VOTE_SYNCS * self.sync_time, now)
-            self._for_stall.measured(STALL_SYNCS * self.sync_time, now)
+        echoes_need = self._longest_wait({name: link.longest_expected() for name, link in fresh.items()})
+        probing = {name: link for name, link in links.items() if link.gets_probes}
+        probes_need = self._longest_wait({name: link.expected_from_lateness() for name, link in probing.items()})
+        links_need = max(echoes_need, probes_need)
+
+        # Only echoes can show that a trouble is over. If they are missing, they may be waiting behind a backlog.
+        is_exact = quorum.is_quorum(members.quorums, [node, *fresh])
+        self._for_election.measured(links_need, now, is_exact=is_exact)
+        self._for_vote.measured(links_need + VOTE_SYNCS * self.sync_time, now, is_exact=is_exact)
+        self._for_stall.measured(STALL_SYNCS * self.sync_time, now, is_exact=is_exact)
         timeouts.election = self._for_election.timeout
         timeouts.vote = self._for_vote.timeout
         timeouts.stall = self._for_stall.timeout
@@ -78,10 +79,9 @@ class AdaptiveTimeouts:
         if not self._state.conflict_index:
             self._rescale_timer(election_before, vote_before, now)
 
-    def _links_need(self, links: Mapping[NodeId, Link]) -> int:
-        """Return how long the next round trip to a quorum and to the leader may take, or NEVER if no quorum is heard."""
-        waits = {name: link.longest_expected() for name, link in links.items() if link.is_heard} | {self._state.node: 0}
-        to_quorum = quorum.time_of_quickest(self._state.log.membership.quorums, waits)
+    def _longest_wait(self, waits: Mapping[NodeId, int]) -> int:
+        """Return the wait for the quickest quorum, or for the leader if that is longer. `waits`: those for the peers."""
+        to_quorum = _of_quickest_quorum(self._state.log.membership, {**waits, self._state.node: 0})
         # Only a leader's links carry entries, so a follower's other links say little about when a heartbeat comes.
         to_leader = waits.get(self._election.leader or "", 0)
         return max(to_quorum, to_leader)

@@ -100,7 +100,7 @@ class Link:
         self._longest = 0  # of the latest round trips that ended between the same two probes
         self._probe_sent_at = NEVER  # of the peer's latest probe, by the peer's clock
         self._probe_arrived_at = 0
-        self._sent_since_probe = 0
+        self._sent_since_probe = FRESH_PROBES
         self.lateness = 0
         """By how much the way from the peer has become longer."""
         self.peer_sync_time = 0
@@ -117,18 +117,15 @@ class Link:
         return self.answers and self._unanswered < FRESH_PROBES
 
     @property
-    def is_heard(self) -> bool:
-        """Whether echoes arrive, or late probes show why they are overdue."""
-        return self.is_fresh or self.lateness > 0
+    def gets_probes(self) -> bool:
+        """Whether the peer's own probes arrive, so that `lateness` is up to date."""
+        return self._sent_since_probe < FRESH_PROBES
 
     def sent(self) -> None:
+        self._sent_since_probe += 1
         self._unanswered += 1
         if self._unanswered >= SILENT_PROBES:
             self._round_trips.clear()
-
-        self._sent_since_probe += 1
-        if self._sent_since_probe >= FRESH_PROBES:
-            self.lateness = 0
 
     def probed(self, sent_at: int, now: int) -> None:
         """Note that a probe of the peer has arrived, which it has sent at `sent_at` by its own clock."""
@@ -172,8 +169,13 @@ class Link:
     def longest_expected(self) -> int:
         """Return how long the next round trip may take. As in TCP (RFC 6298), a steady delay needs only a small margin, and a
         sudden one a large margin."""
-        round_trip, surprise = 2 * self.lateness, 0
-        if self.is_fresh:
-            round_trip = max(round_trip, self._longest)
-            surprise = max(self._longest - self.shortest(), 0)
-        return round_trip + round_trip // 5 + SURPRISE_FACTOR * surprise
+        surprise = max(self._longest - self.shortest(), 0)
+        return _with_margin(self._longest) + SURPRISE_FACTOR * surprise
+
+    def expected_from_lateness(self) -> int:
+        """Like `longest_expected`, if the way to the peer has become as much longer as the way back."""
+        return _with_margin(2 * self.lateness)
+
+
+def _with_margin(round_trip: int) -> int:
+    return round_trip + round_trip // 5

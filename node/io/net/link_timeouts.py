@@ -2,8 +2,8 @@
 use the same rules. The limit for silence follows the measured round trips. Connecting needs no such memory, because attempts
 with short and with long limits run side by side.
 
-Unlike the time-outs of the protocols (`consensus.patience`), that limit does not shrink step by step. The protocols notice a dead
-node by themselves, and replacing a connection that is only slow again costs several slow round trips.
+Unlike the time-outs of the protocols (`consensus.patience`), that limit does not fall as soon as the link is quick. The
+protocols notice a dead node by themselves, and replacing a connection that is only slow again costs several slow round trips.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from node.io.security.tls import HANDSHAKE_TIMEOUT_S
 LONG_DIALS_S: Final = frozenset({8.0, HANDSHAKE_TIMEOUT_S})
 """For each of these limits, one attempt to connect may go on beside the newer ones. The shorter limit is for a node that gets
 power again behind a slow link: it need not wait until an attempt that began during the outage has used up the longer one."""
+URGENT_WAITS_S: Final = (0.15, 0.15, 0.15, 0.25, 0.25)
+"""The times between the first attempts to replace a connection."""
 FIRST_ANSWER_DIALS: Final = 1.2
 """The first answer on a connection needs a whole round trip, as the handshake did, and round trips vary. The margin is small,
 because the handshake may only have met a stall, and the node may have lost power meanwhile."""
@@ -31,7 +33,7 @@ class LinkTimeouts:
 
     def __init__(self, *, silence_s: float, dial_s: float) -> None:
         self.silence_s = self._configured_s = silence_s
-        """A connection on which nothing arrives for this long is given up."""
+        """A connection on which nothing arrives for this long counts as lost."""
         self._dial_s = dial_s
         self._needs: deque[tuple[float, float]] = deque()
         """(when, limit) of the longer limits that were lately needed, unless a still longer one has followed."""
@@ -52,13 +54,18 @@ class LinkTimeouts:
             needs.popleft()
         self.silence_s = needs[0][1] if needs else self._configured_s
 
-    async def connect[F: Frames](self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float]) -> tuple[F, float]:
+    async def connect[F: Frames](
+        self, dial: Callable[[], Awaitable[F]], failed: Callable[[Exception], float], *, is_urgent: bool = False
+    ) -> tuple[F, float]:
         """Call `dial` until it returns a connection. Returns that, and how long its attempt took. `failed` returns the pause
         before the next attempt. It is called with the HandshakeError or OSError of a failed attempt, or with a TimeoutError if
         the node has only been silent.
 
         An attempt that takes too long may have met a node without power, or a link that has become slow. The first case needs
-        a new attempt soon, and the second needs more time. So some late attempts go on beside the new ones."""
+        a new attempt soon, and the second needs more time. So some late attempts go on beside the new ones.
+
+        `is_urgent`: a connection has only just fallen silent. The first attempt may meet the last moment of a short outage, so
+        the next ones do not wait for it to fail."""
         opened: list[tuple[F, float]] = []
         errors: list[Exception] = []
         limits_in_use: set[float] = set()
@@ -78,6 +85,10 @@ class LinkTimeouts:
 
         try:
             async with trio.open_nursery() as nursery:
+                for wait_s in URGENT_WAITS_S if is_urgent else ():
+                    nursery.start_soon(attempt, trio.Event())
+                    await trio.sleep(wait_s)
+
                 while not opened:
                     ended = trio.Event()
                     nursery.start_soon(attempt, ended)

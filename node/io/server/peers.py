@@ -2,14 +2,14 @@
 those that its peers open (`node.io.server.incoming`).
 
 There are two connections per peer: one for the consensus protocol, and one for snapshots and tunnels, so that heartbeats need
-not wait behind them. The second is opened when first needed. If a peer does not answer pings, the node closes the connection
-and opens a new one, because a peer that loses power does not close its connections.
+not wait behind them. The second is opened when first needed. If a peer does not answer pings, the node opens a new
+connection, because a peer that loses power does not close its connections.
 
-A slow peer is not taken for a dead one. The time-outs follow the round trips (`node.io.net.link_timeouts`), and pings may wait
-while a long message is on its way in either direction.
+A slow peer is not taken for a dead one. The protocol goes on using a silent connection until the new one is open. If the link has
+only become slow, the old connection answers first, and no message is lost. The time-outs follow the round trips
+(`node.io.net.link_timeouts`), and pings may wait while a long message is on its way in either direction.
 
-If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two pings before it closes a
-connection.
+If a node was delayed itself, it does not blame its peers for the silence. It gives them the time of two more pings.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -39,6 +40,9 @@ PING_S: Final = 0.1
 SILENCE_S: Final = 0.4
 """A connection on which nothing was received for this long is replaced, unless it `is_slow` (`node.io.net.frames`). The time
 grows with the round trips."""
+GIVE_UP_S: Final = 6.0
+"""A silent connection is closed after this much more time, even if no new one is open. If its link were only that slow, the peer
+would have closed it, because nothing arrives there for half of the time (`node.io.server.incoming.PEER_SILENCE_S`)."""
 DIAL_S: Final = 1.0
 """If opening a connection takes longer, another attempt begins (`node.io.net.link_timeouts`)."""
 FIRST_BACKOFF_S: Final = 0.02
@@ -56,8 +60,25 @@ STILL_READING_SINCE: Final = 9
 
 DialPeer = Callable[[Member], Any]
 """Opens a connection to a member. Returns an awaitable `FrameStream`. Raises HandshakeError or OSError."""
+Opened = tuple[FrameStream, float]
+"""A new connection, and how many seconds it took to open it."""
 Note = Callable[..., None]
 """Writes a line to the log: `note(event, **fields)`."""
+
+
+@dataclass(slots=True)
+class _Ending:
+    """How a connection has ended. The task that ends it says so here."""
+
+    reason: str = "closed"
+    replacement: Opened | None = None
+
+
+def _ping(outbox: Outbox) -> float:
+    """Send a ping, and return when the next is due. All links ping at the same moments, so that the node wakes up only once."""
+    now = trio.current_time()
+    outbox.put(wire.encode(Ping(int(now * 1e6))))
+    return (round(now / PING_S) + 1) * PING_S
 
 
 class PeerLink:
@@ -109,6 +130,8 @@ class PeerLink:
         """Time when something was last received from the peer."""
         self._excused_at = 0.0
         """Time of the last call of `excuse_silence`."""
+        self._up_since = 0.0
+        """Time when the peer accepted the connection, or answered again after a silence."""
         self._timeouts = LinkTimeouts(silence_s=SILENCE_S, dial_s=DIAL_S)
         self._failures = 0
         """Number of attempts since the last stable connection."""
@@ -141,23 +164,22 @@ class PeerLink:
 
     async def run(self) -> None:
         """Connect, and reconnect whenever the connection ends, until cancelled."""
+        replacement = None
         while True:
-            frames, dial_s = await self._timeouts.connect(partial(self._dial, self.member), self._dial_failed)
-            began, offered = trio.current_time(), self.version
-            was_up, reason = await self._serve(frames, dial_s)
+            frames, dial_s = replacement or await self._connect()
+            offered = self.version
+            replacement = await self._serve(frames, dial_s)
             if self.version == offered:
                 self._offer_newest_version()
-            if was_up and trio.current_time() - began > STABLE_S:
-                self._note("peer_lost", peer=self.member.id, connection=self.role, reason=reason)
-                self._kept = b""
-                # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
-                self._failures = 0
-            else:
-                self._note_failure("peer_lost" if was_up else "peer_unreachable", reason)
-            await trio.sleep(self._pause_s())
+            if replacement is None:
+                await trio.sleep(self._pause_s())
+
+    async def _connect(self, *, is_urgent: bool = False) -> Opened:
+        return await self._timeouts.connect(partial(self._dial, self.member), self._dial_failed, is_urgent=is_urgent)
 
     def _dial_failed(self, error: Exception) -> float:
-        self._offer_newest_version()
+        if self._outbox is None:  # or else a silent connection is still in use, with its version
+            self._offer_newest_version()
         self._note_failure("peer_unreachable", str(error))
         return self._pause_s()
 
@@ -174,16 +196,16 @@ class PeerLink:
     def _pause_s(self) -> float:
         return self._rng.uniform(0, min(FIRST_BACKOFF_S * 2.0 ** min(self._failures, 8), LONGEST_BACKOFF_S))
 
-    async def _serve(self, frames: FrameStream, dial_s: float) -> tuple[bool, str]:
-        """Send on one connection until it ends. Returns (whether the peer had accepted it with a Hello, why it ended).
-        `dial_s`: how long it took to open the connection."""
+    async def _serve(self, frames: FrameStream, dial_s: float) -> Opened | None:
+        """Send on one connection until it ends. `dial_s`: how long it took to open. Returns the connection that replaces it, if
+        one has been opened meanwhile."""
         flush_bytes = LONG_FLUSH_BYTES if self.role == "peer" else WRITE_SIZE
         outbox = Outbox(frames, QUEUE_BYTES, self._account, self._reactor.flush_soon, flush_bytes)
         outbox.put(wire.encode(Hello(self.version, self._cluster, self.role)))
         if self._agreed is not None:
             outbox.put(wire.encode_for(self._agreed(), self.version))
         self._heard = trio.current_time() + FIRST_ANSWER_DIALS * dial_s
-        why = ["closed"]  # a list, so that the tasks can replace the text
+        ending = _Ending()
         try:
             async with trio.open_nursery() as nursery:
 
@@ -192,30 +214,81 @@ class PeerLink:
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(run_and_cancel_others, outbox.run)
-                nursery.start_soon(run_and_cancel_others, run_timer, self._ping(frames, outbox, why))
-                nursery.start_soon(run_and_cancel_others, self._listen, frames, outbox, why)
+                nursery.start_soon(run_and_cancel_others, self._watch, frames, outbox, ending)
+                nursery.start_soon(run_and_cancel_others, self._listen, frames, outbox, ending)
         except Exception as error:
             # An error on one connection must not affect the others.
-            why[0] = f"failed: {error!r}"
+            ending.reason = f"failed: {error!r}"
         finally:
-            was_up = self.connected
+            was_up, was_accepted = self.connected, self._outbox is not None
             self._outbox = None
             self._set_connected(False)
             await frames.aclose()
-        return was_up, why[0]
+
+        if was_up:
+            self._note_loss(ending.reason)
+        elif not was_accepted:
+            self._note_failure("peer_unreachable", ending.reason)
+        return ending.replacement
+
+    def _note_connection(self) -> None:
+        self._up_since = self._clock()
+        self._set_connected(True)
+        self._note("peer_connected", peer=self.member.id, connection=self.role)
+
+    def _note_loss(self, reason: str) -> None:
+        # A peer may accept each connection and close it at once. So only a stable connection resets the pause.
+        if self._clock() - self._up_since > STABLE_S:
+            self._note("peer_lost", peer=self.member.id, connection=self.role, reason=reason)
+            self._kept, self._failures = b"", 0
+        else:
+            self._note_failure("peer_lost", reason)
 
     def _set_connected(self, connected: bool) -> None:
-        self.connected = connected
-        self.report()
+        if connected != self.connected:
+            self.connected = connected
+            self.report()
 
-    def _ping(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> Iterator[float]:
-        """Send pings. Yields when to continue (`run_timer`). Ends when the peer has been silent for too long, and writes this
-        reason to `why[0]`."""
+    async def _watch(self, frames: FrameStream, outbox: Outbox, ending: _Ending) -> None:
+        """Send pings. Returns when the peer is silent, and the connection is replaced or given up."""
+        while True:
+            await run_timer(self._ping_until_silence(frames, outbox))
+            reason = f"silent for {round(self._timeouts.silence_s, 2):g} s"
+            if self.role == "bulk" or not self.connected:
+                ending.reason = reason
+                return
+
+            self._set_connected(False)
+            self._note_loss(reason)
+            silent_since = self._heard
+            await self._race_a_new_connection(outbox, ending)
+            if ending.replacement is not None or self._heard == silent_since:
+                return
+            self._note_connection()
+
+    async def _race_a_new_connection(self, outbox: Outbox, ending: _Ending) -> None:
+        """Wait until a new connection is open, or the silent one answers again, but no longer than `GIVE_UP_S`."""
+
+        async def connect() -> None:
+            ending.replacement = await self._connect(is_urgent=True)
+            nursery.cancel_scope.cancel()
+
+        with trio.move_on_after(GIVE_UP_S):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(connect)
+                await run_timer(self._ping_until_answer(outbox))
+                nursery.cancel_scope.cancel()
+
+    def _ping_until_answer(self, outbox: Outbox) -> Iterator[float]:
+        silent_since = self._heard
+        while self._heard == silent_since:
+            yield _ping(outbox)
+
+    def _ping_until_silence(self, frames: FrameStream, outbox: Outbox) -> Iterator[float]:
+        """Yields when to continue (`run_timer`)."""
         while True:
             now = trio.current_time()
-            outbox.put(wire.encode(Ping(int(now * 1e6))))
-            # All links ping at the same moments, so that the node wakes up only once for them.
-            yield (round(now / PING_S) + 1) * PING_S
+            yield _ping(outbox)
             silence_s = self._timeouts.silence_s
             if trio.current_time() - now > PING_S + SILENCE_S / 4:
                 # This process was delayed itself and may not have read the peer's answers yet. Allow the time of two more pings.
@@ -225,7 +298,6 @@ class PeerLink:
             # The excuse has a limit, because this connection may be dead while the other one carries long messages forever.
             excused_at = min(self._excused_at, self._heard + LONGEST_US / 1e6)
             if trio.current_time() - max(self._heard, excused_at) > silence_s:
-                why[0] = f"silent for {round(silence_s, 2):g} s"
                 return
 
     def _on_pong(self, pong: Pong) -> None:
@@ -234,7 +306,7 @@ class PeerLink:
             self._timeouts.note_round_trip(took_s, self._heard)
             self._round_trip(self.member.id, took_s)
 
-    async def _listen(self, frames: FrameStream, outbox: Outbox, why: list[str]) -> None:
+    async def _listen(self, frames: FrameStream, outbox: Outbox, ending: _Ending) -> None:
         def handle(messages: list[Any]) -> str | None:
             self._heard = trio.current_time()
             for message in messages:
@@ -251,8 +323,7 @@ class PeerLink:
                     if self._kept:
                         outbox.put(self._kept)
                         self._kept = b""
-                    self._set_connected(True)
-                    self._note("peer_connected", peer=self.member.id, connection=self.role)
+                    self._note_connection()
                 elif kind is Goodbye:
                     return f"refused: {message.reason}"
                 else:
@@ -260,10 +331,10 @@ class PeerLink:
             return None
 
         try:
-            # No time limit here, because `_ping` detects silence.
-            why[0] = await listen(frames, self._reactor, handle, math.inf) or frames.ended or "closed"
+            # No time limit here, because `_watch` detects silence.
+            ending.reason = await listen(frames, self._reactor, handle, math.inf) or frames.ended or "closed"
         except FrameError as error:
-            why[0] = str(error)
+            ending.reason = str(error)
 
 
 class Peers:

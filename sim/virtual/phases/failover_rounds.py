@@ -2,7 +2,9 @@
 (`Plan.failovers`). A round gives the cluster some troubles, heals them, waits a few seconds, and cuts the power of a domain.
 
 Writes must go on if the harness knows that the other nodes are a quorum. They must also go on if the status has just said so. To
-test that, a follower is given a lasting fault before some of the cuts. And links that are all late must not cost Raft an election.
+test that, a follower is given a lasting fault before some of the cuts.
+
+Links that all become late must not cost a Raft cluster its leader.
 
 The limit follows from the plan's time-outs and from the delays that the round has caused. No node is asked for its time-outs.
 """
@@ -40,8 +42,8 @@ DELAYS_US: Final = (300_000, 1_000_000, 2_000_000, 4_000_000)
 TROUBLE_US: Final = (1_500_000, 5_000_000)
 CALM_US: Final = (3_000_000, 7_000_000)
 SHORT_CALM_US: Final = (1_000_000, 3_000_000)
-"""The time between the troubles and the cut. It is short if they have spared the leader and a quorum, which must then not wait
-for the others' time-outs to shrink."""
+"""The time between the troubles and the cut. It is short after late links, and after troubles that have spared the leader and
+a quorum, because no time-out has a reason to be long then."""
 _FAULT_NUMBER: Final = -1
 """Tells the oracles that commits may take seconds. The faults of a schedule have no negative numbers."""
 HANDICAP_SHARE: Final = 0.25
@@ -54,7 +56,7 @@ WATCHED_US: Final = MILLION
 ELECTION_TIMEOUTS: Final = 8
 """Raft notices the cut within two time-outs. The others allow for votes that are split or lost."""
 STRETCH: Final = 3
-"""A time-out may grow to this many times the delay that it covers. The manual promises that it then halves every second."""
+"""A time-out may grow to this many times the delay that it covers. Until probes show otherwise, it halves every second."""
 HANDICAP_US: Final = 3 * MILLION
 """What a member that the status counts may need in addition, to catch up."""
 
@@ -132,7 +134,7 @@ class FailoverRounds:
         sickness.cure()
 
     def _trouble(self) -> Generator[int, None, int]:
-        """Cause a trouble, and heal it. Returns by how much it may have delayed the leader or every quorum."""
+        """Cause a trouble, and heal it. Returns a delay that the nodes may still expect afterwards, or 0."""
         world, rng = self._world, self._rng
         kind, delay_us, lasts_us = rng.choice(TROUBLES), rng.choice(DELAYS_US), rng.randint(*TROUBLE_US)
         leader, anybody = world.leader(), rng.choice(world.members)
@@ -151,13 +153,12 @@ class FailoverRounds:
         sickness.cure()
         if kind == LATE:
             yield delay_us  # the messages that are under way, and the answers to them, are still late
-            if world.plan.protocol == "raft":
-                return 0  # its time-outs follow the links at once
+            return 0  # the time-outs must follow the links at once
 
         has_led = not world.protocol.byzantine and (leader in nodes or world.leader() != leader)
         if self._can_spare(nodes) and not has_led:
             return 0
-        return delay_us if kind == LATE else lasts_us
+        return lasts_us
 
     def _keep_leader(self, leader: str | None, delay_us: int, lasts_us: int) -> Iterator[int]:
         """Wait while all links are late. If nothing else is wrong, no other Raft node could do better than the leader."""

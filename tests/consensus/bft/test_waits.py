@@ -186,10 +186,10 @@ def test_a_round_that_has_begun_gets_the_shorter_time_out_too() -> None:
     pacemaker = Pacemaker(waits)
     pacemaker.enter(2, busy=True, now=0)
 
-    waits.measured(QUICK, now=2 * SECOND)
-    pacemaker.follow_waits(2 * SECOND)
+    waits.measured(SECOND // 2, now=SECOND)
+    pacemaker.follow_waits(SECOND)
 
-    assert pacemaker.deadline == 3 * SECOND
+    assert pacemaker.deadline == 3 * SECOND  # twice what a round needs now, instead of 12 s
 
 
 def test_time_outs_do_not_shrink_while_the_replies_of_a_slow_quorum_are_held_up() -> None:

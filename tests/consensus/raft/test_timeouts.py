@@ -129,15 +129,6 @@ def test_the_first_quick_echoes_bring_the_time_outs_down_to_twice_their_configur
     assert values(core.timeouts) == tuple(2 * value for value in CONFIGURED)
 
 
-def test_silence_lets_them_fade_slowly_because_the_echoes_may_wait_behind_a_backlog():
-    core = Solo().core
-    measure(core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND})
-
-    core.adaptive_timeouts.update({}, MS, 3 * SECOND)
-
-    assert core.timeouts.election > 4 * SECOND
-
-
 def probed(*times_ms):
     """Returns a link over which probes have arrived, each given as (when it was sent, when it arrived)."""
     link = Link()
@@ -168,6 +159,17 @@ def test_a_late_link_stretches_the_election_time_out_before_any_echo_has_come():
     assert core.timeouts.election > 2 * 800 * MS
 
 
+@pytest.mark.parametrize("links", [{}, {"n2": probed((0, 0), (150, 160))}], ids=["silence", "only the peer's probes"])
+def test_without_echoes_the_time_outs_only_fade_because_the_echoes_may_wait_behind_a_backlog(links):
+    core = Solo().core
+    measure(core, round_trips={"n2": 4 * SECOND, "n3": 4 * SECOND}, syncs=dict.fromkeys(THREE, SECOND))
+    before = values(core.timeouts)
+
+    core.adaptive_timeouts.update(links, MS, 3 * SECOND)
+
+    assert values(core.timeouts) == before
+
+
 def test_a_quick_echo_ends_the_lateness_so_that_the_drift_of_the_clocks_does_not_add_up():
     link = probed((0, 0), (150, 950))
 
@@ -182,7 +184,7 @@ def test_a_peer_whose_late_probes_have_stopped_counts_as_silent():
     for _ in range(FRESH_PROBES):
         link.sent()
 
-    assert not link.is_heard
+    assert not link.gets_probes
 
 
 def recovered_follower():

@@ -3,6 +3,7 @@ other."""
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
 from dataclasses import replace
@@ -20,7 +21,7 @@ from consensus.raft.messages import AppendEntriesReply, PreVote, RequestVoteRepl
 from node.io.config.config import Address, Member, Timing
 from node.io.net.frames import FrameStream, HandshakeError
 from node.io.net.reactor import Reactor
-from node.io.server.peers import LONGEST_BACKOFF_S, QUEUE_BYTES, SILENCE_S, PeerLink, Peers
+from node.io.server.peers import GIVE_UP_S, LONGEST_BACKOFF_S, QUEUE_BYTES, SILENCE_S, PeerLink, Peers
 from node.io.server.watches import watch_members
 from node.protocol import Chunk, Goodbye, Hello, Ping, Pong
 
@@ -359,6 +360,78 @@ async def test_a_link_connects_and_stays_open_with_round_trips_of_a_second(autoj
         await trio.sleep(10)
 
         assert far.states == [True]
+        nursery.cancel_scope.cancel()
+
+
+class Stalling(Far):
+    """A correct peer behind a link that stands still during `stall`, and then delivers all that it has held. An attempt to
+    connect that begins in that time never ends, as if its first packet had been lost."""
+
+    def __init__(self, nursery: trio.Nursery, stall: tuple[float, float], *, is_broken: bool = False) -> None:
+        """`is_broken`: the connection that was open delivers nothing any more."""
+        super().__init__(nursery, self._serve)
+        self._stall = stall
+        self._is_broken = is_broken
+        self.opened: list[float] = []
+
+    def _is_stalled(self) -> bool:
+        return self._stall[0] <= trio.current_time() < self._stall[1]
+
+    async def dial(self, member: Member) -> FrameStream:
+        if self._is_stalled():
+            await trio.sleep_forever()
+        self.opened.append(trio.current_time())
+        return await super().dial(member)
+
+    async def _serve(self, frames: FrameStream) -> None:
+        if trio.current_time() < self._stall[0]:
+            with trio.move_on_at(self._stall[0]):
+                await self.answer(frames)
+            await trio.sleep_until(math.inf if self._is_broken else self._stall[1])
+        await self.answer(frames)
+
+
+async def test_a_link_that_has_only_stood_still_keeps_its_connection_and_loses_no_message(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        # The stall ends between two attempts to connect, so that the old connection answers first.
+        far = Stalling(nursery, (2.05, 3.2))
+        link = far.link()
+        nursery.start_soon(link.run)
+
+        await trio.sleep(2.9)
+        link.put(wire.encode(PreVote(1, 1, 1)))
+        await trio.sleep(10)
+
+        assert far.heard == [PreVote(1, 1, 1)]
+        assert far.opened == [0]
+        assert far.states == [True, False, True]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_connection_that_a_short_outage_has_broken_is_soon_replaced(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        # The first attempt to connect begins just before the outage ends.
+        far = Stalling(nursery, (2.05, 2.45), is_broken=True)
+        nursery.start_soon(far.link().run)
+
+        await trio.sleep(10)
+
+        assert far.opened == [0, pytest.approx(2.6, abs=0.1)]
+        nursery.cancel_scope.cancel()
+
+
+async def test_messages_to_a_peer_that_stays_silent_are_queued_only_for_a_limited_time(autojump_clock: MockClock) -> None:
+    async with trio.open_nursery() as nursery:
+        far = Stalling(nursery, (2.05, 100))
+        link = far.link()
+        nursery.start_soon(link.run)
+
+        await trio.sleep(2 + GIVE_UP_S)
+        assert link.put(b"x")
+
+        await trio.sleep(1)
+        assert not link.put(b"x")
+        assert far.reasons("peer_lost") == [f"silent for {SILENCE_S:g} s"]
         nursery.cancel_scope.cancel()
 
 

@@ -42,6 +42,7 @@ def test_each_cut_is_measured_or_skipped_and_stops_writes_for_at_least_half_a_ti
 @pytest.mark.medium
 @pytest.mark.parametrize("plan", PLANS)
 def test_time_outs_that_never_shrink_fail_the_check(plan, monkeypatch):
+    monkeypatch.setattr(Patience, "measured", lambda patience, duration, now, **_: patience.needed(duration, now))
     monkeypatch.setattr(Patience, "_faded_peak", lambda patience, age: patience._peak)
 
     assert observed(plan).run().oracle == "failover"
