@@ -95,7 +95,7 @@ class Service:
     after_cut_s: list[float]
     in_time_s: float
     elections: int
-    """New terms before the last cut."""
+    """New terms of a Raft cluster before the last cut."""
 
     @property
     def percent_in_time(self):

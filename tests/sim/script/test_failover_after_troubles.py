@@ -39,7 +39,7 @@ def test_ten_seconds_after_its_troubles_a_cluster_fails_over_as_quickly_as_ever(
 def test_the_figures_on_virtual_time(shape):
     assert measure(shape, VirtualCluster, calm_s=1, troubles=0) <= RUNS // 100
     assert measure(shape, VirtualCluster, calm_s=10) <= RUNS // 100
-    assert measure(shape, VirtualCluster, calm_s=3) <= RUNS // 10
+    assert measure(shape, VirtualCluster, calm_s=3) <= RUNS // 100
 
 
 @pytest.mark.slow
