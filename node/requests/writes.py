@@ -50,7 +50,8 @@ Reply = tuple[Connection, Any]
 class _PendingGroup:
     """A group that has not been proposed yet. `connection`: who is told if it is refused; None if the client has disconnected, or
     if this node made the request itself. `size`: approximate bytes, with the extra bytes of slow commands. `request`, `session`,
-    `seqs`: fields of the refusal. `nonce`: number of a session opening, else 0."""
+    `seqs`: fields of the refusal. `nonce`: number of a session opening, else 0. `owner`: who has sent these commands; None if
+    the group is anything but unsigned commands."""
 
     group: blocks.Group
     size: int
@@ -59,13 +60,27 @@ class _PendingGroup:
     session: int = 0
     seqs: list[int] = field(default_factory=list)
     nonce: int = 0
+    owner: str | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Waiter:
+    """The connection that gets the outcomes of a session's commands."""
+
+    connection: Connection
+    last_seq: int
+    """The highest number that this node has proposed in the session. The client has sent later commands to another node."""
+    claimed_by: str | None
+    """The client that has sent the commands, while the session is not in this node's state. The state may not have reached the
+    entry that opened the session, so its true owner is not known yet."""
 
 
 class WriteBatcher:
     """Collects requests into blocks, and finds the connection that gets each outcome.
 
-    It does not decide which commands take effect: `node.state.sessions` does that when the log is applied. If no connection is
-    known for an outcome, the outcome is dropped. The client then retries, at any node, and is answered from the table of
+    It does not decide which commands take effect: `node.state.sessions` does that when the log is applied. A request that this
+    node has proposed is answered when its entry is applied, whoever leads by then, and whatever the node has refused since. If
+    the connection is closed, the outcome is dropped. The client then retries, at any node, and is answered from the table of
     sessions, which remembers results."""
 
     def __init__(
@@ -88,10 +103,7 @@ class WriteBatcher:
         self.unproposed: list[_PendingGroup] = []
         """Groups that wait to be proposed."""
         self._bytes = 0  # total size of `unproposed`
-        self._reply_to: dict[int, Connection] = {}  # session -> the connection that last used it on this node
-        self._claimed: dict[int, str] = {}
-        """Session -> client that uses it on this node, for sessions that are not in this node's state. The state may not have
-        reached the entry that opened the session, so its true owner is not known yet."""
+        self._waiters: dict[int, _Waiter] = {}  # by session
         self._opening: dict[int, tuple[Connection, int, str, int]] = {}
         """Sessions that are being opened: nonce -> (connection, request, owner, term at the time of the request)."""
         self.refused_commands: dict[str, int] = {}
@@ -178,16 +190,9 @@ class WriteBatcher:
             seqs = [seq for place, seq in enumerate(seqs) if place not in bad]
             commands = [command for place, command in enumerate(commands) if place not in bad]
         if seqs:
-            # If the session does not exist, the outcome of its commands removes it from `_reply_to` and `_claimed`. Without
-            # commands there would be no outcome, and the session would stay in them.
-            self._reply_to[session] = connection
-            if self._state.sessions.owner_of(session) is None:
-                self._claimed[session] = owner
-            else:
-                self._claimed.pop(session, None)
             for start, stop, size in self._split(commands):
                 group = blocks.commands_group(session, message.low, seqs[start:stop], commands[start:stop], owner)
-                self._add(_PendingGroup(group, size, connection, session=session, seqs=seqs[start:stop]))
+                self._add(_PendingGroup(group, size, connection, session=session, seqs=seqs[start:stop], owner=owner))
         return refused
 
     def _split(self, commands: list[bytes]) -> list[tuple[int, int, int]]:
@@ -293,15 +298,27 @@ class WriteBatcher:
         Returns refusals to send."""
         if refusal is not None:
             return self.refuse(CODES[refusal.code], refusal.reason, refusal.leader)
+        for pending in self.unproposed:
+            if pending.owner is not None and pending.connection is not None:
+                self._note_waiter(pending, pending.owner)
         self.limit.proposed += self._bytes
         self.unproposed, self._bytes = [], 0
         return []
 
+    def _note_waiter(self, proposed: _PendingGroup, owner: str) -> None:
+        """Remember who waits for the outcome of these commands."""
+        known = self._state.sessions.owner_of(proposed.session)
+        if known is not None and known != owner:
+            return  # the session was opened for another client while the commands waited to be proposed
+        last_seq = max(proposed.seqs)
+        earlier = self._waiters.get(proposed.session)
+        if earlier is not None:
+            last_seq = max(last_seq, earlier.last_seq)
+        self._waiters[proposed.session] = _Waiter(proposed.connection, last_seq, owner if known is None else None)
+
     def refuse(self, code: Code, reason: str, leader: NodeId | None = None) -> list[Reply]:
         """Refuse all unproposed groups. Returns the refusals to send."""
         replies: list[Reply] = []
-        # A leader that is busy, or lacks disk space or power domains, must still answer the requests that it has accepted.
-        client_stays = code == Code.BUSY or leader == self._node
         for pending in self.unproposed:
             self._opening.pop(pending.nonce, None)
             if pending.connection is None:
@@ -311,11 +328,6 @@ class WriteBatcher:
             self._count_refused(code, len(pending.seqs))
             if code == Code.NOT_LEADER:
                 sometimes("a request is refused and told who leads")
-            if not client_stays or pending.session in self._claimed:
-                # A client that continues at another node needs no answers to its earlier requests from this one. A session in
-                # `_claimed` is removed in any case, because it may not exist.
-                self._reply_to.pop(pending.session, None)
-                self._claimed.pop(pending.session, None)
         self.unproposed, self._bytes = [], 0
         return replies
 
@@ -326,23 +338,31 @@ class WriteBatcher:
     # -------------------------------------------------------------------------------------------------- outcomes
 
     def reply_to(self, item: Outcome | Refused) -> Connection:
-        """Return the connection that waits for `item`, the outcome of commands; None if there is none. Forgets the connection if
-        the outcome says that the session does not exist, or if the session belongs to another client."""
+        """Return the connection that waits for `item`, the outcome of commands; None if there is none. Forgets the connection
+        when it has learned of all its commands that their session does not exist, or if the session belongs to another client."""
+        waiter = self._waiters.get(item.session)
+        if waiter is None:
+            return None
         if type(item) is Refused and item.code == Code.UNKNOWN_SESSION:
-            self._claimed.pop(item.session, None)
-            return self._reply_to.pop(item.session, None)
-        if item.session in self._claimed and self._state.sessions.owner_of(item.session) != self._claimed.pop(item.session):
-            # A snapshot contained the opening of the session, so `opened` was not called.
-            self._reply_to.pop(item.session, None)
-        return self._reply_to.get(item.session)
+            if max(item.seqs, default=0) >= waiter.last_seq:  # else later entries will be refused, too
+                del self._waiters[item.session]
+            return waiter.connection
+        if waiter.claimed_by is not None:
+            if self._state.sessions.owner_of(item.session) != waiter.claimed_by:
+                del self._waiters[item.session]  # a snapshot contained the opening of the session, so `opened` was not called
+                return None
+            waiter.claimed_by = None
+        if item.seqs and item.seqs[0] > waiter.last_seq:
+            return None  # otherwise every node that has ever led would report all later outcomes, too
+        return waiter.connection
 
     def opened(self, item: OpenedSession) -> list[Reply]:
         """Handle the opening of a session, which any node may have proposed. Returns the reply if a client of this node requested
         it."""
-        claimed = self._claimed.pop(item.message.session, None)
-        if claimed is not None and claimed != item.owner:
+        waiter = self._waiters.get(item.message.session)
+        if waiter is not None and waiter.claimed_by != item.owner:
             sometimes("a session is opened whose name somebody else had guessed")
-            self._reply_to.pop(item.message.session, None)
+            del self._waiters[item.message.session]
         if item.origin != self._node:
             return []
         connection, request, *_ = self._opening.pop(item.message.request, (None, 0, "", 0))
@@ -350,14 +370,12 @@ class WriteBatcher:
             sometimes("a session is opened and its asker is gone")
             return []
         item.message.request = request
-        self._reply_to[item.message.session] = connection
         return [(connection, item.message)]
 
     def forget(self, connection: Connection) -> None:
         """Forget a closed connection. Its requests are still carried out, but not answered."""
-        for session in [name for name, who in self._reply_to.items() if who == connection]:
-            del self._reply_to[session]
-            self._claimed.pop(session, None)
+        for session in [name for name, waiter in self._waiters.items() if waiter.connection == connection]:
+            del self._waiters[session]
         for nonce in [nonce for nonce, (who, *_) in self._opening.items() if who == connection]:
             del self._opening[nonce]
         for pending in self.unproposed:
@@ -368,8 +386,7 @@ class WriteBatcher:
     def forget_all(self) -> None:
         """Forget who waits for answers to proposed requests. Called when this node's state is wrong, because the outcomes may be
         wrong, too."""
-        self._reply_to.clear()
-        self._claimed.clear()
+        self._waiters.clear()
         self._opening.clear()
 
 

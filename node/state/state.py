@@ -421,11 +421,19 @@ class WatchedState(ReplicatedState):
         self._hooks = hooks
         self.rewrite: Callable[[int, bytes], bytes] | None = None
         """If set: (index, first chunk of a snapshot) -> what takes the place of that chunk."""
+        self.outcome_hooks: list[Callable[[Outcome], None]] = []
+        """Called with each `Outcome` that results from an entry."""
 
     def apply(self, entry: bytes, compare: bool = True) -> list[Applied]:
         for hook in self._hooks:
             hook(entry)
-        return super().apply(entry, compare)
+        applied = super().apply(entry, compare)
+        for item in applied:
+            outcome = item.message if isinstance(item, SignedOutcome) else item
+            if isinstance(outcome, Outcome):
+                for outcome_hook in self.outcome_hooks:
+                    outcome_hook(outcome)
+        return applied
 
     def freeze(self) -> Callable[[], Sequence[bytes]]:
         if self.rewrite is None:

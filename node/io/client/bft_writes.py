@@ -234,8 +234,7 @@ def confirmed(pending: PendingCommand, node: str, report: Any, need: int) -> boo
 
 
 class SessionOpening:
-    """The request for the next session. The caller sends it to more and more nodes, until enough of them report the same session
-    number."""
+    """The request for the next session. It goes to more and more nodes, until enough of them report the same session number."""
 
     def __init__(self, signing: Signing, cluster: str) -> None:
         self.nonce = signing.clock() // 1000
@@ -254,6 +253,9 @@ class SessionOpening:
         self._too_low: dict[str, None] = {}
         """Nodes that have refused the request because its nonce is too low."""
         self._renew_at = 0.0
+        self._message: SignedOpen | None = None
+        self._sent_over: dict[str, Channel] = {}
+        """The nodes that were asked, with the connection used."""
 
     @property
     def in_progress(self) -> bool:
@@ -265,8 +267,8 @@ class SessionOpening:
         """How many nodes have reported a session number."""
         return sum(session is not None for session in self._reports.values())
 
-    def request(self, nodes: Collection[str], timeout: float, now: float) -> SignedOpen:
-        """Returns the signed request. The caller must send it to `nodes` now. `timeout`: how long the first copy may take."""
+    def ask(self, channels: Collection[Channel], timeout: float, now: float) -> None:
+        """Sign the request, and send it to these nodes. `timeout`: how long the first copy may take."""
         if self.in_progress and now >= self._renew_at:
             # The session may have been opened and evicted while its confirmations were lost. The log accepts the same bytes
             # only once, so nobody would answer another copy.
@@ -274,15 +276,25 @@ class SessionOpening:
         if not self.in_progress:
             self.shared_at = None
             self._renew_at = now + _NONCE_TIMEOUTS * timeout
-        for node in nodes:
-            self._reports.setdefault(node, None)
-        if self.shared_at is None and len(nodes) >= self._need:
+        if self.shared_at is None and len(channels) >= self._need:
             self.shared_at = now
         self.ask_after = now + doubled(timeout, min(self.attempts, 2))
         self.attempts += 1
         key = self._key
         signature = key.sign(open_statement(self._cluster, key.public, self.nonce))
-        return SignedOpen(key.public, self.nonce, signature)
+        self._message = SignedOpen(key.public, self.nonce, signature)
+        for channel in channels:
+            self._send(channel)
+
+    def also_ask(self, channel: Channel) -> None:
+        """If the request is in progress, send it over this connection, too, unless that was done. The time-out stays."""
+        if self.in_progress and self._sent_over.get(channel.node) is not channel:
+            self._send(channel)
+
+    def _send(self, channel: Channel) -> None:
+        self._reports.setdefault(channel.node, None)
+        self._sent_over[channel.node] = channel
+        channel.put(self._message)
 
     def on_opened(self, node: str, message: SessionOpened) -> bool:
         """A node reports that the session is open. Returns whether enough nodes have now reported the same session number."""
@@ -292,6 +304,7 @@ class SessionOpening:
         if sum(session == message.session for session in self._reports.values()) < self._need:
             return False
         self._reports.clear()
+        self._sent_over.clear()
         self.attempts = 0
         return True
 
@@ -326,6 +339,7 @@ class SessionOpening:
         self.nonce = nonce
         self.ask_after = ask_after
         self._reports.clear()
+        self._sent_over.clear()
         self._too_low.clear()
 
 
@@ -492,8 +506,8 @@ class BftWrites(Commands):
         return self._switch(now, "")
 
     def _switch(self, now: float, why: str) -> Channel | None:
-        """Make another node the preferred one, and send to it all bundles that have not been sent to it yet. Returns the
-        connection to it, or None if no other node is connected. `why`: the reason, for events."""
+        """Make another node the preferred one, and send it what it has not been sent yet: the bundles, or the request for a
+        session. Returns the connection to it, or None if no other node is connected. `why`: the reason, for events."""
         old = self.leader
         others = [channel for channel in self._links.channels() if channel.node != old]
         if not others:
@@ -507,6 +521,7 @@ class BftWrites(Commands):
         self._events(Event(now, "leader", channel.node, why or "chosen at random"))
         if old is not None:
             self.budget.take(1, now)
+            self.opening.also_ask(channel)
             for bundle in self.bundles:
                 if bundle.sent_to.get(channel.node) is not channel:  # it may have been sent on an earlier connection
                     self._send_again(bundle, [channel], why, now)
@@ -537,6 +552,7 @@ class BftWrites(Commands):
             self._preferred(self._sender.now())
         if len(self._links.channels()) < 2 * self._need and self.budget.take(1, self._sender.now()):
             # Nodes report an outcome once, to those who are connected then. So this client may lack reports of honest nodes.
+            self.opening.also_ask(channel)
             # Of a backlog that was signed since the outage, only the oldest bundles can have been applied already.
             size = 0
             for bundle in self.bundles:
@@ -743,10 +759,14 @@ class BftWrites(Commands):
         if preferred is None:
             return
         others = [channel for channel in self._next_channels({}, now) if channel is not preferred]
-        asked = [preferred, *others][:nodes]
-        message = self.opening.request([channel.node for channel in asked], self._timeout_s(now), now)
-        for channel in asked:
-            channel.put(message)
+        self.opening.ask([preferred, *others][:nodes], self._timeout_s(now), now)
+
+    def _retry_opening(self, now: float) -> None:
+        """Ask more nodes for a session, because the preferred one may be Byzantine, or cut off from the others."""
+        is_first_retry = self.opening.attempts == 1
+        self._ask_for_session(now, 1 + self._need * self.opening.attempts)
+        if is_first_retry:  # or the first commands would wait for the same node again
+            self._switch(now, f"{self.leader} has not opened a session")
 
     def _opening_refused(self, channel: Channel, message: Refused, now: float) -> None:
         if self.session is not None:
@@ -790,13 +810,11 @@ class BftWrites(Commands):
             self._wake()
         if now >= self._earliest:
             self._expire(now)
-        if self.session is None:
-            if self._unsent and now >= self.opening.ask_after:
-                if self.opening.in_progress:  # the preferred node may be Byzantine, or cut off from the others
-                    self._ask_for_session(now, 1 + self._need * self.opening.attempts)
-                else:
-                    self._wake()
-            return
+        if self.session is None and self._unsent and now >= self.opening.ask_after:
+            if self.opening.in_progress:
+                self._retry_opening(now)
+            else:
+                self._wake()
         if now < self._next_check_at:
             return
         attentive = now < self._next_check_at + _CHECK_INTERVAL_S  # else this process was busy, and answers may be unread

@@ -8,7 +8,8 @@ Two rules ensure that a command is applied at most once:
   the copy was not applied.
 
 A connection loses nothing, so a command without an answer is usually just slow. It is not sent again while the leader is still
-answering the commands before it, or while data is on its way to the leader.
+answering the commands before it, or while data is on its way to the leader. But the leader of a new term gets all unanswered
+commands at once, even if it has also led the last one.
 """
 
 from __future__ import annotations
@@ -67,8 +68,10 @@ class RaftWrites(Commands):
         """The time between two ticks. A longer one saves CPU time, but retries and deadlines may come that much later."""
         self._hinted = False
         """Whether `leader` is a guess, and not from the announcement with the highest term."""
-        self._claims: dict[Channel, int] = {}
-        """The connected nodes whose latest announcement says that they lead, with its term."""
+        self._led_term = 0
+        """The highest term whose leader was announced."""
+        self._announced: dict[Channel, Leader] = {}
+        """The latest announcement of each connected node."""
         self._hints = 0
         """How many hints were followed in a row; see `_MAX_HINTS`."""
         self._no_space = False
@@ -198,10 +201,7 @@ class RaftWrites(Commands):
     def on_leader(self, channel: Channel, message: Leader) -> None:
         """A node announces a leader. The announcement with the highest term counts."""
         term, leader = message.term, message.leader
-        if leader == channel.node:
-            self._claims[channel] = term
-        else:
-            self._claims.pop(channel, None)
+        self._announced[channel] = message
         if term < self.term or (term == self.term and (leader is None or (self.leader is not None and not self._hinted))):
             return
         changed = leader != self.leader
@@ -210,7 +210,26 @@ class RaftWrites(Commands):
         self._probes = 0
         if changed:
             self._events(Event(self._sender.now(), "leader", leader, f"announced by {channel.node}, term {term}"))
+        if leader is not None and term > self._led_term:
+            self._led_term = term
+            self._stop_waiting_for(leader)
         self._leader_moved(f"{leader} is the leader of term {term}")
+
+    def _stop_waiting_for(self, leader: str) -> None:
+        """Expect no answer to what this node was sent before its new term. A leader in between may have overwritten those
+        entries. And nodes before 0.9.0 forget who waits when they stop leading."""
+        self._session_request_channel = None
+        if self._session_lost_at is not None:
+            return  # nothing is sent again in this session, and a refusal may still prove that a command was not applied
+        for pending in self._in_flight.values():
+            if pending.awaiting is not None and pending.awaiting.node == leader:
+                pending.awaiting, pending.maybe_applied = None, True
+
+    def _is_outdated(self, channel: Channel) -> bool:
+        """Whether another connected node knows the leader of a later term than this node has announced. A leader that is cut off
+        from the majority may not notice for seconds that it was replaced, and neither may its followers."""
+        own = self._announced.get(channel)
+        return own is not None and any(other.leader is not None and other.term > own.term for other in self._announced.values())
 
     def on_up(self, channel: Channel) -> None:
         """A connection was opened."""
@@ -222,7 +241,7 @@ class RaftWrites(Commands):
     def on_down(self, channel: Channel, reason: str) -> None:
         """A connection was lost. Answers that were expected over it will not arrive."""
         self._routes.close(channel, reason)
-        self._claims.pop(channel, None)
+        self._announced.pop(channel, None)
         for pending in self._in_flight.values():
             if pending.awaiting is channel:
                 pending.awaiting = None
@@ -352,8 +371,8 @@ class RaftWrites(Commands):
     def _follow_hint(self, channel: Channel, message: Refused) -> bool:
         """If a refusal names another leader, send all commands without an outcome to that node. Returns False if this was not
         done: the refusal names no leader, too many such hints were followed in a row, the named node is not connected, or the
-        client is connected to a leader that has not refused."""
-        if channel.node != self.leader and self._leader_channel() is not None:
+        client knows better. It does if it is connected to a leader that has not refused, or if the refusing node is outdated."""
+        if channel.node != self.leader and (self._leader_channel() is not None or self._is_outdated(channel)):
             return False
         hint = message.leader
         if hint is not None and hint != channel.node and self._hints < _MAX_HINTS:
@@ -518,9 +537,11 @@ class RaftWrites(Commands):
     def _follow_claim(self) -> None:
         """Turn to a node that says that it leads, although a higher term was announced. That term may belong to a candidate that
         is cut off, or older copies of disks have forgotten it. No further announcement would come then."""
-        if not self._claims:
+        claimants = [channel for channel, said in self._announced.items() if said.leader == channel.node]
+        claimant = max(claimants, key=lambda channel: self._announced[channel].term, default=None)
+        if claimant is None or self._is_outdated(claimant):
             return
-        node = max(self._claims, key=self._claims.__getitem__).node
+        node = claimant.node
         self.leader, self._hinted = node, True
         self._events(Event(self._sender.now(), "leader", node, "claimed by itself"))
         self._leader_moved(f"{node} says that it leads")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from node.protocol import Answer, Hello, Outcome, Ping, Pong, Query
+from node.protocol import Answer, Hello, Outcome, Ping, Pong, Query, SignedSubmit, Submit
 from node.replica.replica import Replica
 from sim.virtual.hosts.host import Host
 
@@ -28,7 +28,7 @@ class SimulatedConnection:
     """A connection between a client and one process of a node. It ends with that process. `client`: the name of the client.
     `life`: the number of the process (`Host.life`)."""
 
-    __slots__ = ("_back", "_out", "client", "closed", "forgotten", "host", "life")
+    __slots__ = ("_back", "_dropped_before", "_out", "client", "closed", "forgotten", "host", "life")
 
     def __init__(self, client: str, host: Host) -> None:
         self.client, self.host = client, host
@@ -39,6 +39,14 @@ class SimulatedConnection:
         """Whether the node's replica knows that the connection has ended."""
         links = host.network.links
         self._out, self._back = links[client, host.name], links[host.name, client]
+        self._dropped_before = self._out.dropped + self._back.dropped
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether the connection is open, its links have no fault, and they have lost no message since it was opened."""
+        if self.closed or self.life != self.host.life or self._out.has_fault or self._back.has_fault:
+            return False
+        return self._out.dropped + self._back.dropped == self._dropped_before
 
     def to_node(self, message: Any) -> None:
         """Send a message from the client to the node."""
@@ -83,5 +91,8 @@ class SimulatedConnection:
         else:
             if type(message) is Query:
                 for hook in host.world.observers.queried:
+                    hook(host, self, message)
+            elif type(message) is Submit or type(message) is SignedSubmit:
+                for hook in host.world.observers.submitted:
                     hook(host, self, message)
             replica.receive_client(self, message, local, self.client)

@@ -196,6 +196,10 @@ class Dialler:
             raise
         return frames
 
+    def connection_to(self, node: str) -> SimulatedConnection | None:
+        """Returns a sound connection to a node (`SimulatedConnection.is_sound`), if there is one."""
+        return next((connection for connection in self._open if connection.host.name == node and connection.is_sound), None)
+
     def forget(self, connection: SimulatedConnection) -> None:
         """Remove a closed connection."""
         self._open.pop(connection, None)

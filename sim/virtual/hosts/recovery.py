@@ -11,7 +11,7 @@ from node.disk import Op
 from node.io.config.plugins import is_plugin
 from node.replica.output_check import MessageCheck
 from node.replica.replica import Replica
-from node.state.state import ReplicatedState, WatchedState
+from node.state.state import WatchedState
 from node.storage.disk_contents import read_disk
 from node.storage.journal import Journal
 from sim.virtual.hosts.base import BaseHost
@@ -61,11 +61,9 @@ def recover(host: BaseHost, sender: WatchedSender) -> tuple[Replica, list[Record
             changes.lineage.extend(handover)
     found = read_disk(host.disk, host.identity, core, archive=True, reserve=RESERVE_BYTES, entropy=rng.randbytes)
     machine = world.machine.make()
-    if world.observers.entered:
-        hooks = [partial(hook, host) for hook in world.observers.entered]
-        state: ReplicatedState = WatchedState(machine, world.first_limits, hooks, host.settings.witness)
-    else:
-        state = ReplicatedState(machine, world.first_limits, host.settings.witness)
+    hooks = [partial(hook, host) for hook in world.observers.entered]
+    state = WatchedState(machine, world.first_limits, hooks, host.settings.witness)
+    state.outcome_hooks = [partial(hook, host) for hook in world.observers.executed]
     requests = None if world.protocol.requests is None else world.protocol.requests(world.plan)
     message_check = MessageCheck(host.name, world.names, byzantine=world.protocol.byzantine)
     replica = Replica(

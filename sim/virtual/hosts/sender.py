@@ -8,7 +8,7 @@ from typing import Any
 from consensus import wire
 from consensus.bft.messages import Vote
 from consensus.raft.messages import AppendEntriesReply
-from node.protocol import Answer, Outcome, QueryRefused, ToClient
+from node.protocol import Answer, Outcome, QueryRefused, Refused, ToClient
 from sim.virtual.hosts.base import BaseHost
 from sim.virtual.hosts.lies import Lies
 from sim.virtual.net.network import Link
@@ -75,6 +75,9 @@ class WatchedSender:
                     hook(host, message)
             if kind is Answer or kind is QueryRefused:
                 for hook in observers.queried:
+                    hook(host, connection, message)
+            if kind is Refused:
+                for hook in observers.submitted:
                     hook(host, connection, message)
             if connection.forgotten:
                 for hook in observers.sent_in_vain:

@@ -119,6 +119,7 @@ class Link:
         "deliver",
         "deliver_part",
         "dest",
+        "dropped",
         "gate",
         "host",
         "intercept",
@@ -164,6 +165,8 @@ class Link:
         self.cuts: list[ActiveFault] = []
         """The faults that cut the link at present."""
         self.conditions: list[Condition] = []
+        self.dropped = 0
+        """How many messages it has not delivered."""
         self.delayed: list[Any] = []
         """Messages that wait until a clog ends."""
         self.gate: Callable[[Link, Any, int], None] | None = None
@@ -180,6 +183,11 @@ class Link:
         return self._random()
 
     # ---------------------------------------------------------------------------------------------------- faults
+
+    @property
+    def has_fault(self) -> bool:
+        """Whether a fault cuts the link, or acts on its messages."""
+        return bool(self.cuts or self.conditions) or self._shaper is not None or self.gate is not None
 
     def cut(self, by: ActiveFault) -> None:
         """From now until `mend`, drop every message that is sent or would arrive. `by`: the fault that cuts the link. Several
@@ -517,6 +525,7 @@ class Link:
             by.took_effect(effect)
         world = self.world
         world.dropped += 1
+        self.dropped += 1
         if world.trace is not None:
             fault = by.fault.number if by else None
             name = type(message[1] if type(message) is tuple else message).__name__

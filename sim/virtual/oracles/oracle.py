@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 
 from consensus.core import CoreView, Record
 from node.methods.machine import attribute_digests
+from node.protocol import Outcome
 from sim.check.history import Operation
 from sim.check.run import nondeterminism
 from sim.check.run.replicated import NodeState
@@ -101,6 +102,9 @@ class Oracle(Observer):
     def entered(self, host: Host, entry: bytes) -> None:
         """A node applies the next log entry. `entry` is its encoding."""
 
+    def executed(self, host: Host, outcome: Outcome) -> None:
+        """A node has applied commands, or has found them applied before. It may or may not send `outcome` to a client."""
+
     def event(self, host: Host, name: str, fields: dict[str, Any]) -> None:
         """A replica emits an event for its operator (`Effects.events`), other than a change of its role."""
 
@@ -123,6 +127,9 @@ class Oracle(Observer):
 
     def queried(self, host: Host, connection: Any, message: Any) -> None:
         """A node's replica receives a `Query`, or replies to it with an `Answer` or `QueryRefused`."""
+
+    def submitted(self, host: Host, connection: Any, message: Any) -> None:
+        """A node's replica receives a `Submit` or `SignedSubmit` directly from a client, or sends it a `Refused`."""
 
     def sent_in_vain(self, host: Host, message: Any) -> None:
         """A node sends a client a message, although its replica knows that the client has closed the connection."""

@@ -20,6 +20,7 @@ from sim.check.history import Operation
 from sim.faults.slowdown import SLOWDOWN
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.hosts.host import Host
+from sim.virtual.oracles.answers import AcceptedWrites
 from sim.virtual.oracles.oracle import Oracle, explain_states
 from sim.virtual.records.chronicle import Chronicle, Commit
 
@@ -626,6 +627,7 @@ STANDARD: Final[tuple[type[Oracle], ...]] = (
     Monotonic,
     OneHistory,
     Replies,
+    AcceptedWrites,
     FreshReads,
     AnswersSayTheirIndex,
     AnswersContainOwnWrites,

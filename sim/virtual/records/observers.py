@@ -53,6 +53,8 @@ class Observers:
         self.acted = _hooks(oracles, "acted")
         self.applied = _hooks(oracles, "applied")
         self.entered = _hooks(oracles, "entered")
+        self.executed = _hooks(oracles, "executed")
+        self.submitted = _hooks(oracles, "submitted")
         self.event = _hooks(oracles, "event")
         self.signed = _hooks(oracles, "signed")
         self.replied = _hooks(oracles, "replied")
@@ -83,6 +85,7 @@ class Observers:
             self.formatted, self.restored, self.recovered, self.lost, self.recorded, self.written, self.synced, self.went_down,
             self.crashed, self.changed, self.overdue, self.turned, self.applied, self.entered, self.event, self.replied,
             self.queried, self.sent_in_vain, self.invoked, self.returned, self.finished, self.forgot, self.signed, self.acted,
+            self.executed, self.submitted,
         ):  # fmt: skip
             hooks.clear()
         for table in (self.said, self.overheard, self.heard):

@@ -29,6 +29,7 @@ from sim.faults.catalogue import AMNESIA
 from sim.virtual import subjects
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import first_roster
+from sim.virtual.oracles.answers import PromptAnswers
 from sim.virtual.oracles.bft import BFT_ORACLES
 from sim.virtual.oracles.byzantine import NearForks
 from sim.virtual.oracles.slow_progress import SlowProgress
@@ -192,7 +193,7 @@ BFT = replace(
     make=make,
     planned=planned,
     watched=planned,
-    oracles=(*BFT_ORACLES, NearForks, SlowProgress),
+    oracles=(*BFT_ORACLES, NearForks, SlowProgress, PromptAnswers),
     least=2,
     timing=draws,
     themes=BFT_THEMES,

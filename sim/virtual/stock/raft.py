@@ -9,6 +9,7 @@ from typing import Final
 from consensus.core import Core, NodeId
 from consensus.raft import RaftCore, Timing
 from consensus.raft.records import ENTRY
+from sim.virtual.oracles.answers import PromptAnswers
 from sim.virtual.oracles.raft import RaftLog
 from sim.virtual.oracles.raft_evidence import AnnouncedCommits
 from sim.virtual.oracles.raft_features import LatestMembers, LeaderStability, PromptReads, QuietWitnesses, RemovedServers
@@ -51,6 +52,7 @@ RAFT: Final = ProtocolSubject(
         RollbackAlarms,
         SilentUntilRejoined,
         SlowProgress,
+        PromptAnswers,
     ),
     planned=_raft,
     changes_members=True,
