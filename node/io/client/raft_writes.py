@@ -218,7 +218,6 @@ class RaftWrites(Commands):
     def _stop_waiting_for(self, leader: str) -> None:
         """Expect no answer to what this node was sent before its new term. A leader in between may have overwritten those
         entries. And nodes before 0.9.0 forget who waits when they stop leading."""
-        self._session_request_channel = None
         if self._session_lost_at is not None:
             return  # nothing is sent again in this session, and a refusal may still prove that a command was not applied
         for pending in self._in_flight.values():

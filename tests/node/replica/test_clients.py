@@ -156,15 +156,40 @@ def test_a_submit_without_commands_is_ignored() -> None:
     assert not bench.core.proposed
 
 
-def test_a_follower_refuses_commands_names_the_leader_and_reports_no_outcomes() -> None:
+def deposed() -> Bench:
+    """Returns a node that has proposed command 1 as the leader, and now follows n2."""
     bench = leading()
     ask(bench, submit(1))
-    (_, payload) = bench.core.proposed.pop()
     bench.follow("n2")
     bench.core.refusal = Refusal(RefusalCode.NOT_LEADER, "n2 leads", "n2")
-    (refused,) = ask(bench, submit(2))
+    return bench
+
+
+def test_a_follower_refuses_commands_and_names_the_leader() -> None:
+    (refused,) = ask(deposed(), submit(2))
+
     assert (refused.code, refused.leader, refused.seqs) == (Code.NOT_LEADER, "n2", [2])
-    assert bench.commit(*decode_block(payload)).clients == []
+
+
+@pytest.mark.parametrize("leads_again", [False, True])
+def test_a_node_answers_what_it_has_proposed_although_it_has_since_refused_commands_as_a_follower(leads_again: bool) -> None:
+    bench = deposed()
+    ask(bench, submit(2))
+    if leads_again:
+        bench.lead()
+
+    (outcome,) = commit_proposed(bench)
+
+    assert (type(outcome), outcome.seqs) == (Outcome, [1])
+
+
+def test_a_former_leader_does_not_report_commands_that_were_sent_to_its_successor() -> None:
+    bench = deposed()
+    commit_proposed(bench)
+
+    effects = bench.commit(commands_group(SESSION, 1, [2], [put(b"a", b"b")]))
+
+    assert effects.clients == []
 
 
 @pytest.mark.parametrize("code", [RefusalCode.BUSY, RefusalCode.NO_SPACE, RefusalCode.NO_QUORUM])
@@ -190,9 +215,6 @@ def test_a_new_session_is_reported_to_the_connection_that_requested_it() -> None
     assert opened.chain == bench.state.chain
     ((who, opened),) = bench.commit(first).clients
     assert (who, opened.request) == ("alice", 7)
-    # From now on the session's outcomes go to alice's connection, although it has not submitted anything yet.
-    group = commands_group(opened.session, 0, [1], [put(b"a", b"b")])
-    assert [who for who, _ in bench.commit(group).clients] == ["alice"]
 
 
 def test_no_client_is_told_of_a_session_that_was_requested_at_another_node_or_before_a_restart() -> None:

@@ -126,7 +126,7 @@ def test_commands_that_would_exceed_the_limit_of_the_state_are_refused_and_other
     bench.commit(open_group("n2", 1, ANN), limits_group(Limits(1, 9, 1 << 20, room)))
     session = PLACES
     commands = [put(b"a", bytes(1_000)), put(b"b", bytes(1_000)), put(b"c", b""), put(b"a", b""), put(b"a", bytes(1_000))]
-    bench.replica.receive_client("ann's", Submit(session, 0, [1], [put(b"a", b"")]), bench.now, ANN)
+    bench.replica.receive_client("ann's", Submit(session, 0, [6], [put(b"c", b"")]), bench.now, ANN)
     effects = bench.commit(commands_group(session, 0, [1, 2, 3, 4, 5], commands, ANN))
     ((_, outcome),) = effects.clients
     assert [msgpack.unpackb(result)[0] == FULL for result in outcome.results] == [False, False, True, False, False]
@@ -185,11 +185,11 @@ def test_requests_that_are_never_proposed_leave_nothing_in_memory() -> None:
     writes = bench.replica.writes
     for name in range(PLACES * 900, PLACES * 940, PLACES):
         propose(bench, "eve's", Submit(name, 0, [1], [b"no command"]), EVE)
-    assert (writes._reply_to, writes._claimed) == ({}, {})
+    assert writes._waiters == {}
     for code in RefusalCode:
         bench.core.refusal = Refusal(code, "not now")
         propose(bench, "eve's", Submit(PLACES * 950, 0, [1], [put(b"k", b"")]), EVE)
-        assert (writes._reply_to, writes._claimed) == ({}, {})
+        assert writes._waiters == {}
 
 
 def test_the_first_limits_come_from_the_configuration_only_if_requests_are_signed() -> None:

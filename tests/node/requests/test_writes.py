@@ -84,13 +84,47 @@ def test_a_refusal_ends_the_outcomes_of_a_session_only_if_the_session_is_unknown
     batcher, state = new_batcher()
     open_elsewhere(state)
     submit(batcher, [1, 2])
+    batcher.finish_proposal(None)
     assert batcher.reply_to(Refused(0, SESSION, [2], code, "", None)) == "a"
     assert batcher.reply_to(OUTCOME) == later
+
+
+def test_each_proposed_command_of_an_unknown_session_is_refused() -> None:
+    batcher, state = new_batcher()
+    open_elsewhere(state)
+    submit(batcher, [1])
+    submit(batcher, [2])
+    batcher.finish_proposal(None)
+
+    told = [batcher.reply_to(Refused(0, SESSION, [seq], Code.UNKNOWN_SESSION, "", None)) for seq in (1, 2)]
+
+    assert told == ["a", "a"]
+
+
+def test_a_copy_of_an_early_command_does_not_cost_a_later_one_its_answer() -> None:
+    batcher, state = new_batcher()
+    open_elsewhere(state)
+    submit(batcher, [1, 2])
+    submit(batcher, [1])
+    batcher.finish_proposal(None)
+
+    assert batcher.reply_to(Outcome(SESSION, 2, b"", [2], [0], [b""])) == "a"
+
+
+def test_a_client_that_has_guessed_a_session_gets_no_outcome_if_it_is_opened_before_the_proposal() -> None:
+    batcher, state = new_batcher()
+    batcher.submit("eve's", Submit(SESSION, 0, [1], [COMMAND]), "eve")
+    open_elsewhere(state)
+
+    batcher.finish_proposal(None)
+
+    assert batcher.reply_to(OUTCOME) is None
 
 
 def test_the_owner_gets_the_outcome_of_commands_that_came_before_the_snapshot_with_its_session() -> None:
     batcher, state = new_batcher()
     submit(batcher, [1])
+    batcher.finish_proposal(None)
     open_elsewhere(state)
     assert batcher.reply_to(OUTCOME) == "a"
 
