@@ -1,5 +1,5 @@
-"""Oracles for the time from the commit of a write to its answer. A late answer breaks no rule of safety, and a client that repeats
-its request gets it in the end, so no other check notices one."""
+"""Oracles for the time from the commit of a write to its answer. A late answer breaks no rule of safety, and a client that
+repeats its request gets it in the end, so no other check notices one."""
 
 from __future__ import annotations
 
@@ -107,8 +107,8 @@ class AcceptedWrites(Oracle):
             is_current = self._accepted[host.name].get(connection.client) is accepted
             if command in accepted.copies and is_current and not connection.closed and connection.life == host.life:
                 self.violated(
-                    f"{host.name} has accepted command {command[0]}:{command[1]} from {connection.client} and has now applied it, "
-                    "but does not answer",
+                    f"{host.name} has accepted command {command[0]}:{command[1]} from {connection.client} and has now "
+                    "applied it, but does not answer",
                     host.name,
                 )
 
