@@ -202,6 +202,9 @@ class RaftWrites(Commands):
         """A node announces a leader. The announcement with the highest term counts."""
         term, leader = message.term, message.leader
         self._announced[channel] = message
+        if term == self.term and leader == self.leader == channel.node and not self._hinted:
+            self._leader_moved(f"{leader} has taken up term {term} again")  # what it has refused meanwhile need not wait
+            return
         if term < self.term or (term == self.term and (leader is None or (self.leader is not None and not self._hinted))):
             return
         changed = leader != self.leader
