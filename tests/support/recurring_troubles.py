@@ -89,7 +89,8 @@ TROUBLES = (
 
 @dataclass(frozen=True)
 class Service:
-    """How long each write of a run has taken, before the last cut and from then on. A write that has failed took for ever."""
+    """How long the writes of a run have taken: those that were acknowledged before the last cut, and all others. A write that has
+    failed took for ever."""
 
     troubled_s: list[float]
     after_cut_s: list[float]
@@ -182,10 +183,12 @@ def measure(shape, trouble, seed, *, timeout_ms=None, kind=VirtualCluster):
             calm_s = trouble.period_s - trouble.spell_s
         writer.write_for(rng.uniform(0, LONGEST_CALM_S))
 
-        elections, before_cut = highest_term(cluster) - first_term, len(writer.times_s)
+        elections = highest_term(cluster) - first_term
+        troubled_s = {number: seconds for number, seconds in enumerate(writer.times_s) if seconds < math.inf}
         cluster.cut(cluster.domain_of(leader_of(cluster, shape, rng)), at_once=True)
         writer.write_for(AFTER_CUT_S)
         writer.wait()
 
     in_time_s = protocol.in_time_s + trouble.unavoidable_s(protocol)
-    return Service(writer.times_s[:before_cut], writer.times_s[before_cut:], in_time_s, elections)
+    after_cut_s = [seconds for number, seconds in enumerate(writer.times_s) if number not in troubled_s]
+    return Service(list(troubled_s.values()), after_cut_s, in_time_s, elections)

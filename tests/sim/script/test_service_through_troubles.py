@@ -23,6 +23,7 @@ def test_late_links_cost_no_election_and_no_write_more_than_a_round_trip_and_a_s
 
     assert service.elections == 0
     assert max(service.troubled_s) < 1 + 2 * delay_ms / 1000
+    assert max(service.after_cut_s) < 2 + 2 * delay_ms / 1000
 
 
 @pytest.mark.medium
@@ -30,7 +31,7 @@ def test_late_links_cost_no_election_and_no_write_more_than_a_round_trip_and_a_s
 def test_writes_go_on_as_soon_as_silent_links_work_again():
     service = measure("three nodes", Trouble(SILENT_LINKS, 0.4, 3), seed=1)
 
-    assert max(service.troubled_s) < 0.7
+    assert max(service.troubled_s + service.after_cut_s) < 0.7
 
 
 def percent_in_time(services):
