@@ -5,6 +5,9 @@ laps like the rounds in which a new server catches up (Raft thesis, 4.2.1). In e
 committed when the lap began. Then its next lap begins. A voter is *behind* from when a lap takes too long, until it finishes one
 in half that time or has all that is committed.
 
+A voter that receives less than the load needs longer for each lap than for the one before, so its lag is several laps long before
+one of them is too long. Therefore a slow lap is also judged by its pace: how long would the voter need for all that it lacks now?
+
 A number of entries would be no measure: an import commits thousands in the time in which a narrow link carries one. And a lap
 ends at a committed entry, which a quorum has, so nobody is behind in a cluster that is slow as a whole.
 
@@ -22,6 +25,8 @@ from consensus.core import CoreView, NodeId
 LOOK_US: Final = 250_000
 LAP_US: Final = 1_500_000
 """A lap may take this long in a quick cluster. That is more than the hiccups of a healthy machine under full load."""
+PACE_US: Final = LAP_US // 2
+"""A lap that has taken this long shows the voter's pace. In a shorter one, the voter may have waited for entries."""
 LAP_ROUND_TRIPS: Final = 8
 """Or this many round trips, if that is longer. When a burst begins, the window of a distant voter needs them to open."""
 LONGEST_LAP_US: Final = 5_000_000
@@ -97,17 +102,28 @@ def _first_lap(view: CoreView, voter: NodeId, now: int) -> _Lap:
     )
 
 
+def _with_delays(quick_us: int, lap: _Lap, view: CoreView) -> int:
+    """Return what a time that suits a quick cluster should be with this voter's distance and the present disks."""
+    return min(max(quick_us, LAP_ROUND_TRIPS * lap.distance_us), LONGEST_LAP_US) + LAP_SYNCS * view.sync_time
+
+
 def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
     """Return `lap` with the present verdict, or the next lap if the voter has finished this one."""
     stored_index = _stored_index(view, voter)
     lacks_committed = stored_index < view.commit_index
     took_us = now - lap.began_at
-    allowed_us = min(max(LAP_US, LAP_ROUND_TRIPS * lap.distance_us), LONGEST_LAP_US)
-    allowed_us += LAP_SYNCS * view.sync_time
+    allowed_us = _with_delays(LAP_US, lap, view)
+
+    # The first lap began at no known entry, so it shows no pace.
+    gained, lacking = stored_index - lap.start_index, view.commit_index - stored_index
+    loses_ground = lap.start_index > 0 and 0 < gained < lacking
+    needed_us = took_us
+    if loses_ground and took_us > _with_delays(PACE_US, lap, view):
+        needed_us = took_us * lacking // gained
 
     if stored_index < lap.goal_index:
         has_lost_entries = stored_index < lap.start_index
-        if has_lost_entries or took_us > allowed_us:
+        if has_lost_entries or needed_us > allowed_us:
             return replace(lap, is_behind=lacks_committed)
         return lap
 
@@ -116,10 +132,12 @@ def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
     distance_us = min(round_trip_us, lap.round_trip_us)
     if took_us > 2 * distance_us + LOOK_US:
         distance_us = min(distance_us, lap.distance_us)
-    was_late = took_us > (allowed_us // 2 if lap.is_behind else allowed_us)
+    was_late = needed_us > (allowed_us // 2 if lap.is_behind else allowed_us)
     is_behind: bool | None = was_late and lacks_committed
     if lap.start_index == 0 and lacks_committed and not was_late:
         is_behind = None  # the first lap had no load to carry, because an election stops the writes
+    if lap.is_behind is not False and loses_ground and not was_late:
+        is_behind = lap.is_behind  # a short lap proves nothing if the next one is longer
     return _Lap(
         began_at=now,
         start_index=stored_index,

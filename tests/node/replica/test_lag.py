@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from consensus.core import CoreView
 from node.replica.lag import LAP_US, LONGEST_LAP_US, LOOK_US, STOPPED_US, LagWatch
 
@@ -78,6 +80,36 @@ def test_a_new_leader_counts_a_voter_that_lacks_entries_only_after_a_lap_under_l
 
     assert leader.look(commit=20, n3=10) is None
     assert leader.look(commit=30, n3=20) is False
+
+
+def longest_counted_backlog_us(leader: Leader, percent: int) -> int:
+    """Let n3 receive this share of a steady load. Return the most time that it would have needed to catch up while it counted."""
+    longest_us = 0
+    for look in range(1, 200):
+        commit, stored = 10 + 100 * look, 10 + percent * look
+        if leader.look(commit=commit, n3=stored) is False:
+            longest_us = max(longest_us, (commit - stored) * LOOK_US // percent)
+    return longest_us
+
+
+@pytest.mark.parametrize("percent", [40, 50, 70, 90])
+def test_a_voter_that_receives_less_than_the_load_stops_counting_before_its_backlog_is_much_longer_than_a_lap(percent) -> None:
+    assert longest_counted_backlog_us(Leader(), percent) < 2 * LAP_US
+
+
+@pytest.mark.parametrize("percent", [5, 20, 40, 50, 70])
+def test_a_new_leader_never_counts_a_voter_that_receives_much_less_than_the_load(percent) -> None:
+    leader = Leader()
+    leader.view.term = 2  # n3 may have led so far, and so begins with the whole log
+
+    assert longest_counted_backlog_us(leader, percent) == 0
+
+
+def test_a_burst_that_a_quick_voter_has_yet_to_get_does_not_make_it_behind() -> None:
+    leader = Leader()
+    leader.look(commit=11)
+
+    assert leader.look(commit=10_000, n3=11) is False
 
 
 def test_a_voter_that_has_lost_entries_is_behind_at_once() -> None:
