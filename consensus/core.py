@@ -240,6 +240,12 @@ class CoreView:
     """With BFT: the number of the committee. Rounds begin at 1 again in each epoch."""
     rejoining: tuple[NodeId, ...] = ()
     """Members that count for no quorum, because their disks have lost promises, as far as this node knows."""
+    commit_height: int = 0
+    """With BFT: the height of the last committed block. Unlike `commit_index`, it also grows while nobody writes."""
+    idle_interval: int = 0
+    """With BFT: how long a leader waits before it proposes an empty block. 0 if an idle cluster commits nothing."""
+    response_time: int = 0
+    """With BFT: how long the quickest quorum takes at present to store a message and answer it. 0 if that is not known."""
 
 
 class Out:

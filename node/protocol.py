@@ -175,6 +175,23 @@ class Checks:
     leaders: list[bytes]
 
 
+@register(52, since=11)
+@dataclass(slots=True)
+class Obstacle:
+    """The sender cannot help with writes at present (`node.replica.readiness`), and repeats this while that lasts. `reason`: why,
+    in words. Empty if the obstacle is gone."""
+
+    reason: str
+
+
+@register(53, since=11)
+@dataclass(slots=True)
+class TrialWanted:
+    """Asks the leader of `term` for an entry even if nobody writes, so that a disk that hangs shows (`node.replica.readiness`)."""
+
+    term: int
+
+
 @register(46)
 @dataclass(slots=True)
 class ChunkRequest:
@@ -259,12 +276,14 @@ class Query:
     min_index: int = 0
 
 
-@register(63)
+@register(63, added={"tries_write": 11})
 @dataclass(slots=True)
 class StatusRequest:
-    """Ask a node for its status."""
+    """Ask a node for its status. `tries_write`: the client wants to know whether writes succeed, so an idle cluster should try
+    one. The answer does not wait for that."""
 
     request: int
+    tries_write: bool = False
 
 
 @register(64)

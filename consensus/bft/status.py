@@ -113,5 +113,8 @@ def view(
         rejoining=(ledger.node,) if rejoining else (),
         rolled_back_from=rolled_back_from,
         members_settled=not (ledger.has_ended or ledger.lacks_state),
+        commit_height=committed.height,
+        idle_interval=ledger.timing.idle,
+        response_time=health.response_time,
         facts=facts,
     )

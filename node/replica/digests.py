@@ -69,6 +69,10 @@ class DigestSchedule:
         if self.deadline < self._latest:
             self.deadline = min(max(self.deadline, now + self._interval), self._latest)
 
+    def wake(self) -> None:
+        """Let the next digest entry be proposed at its usual time, even if nothing has been written since the last one."""
+        self.compared_index = -1
+
     def hasten(self, now: int) -> None:
         """Let the next digest entry be proposed after one interval at the latest, even if nothing has been written since the last
         one."""

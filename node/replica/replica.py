@@ -22,6 +22,7 @@ committees                     requests about the committee of a BFT cluster
 dry_runs                       hashes of snapshots before that committee changes
 tunnels                        writes that reach the leader through a follower
 snapshots                      when to take a snapshot, and whom to ask for one
+readiness                      whether writes succeed
 digests, repair                finding and replacing a diverged state
 replay                         a user's machine whose code may have changed since the last start
 output_check                   the messages and records of a plugin's core
@@ -55,12 +56,14 @@ from node.protocol import (
     HistoryRequest,
     MembersAnswer,
     MoveLeadership,
+    Obstacle,
     StateOffer,
     StateWanted,
     Status,
     StatusRequest,
     ToClient,
     ToLeader,
+    TrialWanted,
 )
 from node.replica import tolerance
 from node.replica.backlog import Backlog
@@ -72,6 +75,7 @@ from node.replica.distance import DistanceWatch
 from node.replica.dry_runs import DryRunner
 from node.replica.lag import LagWatch
 from node.replica.output_check import NO_STATE_TRANSFER, MessageCheck, ProtocolError, check_pairs, check_records
+from node.replica.readiness import Readiness
 from node.replica.repair import Repair
 from node.replica.replay import Replay, ReplayDiffers, restore_own
 from node.replica.snapshots import SnapshotSchedule, SnapshotSearch
@@ -113,7 +117,19 @@ LOG_CONFLICT: Final = (
 )
 
 _HANDLED_HERE: Final = frozenset(
-    (DigestReport, ChecksWanted, Checks, ChunkRequest, Chunk, StateWanted, StateOffer, FromClient, ToClient)
+    (
+        DigestReport,
+        ChecksWanted,
+        Checks,
+        ChunkRequest,
+        Chunk,
+        StateWanted,
+        StateOffer,
+        FromClient,
+        ToClient,
+        Obstacle,
+        TrialWanted,
+    )
 )
 """Messages between replicas that this module handles. All others go to the core."""
 _NOTHING: Final = Effects()
@@ -241,6 +257,7 @@ class Replica:
         self._digest_schedule = DigestSchedule(settings.digest)
         self._idle = IdleWatch(settings.session_ttl)
         self._lag = LagWatch()
+        self.readiness = Readiness(settings, self.queries, self._digest_schedule, abilities)
         self._limits = settings.proposed_limits()
         self._pass_view_to_batcher(view)
         self.set_battery(False)
@@ -309,6 +326,8 @@ class Replica:
         elif kind is ToClient:
             if self.shares_tunnels_with(sender):
                 self.forwarder.to_client(message, self._effects)
+        elif kind is Obstacle or kind is TrialWanted:
+            self.readiness.receive(sender, message, self.view, now)
         elif kind is ChecksWanted or kind is Checks:
             if self._replay is not None:
                 self._replay.receive(sender, message, self._effects, bool(self.quarantined))
@@ -387,6 +406,8 @@ class Replica:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
             if kind is StatusRequest:
+                if message.tries_write:
+                    self.readiness.request_trial()
                 answer: Status | MembersAnswer = Status(message.request, dict(self.status(now)))
             elif kind is MoveLeadership:
                 answer = self._move_leadership(message, owner, now)
@@ -625,6 +646,8 @@ class Replica:
             self._distance.look(self.core.observe(), self.node in self._slow_members(now), now, self._effects)
         if self._leads and now >= self._lag.due:  # heartbeats cause enough turns
             self._lag.look(self.core.observe(), now)
+        if now >= self.readiness.due:  # heartbeats and rounds cause enough turns
+            self.readiness.look(self.core.observe(), now, self._effects)
         if now >= self._idle.due:
             idle = self._idle.sweep(self.state.sessions.last_used(), now)
             for session, last_index in idle if self._does_chores else ():
@@ -702,6 +725,7 @@ class Replica:
             "disk_scarce": self.space.scarce,
             "full_members": list(core.full),
             "writes_refused_for_space": core.lacks_space,
+            "write_obstacle": self.readiness.obstacle(core, now) or None,
             "uptime_us": now - self.started_at,
             "stopping": self.stopping,
             "on_battery": self.on_battery,

@@ -148,6 +148,9 @@ class StatusFields(OptionalFields):
     full_members: list[str]
     writes_refused_for_space: bool
     """With Raft, this field and the one before are known to a leader only."""
+    write_obstacle: str | None
+    """Why writes do not succeed, as far as this node can tell (`node.replica.readiness`). None if they do. Nodes before 0.9.0 do
+    not say."""
     uptime_us: int
     stopping: bool
     on_battery: bool

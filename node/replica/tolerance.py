@@ -50,12 +50,7 @@ def with_leader(
         # To count such a voter might be wrong, and not to count it would raise an alarm at each change of the leader.
         return Tolerance(heard=heard, silent=silent, slow=slow, behind=behind, failed=silent)
     groups = view.quorums or (view.members,)
-
-    def can_write(running: Sequence[NodeId]) -> bool:
-        covered = {view.domains[member] for member in running}
-        return quorum.is_quorum(groups, running) and len(covered) >= view.commit_domains
-
-    critical, newly_critical = _critical_domains(view.domains, silent + behind, can_write)
+    critical, newly_critical = _critical_domains(view.domains, silent + behind, lambda running: can_commit(view, running))
     return Tolerance(
         heard=heard,
         silent=silent,
@@ -90,6 +85,12 @@ def of_committee(
         critical_domains=critical,
         newly_critical_domains=newly_critical,
     )
+
+
+def can_commit(view: CoreView, voters: Sequence[NodeId]) -> bool:
+    """Return whether these voters are a quorum, in as many power domains as a commit needs. `view`: that of a Raft leader."""
+    covered = {view.domains[voter] for voter in voters}
+    return quorum.is_quorum(view.quorums or (view.members,), voters) and len(covered) >= view.commit_domains
 
 
 def _spare(view: CoreView, groups: Sequence[quorum.Group], failed: Collection[NodeId]) -> int:

@@ -1,4 +1,5 @@
-"""Which seeds of a campaign cut a domain's power soon after other faults (`sim.virtual.phases.failover_rounds`)."""
+"""Which seeds of a campaign cut a domain's power soon after other faults (`sim.virtual.phases.failover_rounds`), and
+which of these also judge `/readyz/write` (`sim.virtual.phases.readiness_rounds`)."""
 
 from __future__ import annotations
 
@@ -9,6 +10,8 @@ from sim.virtual.plan import Plan
 
 EVERY: Final = 5
 """One seed in this many has such a cut. These include all seeds of `sim.explore.client_seeds`."""
+READINESS_EVERY: Final = 25
+"""One seed in this many also has a readiness round."""
 MEASURING_US: Final = 150_000
 """Real nodes measure their links this often."""
 
@@ -23,4 +26,5 @@ def with_failover(plan: Plan) -> Plan:
     key = "pulse" if plan.protocol == "raft" else "probe"
     timing = {key: MEASURING_US, **plan.timing}
     timing.pop("served_bytes", None)  # with the tiny limit of some plans, a BFT member needs many seconds to catch up
-    return replace(plan, failovers=1, timing=timing)
+    judges_readiness = plan.seed % READINESS_EVERY == EVERY - 1 and not plan.project_client
+    return replace(plan, failovers=1, readiness_rounds=int(judges_readiness), timing=timing)

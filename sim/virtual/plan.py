@@ -255,6 +255,9 @@ class Plan:
     failovers: Annotated[int, Whole(0, 1_000)] = 0
     """Number of rounds after the first part in which a domain loses power soon after other troubles (only for the built-in
     protocols, `sim.virtual.phases.failover_rounds`)."""
+    readiness_rounds: Annotated[int, Whole(0, 1_000)] = 0
+    """Number of rounds after those in which writes stop or are slow, and the nodes must say whether they succeed (only for the
+    built-in protocols and simulated clients, `sim.virtual.phases.readiness_rounds`)."""
 
     def __post_init__(self) -> None:
         make_fields_plain(self)
@@ -364,6 +367,8 @@ def _check(plan: Plan, reader: Reader) -> None:
             reader.problem(name, f"{shown(value)}: only with the protocol raft")
     if plan.failovers and plan.protocol not in TIMINGS:
         reader.problem("failovers", f"{plan.failovers}: only with the protocols raft and bft")
+    if plan.readiness_rounds and (plan.protocol not in TIMINGS or plan.project_client):
+        reader.problem("readiness_rounds", "only with the protocols raft and bft, and without project_client")
     if plan.sick_rounds and not (raft and plan.timing.get("pulse")):
         reader.problem("sick_rounds", "only with the protocol raft, and with a timing.pulse above 0, such as 50000")
     for place, one in enumerate(plan.schedule):

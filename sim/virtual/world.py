@@ -38,6 +38,7 @@ from sim.virtual.phases.forwarding_round import ForwardingRound
 from sim.virtual.phases.healing import Healing, Stuck
 from sim.virtual.phases.lasting_rounds import LastingRounds
 from sim.virtual.phases.lost_entries import check_evidence_is_kept, wait_for_fate_of_entries
+from sim.virtual.phases.readiness_rounds import ReadinessRounds
 from sim.virtual.phases.sick_rounds import SickRounds
 from sim.virtual.plan import SICK_ROUNDS, Plan
 from sim.virtual.records.observers import Observer, Observers
@@ -188,6 +189,8 @@ class World(BaseWorld):
             self._make_all_members()
             if self.plan.failovers:
                 result.failovers_us = run_failover_rounds(self)
+            if self.plan.readiness_rounds:
+                ReadinessRounds(self).run()
             quorum_phase_us = self.plan.quorum
             if quorum_phase_us > 0:
                 result.recovery_us = healing.check_quorum_progress()

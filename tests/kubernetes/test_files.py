@@ -97,6 +97,24 @@ def test_a_member_can_be_spared_if_the_others_are_a_quorum(
     assert pod_probe.can_be_spared() is spared
 
 
+@pytest.mark.parametrize(
+    ("said", "serve", "is_in_touch"),
+    [
+        pytest.param({"leader": "bob", "tier": "fresh"}, 200, True, id="writes need the pod that is to be restarted"),
+        pytest.param({"leader": "bob", "tier": "fresh"}, 503, False, id="stopping"),
+        pytest.param({"leader": "bob", "tier": "stale"}, 200, False, id="behind"),
+        pytest.param({"leader": None, "tier": "fresh"}, 200, False, id="no leader"),
+    ],
+)
+def test_a_node_takes_part_while_writes_fail_only_if_it_is_up_to_date(
+    said: dict[str, Any], serve: int, is_in_touch: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    codes = {"/readyz/write": 503, "/readyz/serve": serve}
+    monkeypatch.setattr(pod_probe, "ask", lambda path: (codes[path], json.dumps(said).encode()))
+
+    assert pod_probe.is_in_touch() is is_in_touch
+
+
 @pytest.mark.parametrize("trouble", [{"full_members": ["alice"]}, {"storage_stalled": True}, {"lost_up_to_index": 7}])
 def test_a_node_that_is_up_to_date_takes_no_part_if_it_cannot_store_the_next_write(
     trouble: dict[str, Any], monkeypatch: pytest.MonkeyPatch

@@ -76,6 +76,8 @@ class FakeNode:
         """All queries: (query, consistency, maximum age, patience), with times in microseconds."""
         self.submitted: list[tuple[bytes, float]] = []
         self.callers: list[str] = []
+        self.trials = 0
+        """How many requests for the status have asked for a trial write."""
         self.refusal: QueryRefused | None = None
         self.failure: Exception | None = None
         """Raised for every command."""
@@ -147,7 +149,8 @@ class FakeNode:
             raise self.failure
         return Result(41, 2, b"\xab" * 32, self.result, 1)
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self, *, tries_write: bool = False) -> dict[str, Any]:
+        self.trials += tries_write
         if self.hold is not None:
             await self.hold.wait()
         return dict(self.state)

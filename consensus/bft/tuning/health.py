@@ -118,6 +118,8 @@ class Health:
         """The slow members (H2). This node may be among them."""
         self.sync_time = 0
         """How long the disks of the quickest quorum take for a write; 0 if no quorum answers."""
+        self.response_time = 0
+        """How long the quickest quorum takes to respond, or to receive a long batch; 0 if no quorum answers."""
         self.deadline = NEVER
         """When to call `tick`."""
 
@@ -222,7 +224,8 @@ class Health:
         own = self._write_time(now)
         responses = [min(peer.latest_responses) for peer in measured]
         response_time = self._of_quickest_quorum([own, *responses])
-        self._waits.measured(max(response_time, self._trials.transfer_time(now)) if response_time else 0, now)
+        self.response_time = max(response_time, self._trials.transfer_time(now)) if response_time else 0
+        self._waits.measured(self.response_time, now)
         self.sync_time = self._of_quickest_quorum([own] + [min(peer.latest_writes) for peer in measured])
         return response_time
 

@@ -48,6 +48,16 @@ def can_be_spared() -> bool:
     return (status.get("spare") or 0) > 0 or status["node"] in (status.get("failed") or ())
 
 
+def is_in_touch() -> bool:
+    """Return whether the node is up to date with a quorum. Writes may fail nevertheless, for example because they need the power
+    domain of a pod that is down. That must not prevent the restart of that pod."""
+    code, body = ask("/readyz/write")
+    if code != 503:
+        return code in (200, 403)
+    said = json.loads(body)
+    return said.get("leader") is not None and said.get("tier") == "fresh" and ask("/readyz/serve")[0] == 200
+
+
 def cannot_store() -> bool:
     """Return whether the node says that its disk could not help to commit. Without writes, it is up to date nevertheless."""
     code, body = ask("/status")
@@ -64,7 +74,7 @@ def answer(question: str) -> None:
         ask("/livez")
     elif question == "ready" and ask("/readyz/serve")[0] == 503:
         sys.exit("the node is not ready")
-    elif question == "write" and ask("/readyz/write")[0] not in (200, 403):
+    elif question == "write" and not is_in_touch():
         sys.exit("the node is not in touch with a quorum")
     elif question == "write" and cannot_store():
         sys.exit("the node is on a disk that is full, hangs, or has lost entries")

@@ -77,9 +77,9 @@ class Backend(Protocol):
         Raises NotDone if the command was not applied and never will be; BadCommand, NoDiskSpace and Overloaded are special cases.
         Raises OutcomeUnknown (or its special case SessionLost) if the command may have been applied, or may be applied later."""
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self, *, tries_write: bool = False) -> dict[str, Any]:
         """Returns the replica's status (`Replica.status`) without waiting for other nodes. Its value `stopping` is true while the
-        node shuts down."""
+        node shuts down. `tries_write`: see `node.protocol.StatusRequest`."""
 
     async def proof(self, index: int) -> Proof:
         """Returns the finality proof of log entry `index`: signed evidence that the entry is
@@ -368,8 +368,8 @@ async def is_visible(call: Call, index: int, query: bytes) -> bool:
     return False
 
 
-async def status_of(call: Call) -> dict[str, Any]:
+async def status_of(call: Call, *, tries_write: bool = False) -> dict[str, Any]:
     """Returns the replica's status. Raises HttpError 503 if the replica does not answer within `Limits.answer_s`."""
     with trio.move_on_after(call.state.limits.answer_s):
-        return await call.backend.status()
+        return await call.backend.status(tries_write=tries_write)
     raise unavailable("the replica of this node does not answer", "no_answer")

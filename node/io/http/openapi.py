@@ -518,7 +518,7 @@ _OPERATIONS: Final = {
     "GET /v2/health/live": _LIVE,
     "GET /readyz/serve": _READY,
     "GET /v2/health/ready": _READY,
-    "GET /readyz/write": _Operation("Whether the node accepts writes", READY),
+    "GET /readyz/write": _Operation("Whether writes succeed; 503 within five seconds after they have stopped", READY),
     "GET /status": _Operation("The status of the node", STATUS),
     "GET /v2": _Operation("Name and version of the server", SERVER),
     "GET /metrics": _Operation("Metrics for Prometheus", TEXT, response_types=(CONTENT_TYPE,)),

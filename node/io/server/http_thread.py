@@ -292,8 +292,8 @@ class NodeBackend:
     def current_machine(self) -> object:
         return self._running_node.current_machine()
 
-    async def status(self) -> dict[str, Any]:
-        answer: Status = await self._ask("", StatusRequest(next(self._numbers)))
+    async def status(self, *, tries_write: bool = False) -> dict[str, Any]:
+        answer: Status = await self._ask("", StatusRequest(next(self._numbers), tries_write))
         return {**answer.status, **self._running_node.figures(), "stopping": self._running_node.leaving}
 
     async def submit(self, command: bytes, deadline_s: float, caller: str) -> Result:

@@ -15,6 +15,7 @@ from sim.faults.fault import Fault
 from sim.virtual.base_world import BaseWorld
 from sim.virtual.context import ActiveFault
 from sim.virtual.faults.sickness import Sickness
+from sim.virtual.hosts.disk.faults import FullDisk
 from sim.virtual.net.network import Condition
 
 
@@ -90,6 +91,20 @@ def handicap(world: BaseWorld, name: str, sickness: Sickness, rng: Random) -> st
         return rng.choice((_no_power, _paused, _stalled))(world, name, ())
     sickness.limit_towards(name)
     return "receives less than the load"
+
+
+def disable(world: BaseWorld, name: str, rng: Random) -> str:
+    """Keep a node from storing any further entry. Returns the description."""
+    others = [other for other in world.names if other != name]
+    # A hung disk is the hardest to notice, because its node still answers.
+    return rng.choice((_stalled, _stalled, _stalled, _no_power, _paused, _cut("both")))(world, name, others)
+
+
+def fill_disk(world: BaseWorld, name: str) -> str:
+    """Let another program take all free space of a node's disk, also what the node frees later. Returns the description."""
+    disk = world.hosts[name].disk
+    disk.lay(FullDisk(world.streams.of("full disks"), FullDisk.used(disk), greedy=True))
+    return "has a full disk"
 
 
 def make_sluggish(world: BaseWorld, name: str, rng: Random) -> str:

@@ -11,7 +11,6 @@ from node.io.http.wire import RETRY_AFTER, HttpError, Response, bad_request, jso
 from node.io.monitoring.metrics import CONTENT_TYPE
 from node.replica.finality import NoProof, to_json
 from node.replica.status import is_rejoining
-from node.requests.queries import barrier_delay_us
 from node.version import VERSION
 
 _EXTENSIONS: Final = ["binary_tensor_data", "model_configuration", "parameters", "statistics"]
@@ -28,8 +27,8 @@ async def _ready_to_serve(call: Call) -> Response:
 
 
 async def _ready_to_write(call: Call) -> Response:
-    status = await status_of(call)
-    reason = reason_not_to_serve(status) or _reason_not_to_write(status, call.backend.fresh_us)
+    status = await status_of(call, tries_write=True)
+    reason = reason_not_to_serve(status) or status.get("write_obstacle")
     return _readiness(call, status, reason)
 
 
@@ -54,17 +53,6 @@ def reason_not_to_serve(status: dict[str, Any]) -> str | None:
     if status.get("stopping"):
         return "the node is shutting down"
     return None
-
-
-def _reason_not_to_write(status: dict[str, Any], fresh_us: int) -> str | None:
-    if status.get("leader") is None:
-        return "no leader is known; a majority of the members may be unreachable"
-    age_us = status.get("age_us")
-    # In a slow cluster, the state is stale between two barriers although every write succeeds.
-    if status.get("tier") == "fresh" or (age_us is not None and age_us <= fresh_us + barrier_delay_us(status)):
-        return None
-    since = "since this node started" if age_us is None else f"for {age_us // 1000} ms"
-    return f"no read barrier has succeeded {since}: no quorum confirms that the leader still leads"
 
 
 def _readiness(call: Call, status: dict[str, Any], reason: str | None) -> Response:

@@ -25,6 +25,7 @@ async def test_a_node_without_a_quorum_serves_but_does_not_write() -> None:
     app = App(node)
     assert (await request(app, "GET", "/readyz/write")).status == 200
     node.state |= {"leader": None, "tier": "stale", "age_us": 90_000_000, "role": "precandidate"}
+    node.state["write_obstacle"] = "no leader is known"
     assert (await request(app, "GET", "/readyz/serve")).status == 200
     assert (await request(app, "GET", "/v2/health/ready")).status == 200
     write = await request(app, "GET", "/readyz/write")
@@ -32,21 +33,14 @@ async def test_a_node_without_a_quorum_serves_but_does_not_write() -> None:
     assert "no leader is known" in write.json["error"]
 
 
-async def test_a_leader_that_no_quorum_has_confirmed_lately_is_not_ready_to_write() -> None:
+async def test_only_the_question_whether_writes_succeed_causes_a_trial() -> None:
     node = FakeNode()
-    node.state |= {"tier": "stale", "age_us": 2_500_000}
-    write = await request(App(node), "GET", "/readyz/write")
-    assert write.status == 503
-    assert "2500 ms" in write.json["error"]
+    app = App(node)
 
+    for path in ("/readyz/serve", "/status", "/readyz/write"):
+        await request(app, "GET", path)
 
-@pytest.mark.parametrize("cause", ["round_trip_us", "sync_us"])
-@pytest.mark.parametrize(("age_s", "code"), [(3, 200), (11, 200), (30, 503)])
-async def test_a_node_of_a_slow_cluster_is_ready_to_write_between_two_barriers(cause: str, age_s: int, code: int) -> None:
-    node = FakeNode()
-    node.state |= {"tier": "stale", "age_us": age_s * 1_000_000, cause: 2_200_000}
-
-    assert (await request(App(node), "GET", "/readyz/write")).status == code
+    assert node.trials == 1
 
 
 @pytest.mark.parametrize(
