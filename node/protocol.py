@@ -187,7 +187,7 @@ class Obstacle:
 @register(53, since=11)
 @dataclass(slots=True)
 class TrialWanted:
-    """Asks the leader of `term` for an entry even if nobody writes, so that a disk that hangs shows (`node.replica.readiness`)."""
+    """Asks the leader of `term` for an entry even if nobody writes, to find disks that hang (`node.replica.readiness`)."""
 
     term: int
 

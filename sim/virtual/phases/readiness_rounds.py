@@ -1,8 +1,8 @@
 """Rounds that hold `/readyz/write` to its word (`Plan.readiness_rounds`). The nodes are asked as a load balancer would ask them.
 
 In most rounds, just so many nodes get lasting faults that no write can succeed. Every node that runs must then refuse within the
-stated time, also if nobody writes, and must keep refusing. After the repair, it must soon be ready again. In the other rounds, all
-disks or all links are slow. Once writes have been succeeding for a while, no node may refuse.
+stated time, also if nobody writes, and must keep refusing. After the repair, it must soon be ready again. In the other rounds,
+all disks or all links are slow. Once writes have been succeeding for a while, no node may refuse.
 
 The limits are those of the manual. Whether writes can succeed follows from the faults, and whether they do from the clients.
 """
