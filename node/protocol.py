@@ -276,14 +276,12 @@ class Query:
     min_index: int = 0
 
 
-@register(63, added={"tries_write": 11})
+@register(63)
 @dataclass(slots=True)
 class StatusRequest:
-    """Ask a node for its status. `tries_write`: the client wants to know whether writes succeed, so an idle cluster should try
-    one. The answer does not wait for that."""
+    """Ask a node for its status."""
 
     request: int
-    tries_write: bool = False
 
 
 @register(64)

@@ -62,12 +62,13 @@ class Readiness:
         self._last_obstacle_at = -NEVER
 
     def request_trial(self) -> None:
-        """Note that somebody wants to know whether writes succeed."""
+        """Note that somebody wants to know whether writes succeed. Any thread may call this."""
         self._wants_trial = True
 
     def receive(self, sender: NodeId, message: Obstacle | TrialWanted, view: CoreView, now: int) -> None:
         if isinstance(message, TrialWanted):
-            self._wants_trial = self._wants_trial or (view.role == "leader" and view.term == message.term)
+            if view.role == "leader" and view.term == message.term:
+                self.request_trial()
         elif not message.reason:
             self._reports.pop(sender, None)
         elif sender == view.leader or (self._abilities.attendance is not None and sender in view.members):
@@ -78,11 +79,12 @@ class Readiness:
         self.due = now + LOOK_US
         self._measure(view, now)
 
-        if self._wants_trial and view.role == "leader":
-            self._digests.wake()
-        elif self._wants_trial and view.leader is not None and view.leader != view.node:
-            effects.peers.append((view.leader, TrialWanted(view.term)))
-        self._wants_trial = False
+        if self._wants_trial:
+            self._wants_trial = False
+            if view.role == "leader":
+                self._digests.wake()
+            elif view.leader is not None and view.leader != view.node:
+                effects.peers.append((view.leader, TrialWanted(view.term)))
 
         own = self._own_obstacle(view, now)
         if (own or self._told) and self._may_report():
@@ -118,7 +120,8 @@ class Readiness:
             self._sync_us = min(view.sync_time, max(2 * self._sync_us, FIRST_SYNC_US))
 
         attendance = self._abilities.attendance
-        round_trip_us = round_trip_to_quorum(view, None if attendance is None else attendance.quorum_size)
+        quorum_size = None if attendance is None else attendance.quorum_size
+        round_trip_us = round_trip_to_quorum(view, quorum_size) if view.round_trips else NEVER
         if round_trip_us != NEVER:  # otherwise the last one stays, because a narrow link is silent during each long message
             to_leader_us = view.round_trips.get(view.leader or "", 0)
             # With BFT, the shortest recent round trips show only after many of them that the links have become slow.
@@ -207,7 +210,7 @@ class Readiness:
 
     def _standstill(self, view: CoreView, now: int) -> str:
         waited_us = self._standstill_us(view, now)
-        # In an idle chain, three rounds pass between two commits if one of them has a dark leader.
+        # In an idle chain, a commit can take three rounds if one of them has a dark leader.
         if waited_us <= self._stopped_us(3 * view.idle_interval):
             return ""
         return f"nothing has been committed for {waited_us // 1000} ms; disks that a write needs may hang"

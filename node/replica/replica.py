@@ -406,8 +406,6 @@ class Replica:
             self._clients.receive(connection, message, now, owner, self._effects)
         elif connection not in self._clients.dropped:
             if kind is StatusRequest:
-                if message.tries_write:
-                    self.readiness.request_trial()
                 answer: Status | MembersAnswer = Status(message.request, dict(self.status(now)))
             elif kind is MoveLeadership:
                 answer = self._move_leadership(message, owner, now)

@@ -79,7 +79,7 @@ class Backend(Protocol):
 
     async def status(self, *, tries_write: bool = False) -> dict[str, Any]:
         """Returns the replica's status (`Replica.status`) without waiting for other nodes. Its value `stopping` is true while the
-        node shuts down. `tries_write`: see `node.protocol.StatusRequest`."""
+        node shuts down. `tries_write`: also make an idle cluster try a write (`node.replica.readiness`), without waiting."""
 
     async def proof(self, index: int) -> Proof:
         """Returns the finality proof of log entry `index`: signed evidence that the entry is

@@ -460,6 +460,10 @@ class Node:
         finally:
             self._state_lock.release()
 
+    def request_trial(self) -> None:
+        """Make an idle cluster try a write (`node.replica.readiness`). Any thread may call this."""
+        self.replica.readiness.request_trial()
+
     def current_machine(self) -> object:
         """Return the replica's state machine. Called in the HTTP thread."""
         return self.replica.state.machine

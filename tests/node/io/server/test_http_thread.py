@@ -86,6 +86,18 @@ async def wait_for_leader(node: Node) -> None:
             await trio.sleep(0.01)
 
 
+async def test_asking_whether_writes_succeed_makes_an_idle_node_commit_entries(tmp_path: Path) -> None:
+    made = RealCluster(tmp_path / "c", 1)
+    made.write_config("n1", timing={"digest_ms": 10})
+
+    async with running(made) as node:
+        # Without trials, the log of a new cluster ends after at most three entries.
+        with trio.fail_after(10):
+            while node.replica.state.applied_index < 5:
+                await fetch(made.http["n1"], "/readyz/write")
+                await trio.sleep(0.05)
+
+
 async def test_a_node_that_was_stopped_leaves_no_threads_and_no_open_files(tmp_path: Path) -> None:
     made = RealCluster(tmp_path / "c", 1)
     open_files: list[int] = []
