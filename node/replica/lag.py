@@ -27,6 +27,8 @@ LAP_US: Final = 1_500_000
 """A lap may take this long in a quick cluster. That is more than the hiccups of a healthy machine under full load."""
 PACE_US: Final = LAP_US // 2
 """A lap that has taken this long shows the voter's pace. In a shorter one, the voter may have waited for entries."""
+PACE_ROUND_TRIPS: Final = 3
+"""It must also have taken this many of the present round trips, because the voter may just have become distant."""
 LAP_ROUND_TRIPS: Final = 8
 """Or this many round trips, if that is longer. When a burst begins, the window of a distant voter needs them to open."""
 LONGEST_LAP_US: Final = 5_000_000
@@ -113,12 +115,13 @@ def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
     lacks_committed = stored_index < view.commit_index
     took_us = now - lap.began_at
     allowed_us = _with_delays(LAP_US, lap, view)
+    round_trip_us = view.round_trips.get(voter, 0)
 
     # The first lap began at no known entry, so it shows no pace.
     gained, lacking = stored_index - lap.start_index, view.commit_index - stored_index
     loses_ground = lap.start_index > 0 and 0 < gained < lacking
     needed_us = took_us
-    if loses_ground and took_us > _with_delays(PACE_US, lap, view):
+    if loses_ground and took_us > _with_delays(max(PACE_US, PACE_ROUND_TRIPS * round_trip_us), lap, view):
         needed_us = took_us * lacking // gained
 
     if stored_index < lap.goal_index:
@@ -128,7 +131,6 @@ def _present_lap(lap: _Lap, view: CoreView, voter: NodeId, now: int) -> _Lap:
         return lap
 
     # The queue of a narrow link lengthens the round trips, too. They show a distance only while the voter keeps up with them.
-    round_trip_us = view.round_trips.get(voter, 0)
     distance_us = min(round_trip_us, lap.round_trip_us)
     if took_us > 2 * distance_us + LOOK_US:
         distance_us = min(distance_us, lap.distance_us)

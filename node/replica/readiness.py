@@ -81,6 +81,7 @@ class Readiness:
 
         if self._wants_trial:
             self._wants_trial = False
+            self._queries.repeat_barrier(now)
             if view.role == "leader":
                 self._digests.wake()
             elif view.leader is not None and view.leader != view.node:

@@ -20,6 +20,7 @@ from sim.virtual.faults.lasting import disable, fill_disk
 from sim.virtual.faults.sickness import LATE, SLOW_DISK, Sickness
 from sim.virtual.oracles.oracle import Violation
 from sim.virtual.oracles.raft_quorums import can_commit, voters_of
+from sim.virtual.oracles.slow_progress import SHRINKING_US
 from sim.virtual.phases.healing import Healing
 
 NAME: Final = "readiness"
@@ -127,7 +128,7 @@ class ReadinessRounds:
         is_judged = all(self._await_write(limit_us) for _ in range(SLOW_WRITES)) and self._watch_slow_writes(delay_us)
 
         sickness.cure()
-        self._wait(delay_us)  # the messages that are under way are still late
+        self._wait(SHRINKING_US)  # later checks expect the configured time-outs
         return is_judged
 
     def _watch_slow_writes(self, delay_us: int) -> bool:
