@@ -175,6 +175,23 @@ class Checks:
     leaders: list[bytes]
 
 
+@register(52, since=11)
+@dataclass(slots=True)
+class Obstacle:
+    """The sender cannot help with writes at present (`node.replica.readiness`), and repeats this while that lasts. `reason`: why,
+    in words. Empty if the obstacle is gone."""
+
+    reason: str
+
+
+@register(53, since=11)
+@dataclass(slots=True)
+class TrialWanted:
+    """Asks the leader of `term` for an entry even if nobody writes, to find disks that hang (`node.replica.readiness`)."""
+
+    term: int
+
+
 @register(46)
 @dataclass(slots=True)
 class ChunkRequest:
